@@ -114,6 +114,22 @@ def test_a_bucket_is_created_with_tags_and_returns_its_lifecycle_header(bucket):
         assert bucket.get_bucket_lifecycle_configuration()[name] == size
 
 
+def test_lifecycle_rules_are_returned_in_the_form_in_which_they_came(bucket):
+    days, markers = {"Days": 1}, {"Days": 1, "ExpiredObjectDeleteMarker": False}
+    tags = [{"Key": it, "Value": ""} for it in "cab"]
+    forms = [
+        {"Prefix": "", "Expiration": days},
+        {"Filter": {}, "Expiration": markers},
+        {"Filter": {"Prefix": ""}, "Expiration": days},
+        {"Filter": {"And": {"ObjectSizeGreaterThan": 0}}, "Expiration": days},
+        {"Filter": {"And": {"Prefix": "", "ObjectSizeLessThan": 9}}, "Expiration": days},
+        {"Filter": {"And": {"Tags": tags}}, "Expiration": days},
+    ]
+    rules = [{"ID": str(number), "Status": "Enabled", **it} for number, it in enumerate(forms)]
+    bucket.put_bucket_lifecycle_configuration(LifecycleConfiguration={"Rules": rules})
+    assert bucket.get_bucket_lifecycle_configuration()["Rules"] == rules
+
+
 def test_no_object_has_annotations(bucket):
     bucket.put("key")
     assert bucket.list_object_annotations(Key="key")["Annotations"] == []

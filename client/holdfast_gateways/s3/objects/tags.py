@@ -35,12 +35,12 @@ def from_set(tag_set: Node, count_max: int) -> dict[str, str]:
 
 def to_set(tags: Mapping[str, str]) -> str:
     """Returns a `TagSet` element."""
-    return element("TagSet", to_xml(tags))
+    return element("TagSet", to_xml(sorted(tags.items())))
 
 
-def to_xml(tags: Mapping[str, str]) -> str:
+def to_xml(tags: Iterable[tuple[str, str]]) -> str:
     """Returns a `Tag` element for each tag."""
-    return "".join(element("Tag", fields(Key=key, Value=tags[key])) for key in sorted(tags))
+    return "".join(element("Tag", fields(Key=key, Value=value)) for key, value in tags)
 
 
 def _checked(pairs: list[tuple[str, str]], count_max: int) -> dict[str, str]:

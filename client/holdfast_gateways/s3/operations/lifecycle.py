@@ -8,7 +8,8 @@ from dataclasses import replace
 from holdfast import LifecycleRule
 from holdfast_gateways.runtime.dates import iso_date, parse_date
 from holdfast_gateways.s3.call import Call
-from holdfast_gateways.s3.objects import tags
+from holdfast_gateways.s3.objects import rule_forms, tags
+from holdfast_gateways.s3.objects.rule_forms import Form, Shape
 from holdfast_gateways.s3.protocol.errors import S3Error, invalid_argument
 from holdfast_gateways.s3.protocol.xml_reader import Node, malformed
 from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
@@ -16,8 +17,6 @@ from holdfast_gateways.s3.routing import operation
 from holdfast_kvstore.runtime.http import Response
 
 _ROOT = "LifecycleConfiguration"
-_WITHOUT_FILTERS = "s3.lifecycle-without-filters"
-"""A property that is set if the rules came in the older form, in which they are returned too."""
 _MINIMUM_SIZE = "x-amz-transition-default-minimum-object-size"
 """It has no effect without transitions. Terraform waits until it is returned as it was sent."""
 _MINIMUM_SIZES = ("all_storage_classes_128K", "varies_by_storage_class")
@@ -40,10 +39,8 @@ async def put_bucket_lifecycle(call: Call) -> Response:
         raise S3Error("InvalidArgument", "each rule needs an ID of its own")
     if (size := call.headers.get(_MINIMUM_SIZE, _MINIMUM_SIZES[0])) not in _MINIMUM_SIZES:
         raise invalid_argument(_MINIMUM_SIZE, size, f"must be {' or '.join(_MINIMUM_SIZES)}")
-    form = {
-        _WITHOUT_FILTERS: None if any(node.find("Filter") for node in nodes) else "true",
-        _VARIES: None if size == _MINIMUM_SIZES[0] else "true",
-    }
+    form = rule_forms.to_properties(nodes)
+    form[_VARIES] = None if size == _MINIMUM_SIZES[0] else "true"
     await call.on_volume(lambda volume: volume.objects.configure(lifecycle=rules, properties=form))
     return Response(200, {_MINIMUM_SIZE: size})
 
@@ -54,8 +51,8 @@ async def get_bucket_lifecycle(call: Call) -> Response:
     settings = await call.on_volume(lambda volume: volume.objects.settings())
     if not settings.lifecycle:
         raise S3Error("NoSuchLifecycleConfiguration", "the bucket has no lifecycle rules")
-    is_old_form = _WITHOUT_FILTERS in settings.properties
-    response = document(_ROOT, *(_rule_xml(rule, is_old_form) for rule in settings.lifecycle))
+    forms = rule_forms.from_properties(settings.properties, len(settings.lifecycle))
+    response = document(_ROOT, *map(_rule_xml, settings.lifecycle, forms))
     response.headers[_MINIMUM_SIZE] = _MINIMUM_SIZES[_VARIES in settings.properties]
     return response
 
@@ -63,7 +60,7 @@ async def get_bucket_lifecycle(call: Call) -> Response:
 @operation("DeleteBucketLifecycle", "DELETE /bucket lifecycle")
 async def delete_bucket_lifecycle(call: Call) -> Response:
     """Removes the rules."""
-    form = {_WITHOUT_FILTERS: None, _VARIES: None}
+    form = rule_forms.to_properties([]) | {_VARIES: None}
     await call.on_volume(lambda volume: volume.objects.configure(lifecycle=[], properties=form))
     return Response(204)
 
@@ -139,22 +136,24 @@ def _selects_by_prefix(rule: LifecycleRule) -> bool:
     return not rule.tags and rule.larger_than is None and rule.smaller_than is None
 
 
-def _rule_xml(rule: LifecycleRule, is_old_form: bool) -> str:
+def _rule_xml(rule: LifecycleRule, form: Form) -> str:
     selection = fields(Prefix=rule.prefix)
-    if not (is_old_form and _selects_by_prefix(rule)):
+    if not (Shape.WITHOUT_FILTER in form.shape and _selects_by_prefix(rule)):
         given = {
-            "Prefix": rule.prefix or None,
+            "Prefix": rule.prefix or ("" if Shape.WITH_PREFIX in form.shape else None),
             "ObjectSizeGreaterThan": rule.larger_than,
             "ObjectSizeLessThan": rule.smaller_than,
         }
-        selection = fields(**given) + tags.to_xml(rule.tags)
-        is_joined = len(rule.tags) + sum(value is not None for value in given.values()) > 1
+        selection = fields(**given) + tags.to_xml(form.ordered(rule.tags))
+        predicates = len(rule.tags) + sum(value is not None for value in given.values())
+        is_joined = predicates > 1 or Shape.WITH_AND in form.shape
         selection = element("Filter", element("And", selection) if is_joined else selection)
     actions = (
         fields(
             Days=_days(rule.expire_after_ms),
             Date=iso_date(rule.expire_at_ms // 1000) if rule.expire_at_ms else None,
-            ExpiredObjectDeleteMarker=rule.expire_delete_markers or None,
+            ExpiredObjectDeleteMarker=rule.expire_delete_markers
+            or (False if Shape.WITH_MARKERS in form.shape else None),
         ),
         fields(
             NoncurrentDays=_days(rule.noncurrent_after_ms),

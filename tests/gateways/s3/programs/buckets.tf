@@ -37,6 +37,28 @@ resource "aws_s3_bucket_lifecycle_configuration" "data" {
     noncurrent_version_expiration { noncurrent_days = 30 }
     abort_incomplete_multipart_upload { days_after_initiation = 1 }
   }
+  rule {
+    id     = "tagged"
+    status = "Disabled"
+    filter {
+      and { tags = { kind = "log", by = "agent", zone = "a" } }
+    }
+    expiration { date = "2099-01-01T00:00:00Z" }
+  }
+  rule {
+    id     = "large"
+    status = "Enabled"
+    filter {
+      and { object_size_greater_than = 1000000 }
+    }
+    expiration { days = 90 }
+  }
+  rule {
+    id     = "markers"
+    status = "Enabled"
+    filter { prefix = "" }
+    expiration { expired_object_delete_marker = true }
+  }
 }
 
 resource "aws_s3_bucket_cors_configuration" "data" {

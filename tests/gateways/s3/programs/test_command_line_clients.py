@@ -1,6 +1,7 @@
 """The aws CLI, rclone, s5cmd and mc against the gateway."""
 
 import json
+import os
 import urllib.request
 
 import pytest
@@ -145,6 +146,8 @@ def test_s5cmd_copies_lists_and_removes_by_wildcard(s5cmd, volume, files, tmp_pa
 def test_mc_mirrors_copies_and_finds_with_attributes(mc, volume, files, tmp_path):
     remote = f"store/{volume.name}"
     (tmp_path / "source/small.txt").chmod(0o640)
+    for name in files:  # `diff` reports a file that is newer than Last-Modified, in whole seconds.
+        os.utime(tmp_path / "source" / name, (10**9, 10**9))
     mc("mirror", "-a", "source", f"{remote}/tree")
     assert stored(volume, "tree/") == files
     assert mc("diff", "source", f"{remote}/tree") == ""

@@ -1,0 +1,70 @@
+"""Remembers in which of several equivalent forms each lifecycle rule came.
+
+S3 returns rules as they were sent, and Terraform waits until it sees that. The forms are a property
+of the bucket. They do not hold the rules' text, because a key sees only the rules of its prefixes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from enum import IntFlag
+from typing import NamedTuple
+
+from holdfast_gateways.s3.protocol.xml_reader import Node
+
+_FORMS = "s3.lifecycle-forms"
+_WITHOUT_FILTERS = "s3.lifecycle-without-filters"
+"""Earlier releases set this property instead, if no rule had a `Filter`."""
+_FORM = re.compile(r"[0-9a-f][0-9]*")
+
+
+class Shape(IntFlag):
+    """The elements that a rule had or lacked, although that makes no difference."""
+
+    WITHOUT_FILTER = 1
+    WITH_PREFIX = 2
+    WITH_AND = 4
+    WITH_MARKERS = 8
+
+
+class Form(NamedTuple):
+    """As text it is the shape in one hexadecimal digit, followed by `tag_order`."""
+
+    shape: Shape
+    tag_order: str = ""
+    """For each tag as it came, one digit: its place among the sorted keys."""
+
+    def ordered(self, tags: Mapping[str, str]) -> list[tuple[str, str]]:
+        """Returns the tags of the rule in the order in which they came."""
+        pairs, order = sorted(tags.items()), list(map(int, self.tag_order))
+        return [pairs[it] for it in order] if sorted(order) == [*range(len(pairs))] else pairs
+
+
+def to_properties(rules: Iterable[Node]) -> dict[str, str | None]:
+    """Returns the changes of a bucket's properties for these valid rules, or for none."""
+    forms = map(_form_of, rules)
+    text = ",".join(f"{it.shape:x}{it.tag_order}" for it in forms)
+    return {_FORMS: text or None, _WITHOUT_FILTERS: None}
+
+
+def from_properties(properties: Mapping[str, str], count: int) -> list[Form]:
+    """Returns a form for each rule. Another protocol may have changed the rules since."""
+    texts = properties.get(_FORMS, "").split(",")
+    if len(texts) == count and all(map(_FORM.fullmatch, texts)):
+        return [Form(Shape(int(text[0], 16)), text[1:]) for text in texts]
+    return [Form(Shape.WITHOUT_FILTER if _WITHOUT_FILTERS in properties else Shape(0))] * count
+
+
+def _form_of(rule: Node) -> Form:
+    shape, expiration = Shape(0), rule.find("Expiration")
+    if expiration is not None and expiration.find("ExpiredObjectDeleteMarker") is not None:
+        shape |= Shape.WITH_MARKERS
+    if (selection := rule.find("Filter")) is None:
+        return Form(shape | Shape.WITHOUT_FILTER)
+    if (joined := selection.find("And")) is not None:
+        shape, selection = shape | Shape.WITH_AND, joined
+    if selection.find("Prefix") is not None:
+        shape |= Shape.WITH_PREFIX
+    keys = [tag.child("Key").text for tag in selection.all("Tag")]
+    return Form(shape, "".join(str(sorted(keys).index(key)) for key in keys))
