@@ -42,7 +42,7 @@ class Operation:
     def check(self, request: Request) -> None:
         """Raises NotImplemented for a parameter or header that is neither read nor ignorable."""
         for name in request.query.keys() - self.parameters:
-            options.check_parameter(self.name, request.method, name, request.query[name])
+            options.check_parameter(request.method, name, request.query[name])
         for name, value in request.headers.items():
             if name not in self.headers:
                 options.check_header(self.name, request.method, name, value)

@@ -63,10 +63,10 @@ def is_ignorable_parameter(method: str, name: str, value: str) -> bool:
     return bool(value) or method in _READS
 
 
-def check_parameter(operation: str, method: str, name: str, value: str) -> None:
+def check_parameter(method: str, name: str, value: str) -> None:
     """Raises NotImplemented unless a parameter that the operation does not read can be ignored."""
     if not is_ignorable_parameter(method, name, value):
-        raise not_implemented(f"the parameter {name} in a request that is otherwise {operation}")
+        raise not_implemented(f"the parameter {name} in {method} requests like this")
 
 
 def check_header(operation: str, method: str, name: str, value: str) -> None:
