@@ -237,7 +237,7 @@ def _pipelined(items: Sequence[Item]) -> Iterator[int]:
     """Yields the indexes of the items that may follow a batch which fails, also one among them."""
     seen = set()
     for index, item in enumerate(items):
-        with suppress(TypeError, struct.error):  # An item that is not valid is reported later.
+        with suppress(TypeError, BufferError, struct.error):  # Such an item is refused later.
             place = item[0], item[1], PRODUCER.unpack_from(item[2])[0]
             if isinstance(item, PipelinedBatch) or place in seen:
                 yield index

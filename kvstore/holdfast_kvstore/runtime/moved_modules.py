@@ -82,6 +82,7 @@ _MERGED = {
     "holdfast_gateways.console.api.cluster": "sites",
     "holdfast_gateways.grpc.messages": "call",
     "holdfast_gateways.iceberg.operations": "vending",
+    "holdfast_gateways.kafka.batch_order": "failed_batches",
     "holdfast_gateways.kafka.connection": "stream",
     "holdfast_gateways.kafka.daemon": "config",
     "holdfast_gateways.kafka.session": "flusher",

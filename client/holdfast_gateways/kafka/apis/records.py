@@ -51,7 +51,7 @@ async def produce(call: Call, request: Request) -> Response | None:
     refused = [_refusal(call, request, batch) for _, _, batch in items]
     if call.version < 3:
         await _convert_sets(call, items, refused)
-    accepted = [
+    accepted: list[Any] = [
         item if arrival is None or arrival.starts_over else PipelinedBatch(*item)
         for item, arrival, refusal in zip(items, arrivals, refused, strict=True)
         if not refusal
