@@ -10,6 +10,7 @@ starts over after a passing error.
 from __future__ import annotations
 
 from collections.abc import Hashable
+from time import monotonic
 from typing import Any, NamedTuple
 
 from kio.schema.errors import ErrorCode
@@ -17,6 +18,8 @@ from kio.schema.errors import ErrorCode
 from holdfast_kvstore.streams.batches import PRODUCER
 
 _PARTITIONS_MAX = 4096
+_STALE_S = 30.0
+"""A producer that has not sent a batch again by then has probably given it up."""
 _SEQUENCES = 1 << 31
 
 
@@ -28,6 +31,7 @@ class Arrival(NamedTuple):
     producer: tuple[int, int]
     """The id and the epoch."""
     sequence: int
+    time_s: float
     starts_over: bool = False
     """Whether the producer has gone back to this batch, which is therefore its oldest."""
     follows_unstored: bool = False
@@ -49,12 +53,15 @@ class BatchOrder:
         producer_id, epoch, sequence = PRODUCER.unpack_from(batch)
         if producer_id < 0:
             return None
-        arrival = Arrival(place, (producer_id, epoch), sequence)
+        arrival = Arrival(place, (producer_id, epoch), sequence, monotonic())
         if previous is not None and previous.producer == arrival.producer:
             is_back = (previous.sequence - sequence) % _SEQUENCES < _SEQUENCES // 2
             arrival = arrival._replace(starts_over=is_back, follows_unstored=not is_back)
         if len(self._latest) >= _PARTITIONS_MAX:
-            self._latest.popitem()  # The older entries stay, so that their partitions get through.
+            # Older entries that are still in use stay, so that their partitions get through.
+            oldest = next(iter(self._latest.values()))
+            is_stale = arrival.time_s - oldest.time_s > _STALE_S
+            del self._latest[oldest.place if is_stale else next(reversed(self._latest))]
         self._latest[place] = arrival
         return arrival
 

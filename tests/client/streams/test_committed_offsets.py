@@ -37,7 +37,7 @@ def test_only_the_tenants_limit_refuses_a_group_and_the_others_still_advance(wor
     limit = accounts_pb2.UpdateTenantRequest(name="t", metadata_limit_bytes=44 << 20)
     world.rig.apply(update_tenant=limit)
     failed = [commit(world, f"group-{n}", 1024, metadata=metadata) for n in range(6)]
-    assert not any(failed[:5]) and set(failed[5]) == {"metadata_limit"}
+    assert not any(failed)  # The last one has begun below the limit.
     assert commit(world, "new") == ["metadata_limit"]
     assert not commit(world, "group-0", offset=1, metadata=metadata)
     world.streams.configure("t", offsets_retention_ms=DAY_MS)
@@ -96,6 +96,31 @@ def test_the_retention_counts_from_when_a_group_lost_its_members(world, leaves):
     assert world.streams.groups("t") == ["idle"]
     pass_time(world, retention_ms // 4)
     assert world.streams.groups("t") == []
+
+
+def test_a_group_whose_membership_finds_no_room_keeps_its_offsets(world):
+    world.topic(offsets_retention_ms=60_000)
+    commit(world, "live")
+    commit(world, "abandoned")
+    limit = accounts_pb2.UpdateTenantRequest(name="t", metadata_limit_bytes=1)
+    world.rig.apply(update_tenant=limit)
+    for _ in range(10):
+        with pytest.raises(holdfast.QuotaExceeded):
+            world.streams.store_membership("live", members("t"))
+        pass_time(world, 60_000)
+    assert world.streams.groups("t") == ["live"]
+    pass_time(world, 2 * limits.MEMBERSHIP_MS)
+    assert world.streams.groups("t") == []
+
+
+def test_deleting_one_offset_does_not_make_the_others_expire_early(world):
+    world.topic(partitions=2, offsets_retention_ms=DAY_MS)
+    commit(world, "g", 2)
+    world.streams.store_membership("g", members("t"))
+    world.wait(2 * DAY_MS)
+    world.streams.delete_group("g", "t", [0])
+    pass_time(world, DAY_MS // 2)
+    assert [it.partition for it in world.streams.committed("g")] == [1]
 
 
 def test_negative_offsets_are_stored_and_hidden_from_callers_that_do_not_expect_them(world):

@@ -90,7 +90,8 @@ def test_what_s3_ignores_is_ignored(signer, base, bucket, bucket_as, key):
     [
         "DELETE ?of-a-vendor",
         "DELETE /key?acl",
-        "PUT /key?append&position=4",
+        "DELETE /key?VersionId=1",
+        "PUT /key?append=true&position=4",
         "PUT /key?partNumber=1",
         "PUT /key?versionId=null",
         "GET ?continuation-token=a2V5",
@@ -101,6 +102,12 @@ def test_a_request_that_means_something_else_changes_nothing(signer, base, bucke
     method, suffix = request_line.split()
     assert signer.send(method, base + suffix).code == "NotImplemented"
     assert bucket.get("key") == b"kept"
+
+
+def test_a_copy_of_a_range_is_not_taken_for_a_whole_one(signer, base, bucket):
+    bucket.put("source", b"0123456789")
+    headers = {"x-amz-copy-source": f"{bucket.name}/source", "x-amz-copy-source-range": "bytes=0-3"}
+    assert signer.send("PUT", f"{base}/key", headers=headers).code == "NotImplemented"
 
 
 def test_a_bucket_is_created_with_tags_and_returns_its_lifecycle_header(bucket):

@@ -13,6 +13,7 @@ from tests.support.streams.batches import batch, reasons
 from tests.support.volumes.in_process import GRACE_MS, DictTransfer, InProcess
 
 _COMMANDS = {f"{verb}Topic": f"{verb.lower()}_topic" for verb in ("Create", "Update", "Delete")}
+_COMMANDS["DeleteOffsets"] = "delete_offsets"
 
 
 class WithTopics(InProcess):

@@ -10,23 +10,34 @@ from holdfast_gateways.s3.protocol.errors import not_implemented
 
 _SUB_RESOURCES = frozenset(
     """
-    abac accelerate acl analytics annotation annotationName attributes cors default-storage-class
-    delete encryption intelligent-tiering inventory legal-hold lifecycle location logging
-    max-directory-buckets metadataAnnotationTable metadataConfiguration metadataInventoryTable
-    metadataJournalTable metadataTable metrics notification object-lock ownershipControls part
-    policy policyStatus publicAccessBlock renameObject replication requestPayment restore retention
-    select select-type session tagging torrent uploadId uploads versioning versions website
+    abac accelerate acl analytics annotation annotationName append attributes cors
+    default-storage-class delete encryption intelligent-tiering inventory legal-hold lifecycle
+    location logging max-directory-buckets metadataAnnotationTable metadataConfiguration
+    metadataInventoryTable metadataJournalTable metadataTable metrics notification object-lock
+    ownershipControls part policy policyStatus publicAccessBlock renameObject replication
+    requestPayment restore retention select select-type session tagging torrent uploads
+    versioning versions website
     """.split()  # noqa: SIM905
 )
 """Each selects an operation. Without it, a request would read, replace or delete something else."""
 _POSITIONS = frozenset(
-    ["continuation-token", "key-marker", "marker", "partNumber", "start-after", "versionId"]
+    [
+        "continuation-token",
+        "key-marker",
+        "marker",
+        "start-after",
+        "partnumber",
+        "uploadid",
+        "versionid",
+    ]
 )
-"""They select a version, a part or a page. Clients send some of them empty, to select nothing."""
+"""They select a page, a part, an upload or a version. Empty, they select nothing."""
 _UNSUPPORTED_HEADERS = (
     "x-amz-bucket-namespace",
     "x-amz-checksum-",
+    "x-amz-copy-source-range",
     "x-amz-copy-source-server-side-encryption",
+    "x-amz-forbid-overwrite",
     "x-amz-grant-",
     "x-amz-if-",
     "x-amz-object-if-",
@@ -42,6 +53,7 @@ _HARMLESS_HEADERS: dict[str, str | None] = {
     "x-amz-checksum-algorithm": None,
     "x-amz-checksum-mode": None,
     "x-amz-checksum-type": None,
+    "x-amz-forbid-overwrite": "false",
     "x-amz-object-lock-legal-hold": "off",
     "x-amz-server-side-encryption-bucket-key-enabled": "false",
 }
@@ -55,7 +67,7 @@ _READS = ("GET", "HEAD")
 
 def is_ignorable_parameter(method: str, name: str, value: str) -> bool:
     """Returns whether an operation that does not read this parameter may still go ahead."""
-    if name in _POSITIONS:
+    if name.lower() in _POSITIONS:  # `DELETE /key?VersionId=1` must not delete the current version.
         return not value and method in _READS
     if name in _SUB_RESOURCES or name.lower().startswith("x-amz-"):  # The latter is not signed.
         return False

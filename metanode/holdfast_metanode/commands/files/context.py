@@ -33,7 +33,7 @@ from holdfast_proto import namespace_pb2 as ns
 STORE_FULL = (
     "the metadata store is full: delete files, or raise raft.state_bytes_max on every metadata node"
 )
-_RENEWALS = (ops.Renew, ops.RenewSession, ops.ExtendLease, ops.ReleaseLease)
+_RENEWALS = (ops.StoreMembership, ops.Renew, ops.RenewSession, ops.ExtendLease, ops.ReleaseLease)
 _REMOVALS = (ops.Delete, ops.AbortUpload, ops.Truncate)
 _SLICE_ROWS_BYTES = 160
 
@@ -89,10 +89,14 @@ class Batch:
 
     def check_room(self) -> None:
         """Raises StorageFull or QuotaExceeded if the tenant's metadata must not grow."""
-        if self._is_store_full:
-            raise StorageFull(STORE_FULL)
+        self.check_store()
         if self._allowance.is_full(self.writer.pending_bytes()):
             raise self._allowance.refusal()
+
+    def check_store(self) -> None:
+        """Raises StorageFull if no tenant's metadata may grow."""
+        if self._is_store_full:
+            raise StorageFull(STORE_FULL)
 
     def has_room_for(self, nbytes: int) -> bool:
         """Returns whether `check_room` would still pass after the metadata has grown this much."""

@@ -9,6 +9,8 @@ from holdfast_kvstore.errors import (
     InvalidArgument,
     NotFound,
     PermissionDenied,
+    QuotaExceeded,
+    StorageFull,
     to_wire,
 )
 from holdfast_kvstore.objects import extents
@@ -104,14 +106,18 @@ def new_producer(batch: Batch, operation: ops.NewProducer, result: ns.OperationR
     checks_room_from=levels.DISK_FAULTS,
 )
 def commit_offset(batch: Batch, operation: ops.CommitOffset, result: ns.OperationResult) -> None:
-    """Stores a group's position in one partition."""
+    """Stores a group's position in one partition. Only a new group needs room within the limit."""
+
+    def check_growth(is_new_group: bool) -> None:
+        (batch.check_room if is_new_group else batch.check_store)()
+
     batch.caller.require_group(operation.group)
     topic = _open_topic(batch, operation, Action.READ)
     offset = pb.CommittedOffset(
         offset=operation.offset, metadata=operation.metadata, committed_at_ms=batch.now_ms
     )
     place = operation.group, operation.partition
-    offsets.commit(batch.change, topic, place, offset, batch.check_room)
+    offsets.commit(batch.change, topic, place, offset, check_growth)
     batch.other_work += _WORK_PER_BATCH
 
 
@@ -120,6 +126,7 @@ def commit_offset(batch: Batch, operation: ops.CommitOffset, result: ns.Operatio
     lambda m, t, c: ops.StoreMembership(t, c, m.group, m.inline),
     needs=(),
     audited=False,
+    checks_room_from=levels.DISK_FAULTS,
 )
 def store_membership(
     batch: Batch, operation: ops.StoreMembership, result: ns.OperationResult
@@ -135,7 +142,17 @@ def store_membership(
             raise PermissionDenied("the key may not read all topics of the group's members")
         if not memberships.is_open_to(caller, stored):
             return
-    work = memberships.store(batch.change, caller.tenant_number, operation.group, operation.members)
+    group = caller.tenant_number, operation.group, operation.members
+    try:
+        if operation.members:
+            batch.check_room()
+        work = memberships.store(batch.change, *group)
+    except (QuotaExceeded, StorageFull):
+        if batch.change.hot.level >= levels.DISK_FAULTS:
+            # The group is alive all the same, so its offsets must not expire.
+            end_ms = batch.now_ms + limits.MEMBERSHIP_MS
+            batch.other_work += memberships.note_end(batch.writer, *group, end_ms)
+        raise
     batch.other_work += _WORK_PER_BATCH + work
 
 

@@ -63,18 +63,27 @@ def expire(change: Change, budget: int) -> None:
             return
 
 
-def _remove(change: Change, tenant_number: int, group: str) -> int:
-    """Returns the number of topics that it has looked at."""
-    writer, names = change.writer, []
-    if change.hot.level >= levels.DISK_FAULTS:
-        row = writer.get(_key(tenant_number, group.encode())) or b""
-        names = sorted(_topics_of(row[8:]))[: limits.TOPICS_MAX]
+def note_end(writer: Writer, tenant_number: int, group: str, data: bytes, end_ms: int) -> int:
+    """Notes in a group's offsets until when it has the members in `data`.
+
+    Returns the number of topics that it has looked at.
+    """
+    names = sorted(_topics_of(data))[: limits.TOPICS_MAX]
     for name in names:
         with suppress(InvalidArgument):  # A member can subscribe to any text.
             if topic := topics.find_topic(writer, tenant_number, name):
-                offsets.note_emptied(writer, topic, group, change.now_ms)
-    _replace(writer, tenant_number, group.encode(), b"", 0)
+                offsets.note_emptied(writer, topic, group, end_ms)
     return len(names)
+
+
+def _remove(change: Change, tenant_number: int, group: str) -> int:
+    """Returns the number of topics that it has looked at."""
+    writer = change.writer
+    row = writer.get(_key(tenant_number, group.encode())) or b""
+    _replace(writer, tenant_number, group.encode(), b"", 0)
+    if change.hot.level < levels.DISK_FAULTS:
+        return 0
+    return note_end(writer, tenant_number, group, row[8:], change.now_ms)
 
 
 def _topics_of(data: bytes) -> set[str]:

@@ -29,12 +29,11 @@ def commit(
     topic: pb.TopicRecord,
     place: tuple[str, int],
     offset: pb.CommittedOffset,
-    check_room: Callable[[], None],
+    check_growth: Callable[[bool], None],
 ) -> None:
     """Stores the offset of a (group, partition). Raises InvalidArgument, NotFound, QuotaExceeded.
 
-    `check_room` raises if the tenant's metadata must not grow. It is not called for an offset that
-    replaces one of its size, so that groups can advance at the limit.
+    `check_growth` is told whether the group is new, and raises if there is no room for it.
     """
     writer, (group, partition) = change.writer, place
     prefix = group_key(topic, group)
@@ -50,7 +49,7 @@ def commit(
     if change.hot.level < levels.DISK_FAULTS:
         _check_former_limits(topic, offset, growth, is_new_group)
     elif growth > 0:
-        check_room()
+        check_growth(is_new_group)
     if growth:
         topic.groups += is_new_group
         topic.offset_bytes += growth
@@ -91,11 +90,11 @@ def schedule_expiry(writer: Writer, topic: pb.TopicRecord, now_ms: int, after: s
         writer.put(key, after.encode())
 
 
-def note_emptied(writer: Writer, topic: pb.TopicRecord, group: str, now_ms: int) -> None:
-    """Notes that a group's last member has left. The retention of its offsets counts from then."""
+def note_emptied(writer: Writer, topic: pb.TopicRecord, group: str, time_ms: int) -> None:
+    """Notes when a group's last member has left. The retention of its offsets counts from then."""
     if row := next(writer.scan(group_key(topic, group)), None):
         offset = pb.CommittedOffset.FromString(row[1])
-        offset.emptied_at_ms = now_ms
+        offset.emptied_at_ms = time_ms
         writer.put(row[0], offset.SerializeToString())
 
 
@@ -108,11 +107,14 @@ def delete(writer: Writer, topic: pb.TopicRecord, group: str, partitions: Collec
             reason=Reason.NO_GROUP,
         )
     deleted = [key for key in keys if not partitions or int.from_bytes(key[-4:]) in partitions]
+    emptied_at_ms = pb.CommittedOffset.FromString(writer.get(keys[0]) or b"").emptied_at_ms
     for key in deleted:
         topic.offset_bytes -= _row_bytes(key, writer.get(key))
         writer.delete(key)
     if len(deleted) == len(keys):
         topic.groups -= 1
+    elif emptied_at_ms:
+        note_emptied(writer, topic, group, emptied_at_ms)
     topics.put_topic(writer, topic)
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from holdfast.local_cluster.waiting import wait_for
 from ops.programs import find
-from tests.chaos.gateways.mount import why_no_mounts
+from tests.support.privileges import require_fuse
 from tests.support.s3.clients import WAIT_S
 
 pytestmark = [pytest.mark.programs, pytest.mark.heavy]
@@ -15,8 +15,7 @@ pytestmark = [pytest.mark.programs, pytest.mark.heavy]
 
 @pytest.fixture
 def mount(environment, volume, tmp_path):
-    if reason := why_no_mounts():
-        pytest.skip(reason)
+    require_fuse()
     (folder := tmp_path / "mount").mkdir()
     options = f"url={environment['AWS_ENDPOINT_URL']},use_path_request_style"
     command = [find("s3fs"), volume.name, folder, "-f", "-o", options]
