@@ -3,21 +3,23 @@
 import pytest
 
 import holdfast
+from holdfast_gateways.kafka.apis import commits
 from holdfast_kvstore.streams import limits
-from holdfast_metanode.state import tables
+from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state.streams import offsets
 from holdfast_proto import accounts_pb2
 from holdfast_proto.streams_pb2 import GroupMembership
 from tests.support.kafka.group_requests import subscription
 from tests.support.streams.batches import reasons, values
-from tests.support.streams.in_process import world
+from tests.support.streams.in_process import WithTopics, world
 
 __all__ = ["world"]
 DAY_MS = 86_400_000
 
 
 def commit(world, group, partitions=1, offset=0, metadata=""):
-    offsets = {("t", it): (offset, metadata) for it in range(partitions)}
-    return reasons(world.streams.commit_offsets(group, offsets, with_negative=True).values())
+    places = {("t", it): (offset, metadata) for it in range(partitions)}
+    return reasons(world.streams.commit_offsets(group, places, with_negative=True).values())
 
 
 def members(*topics):
@@ -46,7 +48,7 @@ def test_only_the_tenants_limit_refuses_a_group_and_the_others_still_advance(wor
 
 
 def test_any_number_of_groups_is_listed(world, monkeypatch):
-    monkeypatch.setattr(limits, "GROUPS_MAX", 2)
+    monkeypatch.setattr(offsets, "GROUPS_MAX", 2)
     monkeypatch.setattr("holdfast_metanode.services.tenants.streams._GROUPS_PER_PAGE", 2)
     world.topic()
     for topic in ("s", "t-later", "u"):
@@ -137,3 +139,18 @@ def test_negative_offsets_are_stored_and_hidden_from_callers_that_do_not_expect_
 def test_a_retention_below_a_second_is_refused(world):
     with pytest.raises(holdfast.InvalidArgument, match="offsets_retention_ms"):
         world.topic(offsets_retention_ms=0)
+
+
+def test_below_level_10_the_released_rules_hold(monkeypatch):
+    monkeypatch.setattr(levels, "LEVEL_MAX", levels.RECOVERY)
+    monkeypatch.setattr(offsets, "GROUPS_MAX", 1)
+    world = WithTopics()
+    producer = holdfast.Streams(world).new_producer_id() - (2 << 31)  # It is 2 s older.
+    topic = world.topic()
+    assert world.send(producer, 5, 9) == [0, "out_of_order_sequence"]
+    assert (commit(world, "g"), commit(world, "other")) == ([], ["quota_exceeded"])
+    with pytest.raises(holdfast.HoldfastError, match="level 10"):
+        topic.configure(offsets_retention_ms=DAY_MS)
+    # For a negative offset, the Kafka gateway deletes the stored one.
+    failed = commits._store(world, "g", {("t", 0): (-2, ""), ("t", 1): (-2, "")})
+    assert list(failed) == [("t", 1)] and world.streams.groups("t") == []
