@@ -150,10 +150,15 @@ class ChangeFeed:
             for node in self._tree.nodes.values():
                 self._doubt_attributes(node)
                 for name in node.names:
-                    self._kernel.expire(name)
+                    self._expire(name)
+
+    def _expire(self, name: Name) -> None:
+        self._kernel.expire(name)
+        if name.node is not None and name.node.is_linked:
+            name.node.name_doubted_at_s = monotonic()
 
     def _doubt_name(self, name: Name) -> None:
-        self._kernel.expire(name)
+        self._expire(name)
         self._doubt_attributes(name.node)
 
     def _doubt_attributes(self, node: Node | None) -> None:

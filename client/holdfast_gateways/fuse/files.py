@@ -80,9 +80,7 @@ class Files:
         try:
             if pinned is None:
                 since = mount.tree.tick()
-                if node.entry.links > 1:  # the guard may confirm another name than the caller's
-                    mount.feed.catch_up()
-                pinned = mount.resolver.call(node, mount.posix.open, request)
+                pinned = mount.resolver.open(node, request)
         except OSError:
             if not node.is_deleted:  # or else it is reopened through /proc
                 raise

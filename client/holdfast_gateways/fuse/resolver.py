@@ -9,7 +9,7 @@ from threading import Condition
 from time import monotonic
 from typing import TypeVar
 
-from holdfast import FileRef, Posix
+from holdfast import FileRef, FileStat, PinnedFile, Posix
 from holdfast.errors import NotFound, PermissionDenied
 from holdfast_gateways.fuse.change_feed import ChangeFeed
 from holdfast_gateways.fuse.kernel_cache import KernelCache
@@ -97,12 +97,27 @@ class Resolver:
 
     def check_walk(self, node: Node, walker: FuseRequest | None) -> None:
         """Raises ESTALE, once, if the request may have come by a name that was just renamed."""
-        now_s = monotonic()
-        if walker is None or now_s - self._tree.moved_at_s > RETRY_S:
+        if walker is None or monotonic() - self._tree.moved_at_s > RETRY_S:
             return
+        self._check_walked_after(self._tree.moved_since_s(node), walker)
+
+    def open(self, node: Node, walker: FuseRequest) -> PinnedFile[FileStat]:
+        """Opens a file. Raises ESTALE, once, if the request may have come by a name that it lost.
+
+        The kernel does not say which hard link it has walked, and the cluster may confirm another.
+        """
+
+        def open_checked(file: FileRef) -> PinnedFile[FileStat]:
+            self._check_walked_after(node.name_doubted_at_s, walker)
+            return self._posix.open(file)
+
+        if node.is_linked:
+            self._feed.catch_up()
+        return self.call(node, open_checked, walker)
+
+    def _check_walked_after(self, changed_at_s: float, walker: FuseRequest) -> None:
         retry = self._retries.find(walker)
-        known_s = retry.sent_back_at_s if retry else now_s - RETRY_S
-        if self._tree.moved_since_s(node) > known_s:
+        if changed_at_s > (retry.sent_back_at_s if retry else monotonic() - RETRY_S):
             raise failure(errno.ESTALE)
 
     def _path(self, node: Node, walker: FuseRequest | None) -> str:
@@ -136,6 +151,7 @@ class Resolver:
             if tree.path(node) == path:
                 self._kernel.expire(node.names[0])
                 tree.detach(node.names[0])
+                node.name_doubted_at_s = monotonic()
 
 
 def is_stale(error: BaseException) -> bool:

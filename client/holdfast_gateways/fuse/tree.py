@@ -87,6 +87,13 @@ class Node:
     """No page in the kernel's cache is older than this."""
     is_lasting: bool = False
     """Whether the kernel may keep the attributes until it is told otherwise."""
+    name_doubted_at_s: float = float("-inf")
+    """When the mount learned that it may have lost one of several names to another client."""
+
+    @property
+    def is_linked(self) -> bool:
+        """Whether it is a file that may have several names."""
+        return not self.entry.is_dir and max(self.entry.links, len(self.names)) > 1
 
     @property
     def is_deleted(self) -> bool:

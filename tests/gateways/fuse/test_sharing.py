@@ -58,6 +58,31 @@ def test_an_open_follows_a_directory_or_link_that_was_swapped_elsewhere(shared):
     assert (shared.b / "link/f").read_text() == "current"
 
 
+@pytest.mark.parametrize("change", ["rename", "put", "delete", "move away"])
+@pytest.mark.parametrize("last_seen", ["changed", "kept"])
+def test_an_open_does_not_reach_a_file_through_its_other_hard_link(shared, change, last_seen):
+    for number in range(5):
+        changed, kept = f"changed-{number}", f"kept-{number}"
+        (shared.a / "new").write_bytes(b"new")
+        (shared.b / kept).write_bytes(b"old")
+        os.link(shared.b / kept, shared.b / changed)
+        assert (shared.b / f"{last_seen}-{number}").read_bytes() == b"old"
+        match change:
+            case "rename":
+                (shared.a / "new").rename(shared.a / changed)
+            case "put":
+                shared.volume.put(shared.prefix + changed, b"new")
+            case "delete":
+                shared.volume.delete(shared.prefix + changed)
+            case "move away":
+                (shared.a / changed).rename(shared.a / f"moved-{number}")
+        if change in ("rename", "put"):
+            assert (shared.b / changed).read_bytes() == b"new"
+        else:
+            assert errno_of((shared.b / changed).read_bytes) == errno.ENOENT
+        assert (shared.b / kept).read_bytes() == b"old"
+
+
 def test_cached_attributes_follow_the_change_log(shared):
     for name in ("changed", "deleted", "renamed", "implicit/f"):
         shared.volume.put(shared.prefix + name, b"")
