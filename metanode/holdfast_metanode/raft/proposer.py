@@ -60,8 +60,8 @@ class Proposer:
         self._clock = clock
         self._deadline_ms = deadline_ms
         self._level_seen = 1
-        self._resumed_as_of = -1
-        """The `cluster_changes` at which the cluster was last known not to wait for data nodes."""
+        self._running_as_of = -1
+        """The `cluster_changes` at which the cluster was last known to take commands."""
 
     async def read_point(self) -> None:
         """Once this returns, the local state holds everything acknowledged before the call."""
@@ -76,11 +76,8 @@ class Proposer:
         The command carries the audit record of the call that proposes it, if that is audited.
         Raises also what the operation itself was refused with.
         """
-        changes = self._machine.cluster_changes
-        if self._resumed_as_of != changes and not command.recovery.HasField("resume"):
-            with self._machine.view() as view:
-                check_resumed(view.reader)
-            self._resumed_as_of = changes
+        if not (command.HasField("bootstrap_cluster") or command.recovery.HasField("resume")):
+            self._check_running()
         command.version = level_of(command)
         if command.version > self._level_seen:
             await self._check_level(command)
@@ -105,6 +102,18 @@ class Proposer:
                 raise Unauthenticated(failure.message, reason=Reason.NOT_APPLIED)
             raise from_wire(failure.code, failure.message, failure.details)
         return result
+
+    def _check_running(self) -> None:
+        """Raises Unavailable until the cluster has formed, or has resumed after a restore.
+
+        A refusal that is logged would remain the result of every repetition of its command.
+        """
+        changes = self._machine.cluster_changes
+        if self._running_as_of != changes:
+            with self._machine.view() as view:
+                view.cluster()
+                check_resumed(view.reader)
+            self._running_as_of = changes
 
     async def _check_level(self, command: records.Command) -> None:
         """A command that is logged too early is refused by members that know it, and ends older
