@@ -15,19 +15,24 @@ import fcntl
 import os
 import shutil
 import sys
+import sysconfig
 import tempfile
+import tomllib
+import venv
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Literal
+from typing import Literal, get_args
 
 from ops.soft_roce.fault import RigError, run
 from ops.soft_roce.packages import INSTALL_LIMIT_S, download, install_missing
 
-FOLDER = Path(__file__).resolve().parents[1] / "build" / "programs"
+_ROOT = Path(__file__).resolve().parents[1]
+FOLDER = _ROOT / "build" / "programs"
 CHANNEL = "conda-forge"
 
-Group = Literal["test", "full", "peers"]
-"""What needs a program: `make test-programs`, only the long passes, or `make bench-peers`."""
+Group = Literal["test", "full", "engines", "peers"]
+"""What needs a program: `make test-programs`, only the long passes, `make test-engines`, or
+`make bench-peers`."""
 
 
 class MissingProgramError(Exception):
@@ -152,6 +157,40 @@ class Wheel:
 
 
 @dataclass(frozen=True)
+class Extra:
+    """An environment with this one's packages, and one of Holdfast's extras as users get it."""
+
+    extra: str
+    pin: str
+    """The release of one of its libraries, as `name==version`."""
+
+    @property
+    def package(self) -> str:
+        """Names the folder."""
+        return self.pin.replace("==", "-")
+
+    def __str__(self) -> str:
+        return f"the extra {self.extra} with {self.pin} from PyPI"
+
+    def locate(self, name: str) -> Path | None:
+        """Returns its Python."""
+        folder = FOLDER.resolve() / self.package
+        return folder / "bin" / "python" if (folder / "installed").exists() else None
+
+    def install(self) -> None:
+        """Creates the environment, and installs what pyproject.toml lists for the extra."""
+        folder = FOLDER.resolve() / self.package
+        venv.create(folder, clear=True, symlinks=True)
+        (packages,) = folder.glob("lib/python3*/site-packages")
+        ours = sysconfig.get_path("purelib")
+        (packages / "project.pth").write_text(f"import site; site.addsitedir({ours!r})\n")
+        project = tomllib.loads((_ROOT / "pyproject.toml").read_text())["project"]
+        pip = (str(folder / "bin" / "python"), "-m", "pip", "install", "--quiet", "--no-compile")
+        run((*pip, self.pin, *project["optional-dependencies"][self.extra]), INSTALL_LIMIT_S)
+        (folder / "installed").touch()
+
+
+@dataclass(frozen=True)
 class Maven:
     """Jars of Maven Central with their dependencies, in a folder for `java -cp 'FOLDER/*'`."""
 
@@ -240,7 +279,7 @@ class Npm:
         return FOLDER.resolve() / f"{self.package}-{self.version}"
 
 
-Source = CondaForge | Debian | GoModules | Maven | Npm | UnpackedDebian | Wheel
+Source = CondaForge | Debian | Extra | GoModules | Maven | Npm | UnpackedDebian | Wheel
 
 _FRANZ_GO = (
     "github.com/twmb/franz-go/pkg/kgo@v1.22.3",
@@ -297,6 +336,11 @@ PROGRAMS: dict[str, tuple[Group, Source]] = {
     "prometheus": ("test", CondaForge("prometheus", "2.34.0")),
     "promtool": ("test", UnpackedDebian("prometheus")),
     "nixl": ("full", Wheel("nixl-cu12", "1.5.1")),
+    "python@cuda12-newest": ("engines", Extra("cuda12", "cupy-cuda12x==14.3.0")),
+    "python@cuda12-oldest": ("engines", Extra("cuda12", "cupy-cuda12x==13.6.0")),
+    "python@cuda13": ("test", Extra("cuda13", "cupy-cuda13x==14.2.0")),
+    "python@cuda13-newest": ("engines", Extra("cuda13", "cupy-cuda13x==14.3.0")),
+    "python@cuda13-oldest": ("engines", Extra("cuda13", "cupy-cuda13x==13.6.0")),
     "python@torch": ("full", CondaForge("pytorch-cpu", "2.13.0", (_OUR_PYTHON, "numpy=2"))),
     "rclone": ("test", CondaForge("rclone", "1.73.3")),
     "rsync": ("test", CondaForge("rsync", "3.4.4")),
@@ -358,7 +402,7 @@ def _on_path(name: str) -> Path | None:
 def main(arguments: list[str] | None = None) -> int:
     """Installs what it can of the named groups and programs, and reports the rest."""
     parser = argparse.ArgumentParser(prog="python -m ops.programs", description=__doc__)
-    parser.add_argument("wanted", nargs="+", choices=["test", "full", "peers", *PROGRAMS])
+    parser.add_argument("wanted", nargs="+", choices=[*get_args(Group), *PROGRAMS])
     wanted = parser.parse_args(arguments).wanted
     status = 0
     for name, (group, _) in PROGRAMS.items():

@@ -11,6 +11,8 @@ from holdfast._limits import Limits, Timeouts
 from holdfast._meta.credentials import TenantCredential, checked_key
 from holdfast._meta.tls import Tls
 from holdfast._meta.web_identity import WebIdentity
+from holdfast._rdma.port_chooser import GpuChoice
+from holdfast._rdma.port_map import all_ports_of
 from holdfast._session import Target, Transport
 from holdfast.errors import ConfigInvalid, InvalidArgument
 from holdfast_kvstore.checks import check_integer, check_text
@@ -41,6 +43,7 @@ def connect(
     gateway_token: Callable[[], str] | None = None,
     role: str | None = None,
     token_file: str | Path | None = None,
+    gpu: GpuChoice = "auto",
 ) -> Cluster:
     """Returns a client of one cluster. Nothing is sent until it is first used.
 
@@ -59,8 +62,8 @@ def connect(
         connections_per_node: Connections to each data node, from 1 to 16. The default is 2.
         spin_us: Microseconds that a wait polls before it sleeps; 0 disables polling. By default
             it polls for up to 200 us, as long as small calls complete within that time.
-        rdma_device: The RDMA ports to use, as `DEVICE[:PORT[:GID_INDEX]]`, separated by commas.
-            By default, the route to each data node selects the port.
+        rdma_device: The RDMA ports to use, as `DEVICE[:PORT[:GID_INDEX]]`, separated by commas,
+            or a map by GPU such as "0=mlx5_0;1=mlx5_1". The default is all ports.
         tls: TLS files, required for metadata nodes on other hosts. If `address` is left out, the
             default comes from HOLDFAST_CA_CERT or the context file.
         timeouts: The default deadlines of calls.
@@ -70,13 +73,15 @@ def connect(
         gateway_token: Returns a gateway token, with which `on_behalf_of` counts as observed.
         role: Instead of a key: a role as `TENANT/NAME` or as an ARN. The default is HOLDFAST_ROLE.
         token_file: The OIDC token for `role`, read at each renewal; else HOLDFAST_TOKEN_FILE.
+        gpu: The GPU whose nearest RDMA ports are preferred. "auto" means those that the process
+            uses when it first calls the cluster. With None, routes select the ports.
 
     Raises:
         InvalidArgument: An argument is out of range, or the key is malformed.
         ConfigInvalid: A file cannot be read, or no address, tenant or key is configured. A wrong
             key or an unreachable cluster is reported by the first call instead.
     """
-    _check_transport(transport, spin_us, rdma_device)
+    _check_transport(transport, spin_us, rdma_device, gpu)
     _check_types(tls=(tls, Tls), timeouts=(timeouts, Timeouts), limits=(limits, Limits))
     addresses, tls = _destination(address, tls)
     tenant, key, identity = _caller(tenant, key, role, token_file)
@@ -90,6 +95,7 @@ def connect(
         connections_per_node=_connection_count(connections_per_node, lanes),
         spin_us=spin_us,
         rdma_device=rdma_device,
+        gpu=gpu,
         identity=identity,
     )
     return Cluster(target)
@@ -132,12 +138,15 @@ def _caller(
     return tenant, _needed("key", "") if key is None else key, None
 
 
-def _check_transport(transport: str, spin_us: int | None, rdma_device: str) -> None:
+def _check_transport(transport: str, spin_us: int | None, rdma_device: str, gpu: GpuChoice) -> None:
     if transport not in _TRANSPORTS:
         raise InvalidArgument(f"transport is {transport!r}, it must be one of {_TRANSPORTS}")
     if spin_us is not None:
         check_integer("spin_us", spin_us, 0, 1_000_000)
-    check_rdma_device(rdma_device)
+    if gpu is not None and gpu != "auto":
+        check_integer("gpu", gpu, 0, 2**31 - 1)
+    check_text("rdma_device", rdma_device)
+    check_rdma_device(all_ports_of(rdma_device))
 
 
 def _check_types(**arguments: tuple[object, type]) -> None:

@@ -23,6 +23,7 @@ from holdfast._meta.tls import Tls, pems_of
 from holdfast._meta.web_identity import RoleClient, WebIdentity
 from holdfast._native_errors import translated
 from holdfast._rdma import RdmaDriver, Verbs, find_verbs
+from holdfast._rdma.port_chooser import GpuChoice, PortChooser, gpu_addresses
 from holdfast.errors import (
     Closed,
     ForkedError,
@@ -67,6 +68,7 @@ class Target:
     connections_per_node: int
     spin_us: int | None
     rdma_device: str
+    gpu: GpuChoice = "auto"
     identity: WebIdentity | None = None
     """With it, `credential` has no key."""
 
@@ -107,7 +109,8 @@ class Session:
             self.tenant_number = who.tenant_number
             self.tenant = who.tenant or target.credential.tenant
             verbs = self._verbs(target)
-            self.native = self._native_client(target, verbs)
+            ports = PortChooser(target.rdma_device, gpu_addresses(target.gpu)) if verbs else None
+            self.native = self._native_client(target, ports)
             install_node_ca(self.native, who.node_ca)
             self.native.set_tenant_ticket(who.ticket.bytes)
             self.install_map(self.metadata.call(GET_MAP, pb.MapRequest(), self._metadata_s))
@@ -122,7 +125,7 @@ class Session:
             raise
         # A first packet that is lost must be sent again before its connection is given up.
         call_s = min(self.timeouts.get_s, self.timeouts.put_s, 8 * self.timeouts.connect_s)
-        self.rdma = RdmaDriver(self.native, verbs, call_s, target.rdma_device) if verbs else None
+        self.rdma = RdmaDriver(self.native, verbs, call_s, ports) if verbs and ports else None
         self.completions = Completions(self.native)
         self.watch = MapWatch(self, who.ticket.lifetime_ms / 1000)
         self.watch.start()
@@ -133,7 +136,7 @@ class Session:
     def _metadata_s(self) -> float:
         return self.timeouts.metadata_s
 
-    def _native_client(self, target: Target, verbs: Verbs | None) -> holdfast_native.Client:
+    def _native_client(self, target: Target, ports: PortChooser | None) -> holdfast_native.Client:
         return holdfast_native.Client(
             cluster=self.cluster_id,
             client=uuid.uuid4().bytes,
@@ -148,7 +151,8 @@ class Session:
             retry_backoff_ms_max=target.limits.retry_backoff_ms_max,
             boot_id=_BOOT_ID.read_text().strip() if _BOOT_ID.exists() else "",
             transport=target.transport,
-            rdma=verbs is not None,
+            rdma=ports is not None,
+            near_subnets=ports.near_subnets() if ports else None,
         )
 
     def _verbs(self, target: Target) -> Verbs | None:

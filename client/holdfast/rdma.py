@@ -1,16 +1,61 @@
-"""Self-tests of this machine's RDMA devices, which need no cluster."""
+"""Self-tests of this machine's RDMA devices and the choice for each GPU, without a cluster."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from dataclasses import dataclass
 
+from holdfast._memory import cuda_driver
 from holdfast._rdma.device import Device
 from holdfast._rdma.loopback import Loopback, loopback, usable_ports
+from holdfast._rdma.port_chooser import mapped_ports, ranked_ports
+from holdfast._rdma.port_map import all_ports_of
 from holdfast._rdma.queue_pair import Port, QueuePair
+from holdfast._rdma.topology import Topology
 from holdfast._rdma.verbs import load_verbs
 
-__all__ = ["Loopback", "Port", "check_library", "check_queue_pair", "open_loopback", "usable_ports"]
+__all__ = [
+    "GpuPorts",
+    "Loopback",
+    "Port",
+    "all_ports_of",
+    "check_library",
+    "check_queue_pair",
+    "gpu_ports",
+    "open_loopback",
+    "usable_ports",
+]
+
+
+@dataclass(frozen=True, slots=True)
+class GpuPorts:
+    """The RDMA ports that a process prefers if it uses one GPU."""
+
+    index: int
+    """The GPU's number in this process."""
+    pci_address: str
+    numa_node: int | None
+    ports: list[Port]
+    """It is empty if the machine has no usable port."""
+    reason: str
+    """Why these ports, such as "same PCIe switch"."""
+
+
+def gpu_ports(rdma_device: str = "") -> list[GpuPorts]:
+    """Returns the choice for each GPU that this process sees. rdma_device: as for `connect`.
+
+    Raises Unsupported if CUDA cannot be used, and InvalidArgument.
+    """
+    topology, found = Topology(), []
+    for index in range(cuda_driver.gpu_count()):
+        address = cuda_driver.pci_address(index)
+        ports = next(iter(ranked_ports(rdma_device, address, topology)), [])
+        reason = str(topology.distance(address, ports[0][0])) if ports else ""
+        if mapped_ports(rdma_device, address, topology):
+            reason = f"mapped, {reason}"
+        found.append(GpuPorts(index, address, topology.numa_node_of(index), ports, reason))
+    return found
 
 
 def check_library() -> None:

@@ -20,7 +20,7 @@ from ops.soft_roce.build_once import build_once, digest_of, remove
 from ops.soft_roce.fault import RigError, run
 from ops.soft_roce.packages import DEBIAN_MODULES
 from ops.soft_roce.shared_libraries import LIBRARIES, copy_shared_libraries, needed_libraries
-from tests.support import host_kernel
+from tests.support.cuda import library as simulated_cuda
 
 ROOT = Path(__file__).resolve().parents[2]
 NATIVE = "holdfast-native"
@@ -87,7 +87,7 @@ def project_image(cache: Path, say: Callable[[str], None]) -> Path:
     sources |= {ROOT / path: path for path in ("ops/soft_roce", "tests", "bench")}
     native = metadata.distribution(NATIVE)
     inputs = [native.read_text("RECORD") or "", digest_of(nic_limits.SOURCE)]
-    inputs += map(digest_of, (host_kernel.SOURCE, host_kernel.HARNESS))
+    inputs += map(digest_of, simulated_cuda.SOURCES)
     for source, target in sources.items():
         inputs += [f"{target} {digest_of(path)}" for path in sorted(source.rglob("*.py"))]
 
@@ -100,7 +100,7 @@ def project_image(cache: Path, say: Callable[[str], None]) -> Path:
         _copy_distribution(native, root)
         for nic in nic_limits.NICS:
             nic_limits.compile_library(nic, root / "ops" / "soft_roce")
-        host_kernel.compile_library(root / "tests" / "support")
+        simulated_cuda.compile_library(root / "tests" / "support" / "cuda")
         _pack(root, image)
 
     return build_once(cache / "project.ext4", inputs, build)

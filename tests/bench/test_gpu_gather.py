@@ -7,11 +7,11 @@ import sys
 import pytest
 
 from bench import gpu_gather
-from tests.support.host_cupy import HostCupy
+from tests.support.cuda.simulated_cupy import SimulatedCupy
 
 
 def test_each_length_of_runs_has_a_figure(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "cupy", HostCupy())
+    monkeypatch.setitem(sys.modules, "cupy", SimulatedCupy().module)
     found = gpu_gather.measure(pairs=1, sample_bytes=1 << 20, copy_bytes=16 << 20)
     assert [figure.name for figure in found] == [
         "gpu_gather_vs_memcpy_16kib",

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from holdfast._rdma import RdmaDriver, device, driver, verbs
+from holdfast._rdma import RdmaDriver, device, driver, port_chooser, verbs
 from holdfast._rdma.queue_pair import ack_timeout_for
 
 FLUSHED = 5
@@ -70,7 +70,7 @@ class Link(Event):
 
     def open_pair(self) -> int:
         """Has queue pair 1 made; answers its device's number."""
-        self.give(("open", 1, "10.0.0.1"))
+        self.give(("open", 1, ("10.0.0.1", "10.0.0.2", False)))
         word, _pair, number, _own = self.next_word()
         assert word == "opened"
         return int(number)
@@ -107,8 +107,9 @@ class Card(Event):
 class Pair:
     """A queue pair with one receive."""
 
-    def __init__(self, _verbs: object, device: Card, _port: object) -> None:
+    def __init__(self, _verbs: object, device: Card, port: object) -> None:
         self.device = device
+        self.port = port
         self.number = QUEUE_PAIR
         self.posted = 1
         self.done: SimpleQueue[str] = SimpleQueue()
@@ -139,7 +140,7 @@ def drivers(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], tuple[Link
 
     def make() -> tuple[Link, RdmaDriver]:
         nothing: Any = None
-        new = RdmaDriver(nothing, nothing, PATIENCE_S)
+        new = RdmaDriver(nothing, nothing, PATIENCE_S, port_chooser.PortChooser())
         link: Any = new._link
         made.append((link, new))
         return made[-1]
@@ -147,7 +148,7 @@ def drivers(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], tuple[Link
     monkeypatch.setattr(driver, "RdmaLink", Link)
     monkeypatch.setattr(driver, "Device", Card)
     monkeypatch.setattr(driver, "QueuePair", Pair)
-    monkeypatch.setattr(driver, "rdma_ports", lambda *_: [("card0", 1, 0, bytes(16))])
+    monkeypatch.setattr(port_chooser, "rdma_ports", lambda *_: [("card0", 1, 0, bytes(16))])
     yield make
     for link, each in made:
         link.over = True
@@ -223,7 +224,7 @@ def test_a_device_that_was_reset_is_opened_anew(
     assert link.next_word() == ("failed", 1, "card0 has failed: the device was reset or removed")
     link.give(("close", 1))
     assert link.next_word() == ("closed", 1)
-    link.give(("open", 2, "10.0.0.1"))
+    link.give(("open", 2, ("10.0.0.1", "10.0.0.2", False)))
     assert link.next_word()[:3] == ("opened", 2, number + 1)
 
 

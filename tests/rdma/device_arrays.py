@@ -14,6 +14,7 @@ import pytest
 
 import holdfast
 from holdfast import Gpu, Region, Status
+from holdfast._gpu.cuda_device import CudaStream
 from holdfast._rdma import device as rdma_device
 from holdfast.rdma import open_loopback, usable_ports
 from holdfast_native import crc32c
@@ -21,7 +22,7 @@ from ops.soft_roce.cluster import RigCluster, serving_cluster
 from ops.soft_roce.device import RdmaDevice
 from ops.soft_roce.waiting import wait_for
 from tests.rdma.blocks_over_rdma import LIMIT_S, contents, keys, over_rdma
-from tests.support.host_cupy import HostCupy
+from tests.support.cuda.simulated_cupy import SimulatedCupy
 
 BLOCK_BYTES = 40_000
 COUNT = 8
@@ -29,8 +30,8 @@ VALUES = contents(36, COUNT, BLOCK_BYTES)
 
 
 @contextlib.contextmanager
-def stand_in() -> Iterator[HostCupy]:
-    with HostCupy().installed() as cupy, Gpu.shared(0), cupy.cuda.Stream(non_blocking=True):
+def stand_in() -> Iterator[SimulatedCupy]:
+    with SimulatedCupy().installed() as cupy, Gpu.shared(0), cupy.cuda.Stream(non_blocking=True):
         yield cupy
 
 
@@ -88,11 +89,11 @@ def scenario_rdma_device_arrays_in_files(device: RdmaDevice) -> None:
 def scenario_rdma_device_addresses(cluster: RigCluster) -> None:
     """Gets into `Region.on_device` are verified: by a kernel, or by the NIC without CuPy."""
     names, checksums = keys("addresses", COUNT), [crc32c(block) for block in VALUES]
-    for cupy in (HostCupy(), None):
+    for cupy in (SimulatedCupy(), None):
         memory = VALUES.copy()
         owner = cupy.adopt(memory) if cupy else memory
         with (
-            mock.patch.dict(sys.modules, cupy=cupy),
+            mock.patch.dict(sys.modules, cupy=cupy and cupy.module),
             over_rdma(cluster) as connected,
             Region.on_device(memory.ctypes.data, memory.nbytes, owner, LIMIT_S) as region,
         ):
@@ -117,18 +118,20 @@ def scenario_rdma_device_addresses(cluster: RigCluster) -> None:
 
 def scenario_rdma_device_reach(device: RdmaDevice) -> None:
     """The test of GPUDirect passes, and fails with the cause where it should."""
-    with HostCupy().installed() as cupy:
+    with SimulatedCupy().installed() as cupy:
 
         def check() -> str:
             with Gpu(staging_bytes=1 << 20) as gpu:
                 return gpu.check_direct(device.name)
 
         assert check() == "nvidia-peermem"
-        cupy.cuda.runtime.memcpyAsync = lambda *_: None
+        cupy.ignores_copies = True
         with pytest.raises(holdfast.Unsupported, match=r"read different bytes.*IOMMU"):
             check()
-        cupy.cuda.alloc = lambda _nbytes: mock.Mock(ptr=4096)
-        with pytest.raises(holdfast.Unsupported, match=r"dma-buf: .*nvidia-peermem: .*not loaded"):
+        with (
+            mock.patch.object(CudaStream, "allocate", return_value=mock.Mock(ptr=4096)),
+            pytest.raises(holdfast.Unsupported, match=r"dma-buf: .*nvidia-peermem: .*not loaded"),
+        ):
             check()
 
 

@@ -25,18 +25,16 @@ _LIBRARY = "libpaged_copy.so"
 @cache
 def _library() -> ctypes.CDLL:
     # PyDLL keeps the interpreter's lock: the harness has one set of thread indices.
-    if (prebuilt := HARNESS.with_name(_LIBRARY)).exists():  # The rig's guests have no compiler.
-        return ctypes.PyDLL(str(prebuilt))
     with TemporaryDirectory() as folder:
-        return ctypes.PyDLL(str(compile_library(Path(folder))))
+        return ctypes.PyDLL(str(_compile(Path(folder))))
 
 
-def compile_library(folder: Path) -> Path:
+def _compile(folder: Path) -> Path:
     """Builds the kernels into `folder` and returns the library's path."""
     built = folder / _LIBRARY
     subprocess.run(
         [
-            *_compiler(),
+            *compiler(),
             *("-std=c++14", "-O1", "-shared", "-fPIC"),
             *("-Wall", "-Wextra", "-Werror", "-Wno-unknown-pragmas"),
             *(f'-DKERNEL="{SOURCE}"', "-o", str(built), str(HARNESS)),
@@ -47,11 +45,10 @@ def compile_library(folder: Path) -> Path:
     return built
 
 
-def _compiler() -> list[str]:
+def compiler() -> list[str]:
     """This machine's, or the one that `make` installs where there is none."""
     found = next((path for name in _COMPILERS if (path := shutil.which(name))), None)
-    # Nothing of the C++ library is used, which it would first have to build.
-    return [found] if found else [sys.executable, "-m", "ziglang", "c++", "-nostdlib++"]
+    return [found] if found else [sys.executable, "-m", "ziglang", "c++"]
 
 
 def launch(grid: int, block: int, arguments: tuple[Any, ...]) -> None:
@@ -75,12 +72,3 @@ def launch(grid: int, block: int, arguments: tuple[Any, ...]) -> None:
         int(into_pages),
     )
     assert aligned, "a GPU refuses words that are not aligned"
-
-
-def launch_sum(grid: int, block: int, arguments: tuple[Any, ...]) -> None:
-    """The same for the kernel that sums."""
-    assert all(it.dtype == np.uint32 and it.flags.c_contiguous for it in arguments[4:])
-    plain = [
-        int(it) if isinstance(it, np.int32) else ctypes.c_void_p(it.ctypes.data) for it in arguments
-    ]
-    _library().run_sum(grid, block, *plain)

@@ -1,9 +1,15 @@
-"""A GPU's kernels, streams and events, through CuPy."""
+"""A GPU's kernels, streams and events, through CuPy.
+
+Every call of CUDA is made inside `on_gpu`, and names its stream. CuPy's arrays, streams and events
+are not used: they depend on the thread's current stream, which CuPy does not always restore, and
+they call CUDA on whichever thread drops them.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import os
+import weakref
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache, lru_cache
@@ -18,7 +24,7 @@ from holdfast._gpu import crc_tables
 from holdfast._gpu.tiles import Layout, tiled_bytes, tiles_of
 from holdfast._memory import cuda_driver
 from holdfast._memory.device_arrays import order_behind
-from holdfast.errors import Unavailable, Unsupported
+from holdfast.errors import ForkedError, InvalidArgument, Unavailable, Unsupported
 from holdfast_native import crc32c
 
 BLOCKS_MAX = 256
@@ -38,7 +44,12 @@ _INFER_DIRECTION = 4
 """cudaMemcpyDefault."""
 _WRITES_ORDERING = 118
 """cudaDevAttrGPUDirectRDMAWritesOrdering."""
-_LAYOUTS_MAX = 256
+_NON_BLOCKING = 1
+"""cudaStreamNonBlocking."""
+_SLEEPING_WITHOUT_TIMING = 3
+"""cudaEventBlockingSync and cudaEventDisableTiming."""
+_INITIALIZATION_ERROR = 3
+_LAYOUTS_MAX = 1_024
 """Layouts whose tables one stream keeps on the GPU."""
 
 Numbers = Sequence[int] | npt.NDArray[np.int64]
@@ -54,68 +65,87 @@ class Slots:
     numbers: Numbers
 
 
+class Mark:
+    """A position in a stream."""
+
+    def __init__(self, device: CudaDevice, stream: int) -> None:
+        """Marks the work that `stream` has been given so far. The GPU must be the current one."""
+        self._device = device
+        runtime, spare = device.cupy.cuda.runtime, device.spare_events
+        try:
+            self.event = spare.pop()
+        except IndexError:
+            self.event = runtime.eventCreateWithFlags(_SLEEPING_WITHOUT_TIMING)
+        weakref.finalize(self, spare.append, self.event)
+        runtime.eventRecord(self.event, stream)
+
+    @property
+    def done(self) -> bool:
+        """Whether that work has ended. On a GPU that has failed, it never does."""
+        with contextlib.suppress(Unsupported), self._device.current():
+            return bool(self._device.cupy.cuda.runtime.eventQuery(self.event) == 0)
+        return False
+
+
 class CudaDevice:
     """One GPU. A caller's stream is only ever given events to record."""
 
     def __init__(self, cupy: Any, index: int) -> None:
         self.cupy = cupy
         self.index = index
-        try:
-            with self.current():
+        self.spare_events: list[int] = []
+        with self.current():
+            try:
+                _load_compiler()
                 module = cupy.RawModule(code=_SOURCE.read_text(), options=("--std=c++14",))
                 self.copy_kernel = module.get_function("paged_copy")
                 self.checksum_kernel = module.get_function("paged_sum")
+                # Not the program's pool, whose free memory its streams may still use.
+                self.pool = cupy.cuda.MemoryPool()
                 self.control = CudaStream(self)
                 """For the work that callers' threads wait for."""
-        except Exception as error:  # The compiler, driver, runtime and loader each have their own.
-            raise Unsupported(
-                f"CuPy failed to prepare the copy kernel for GPU {index}: {error}"
-            ) from error
+            except Exception as error:  # The compiler, driver and runtime each have their own.
+                raise Unsupported(
+                    f"CuPy failed to prepare the copy kernel for GPU {index}: {error}"
+                ) from error
 
-    def current(self) -> Any:
-        """Returns a context in which this is the thread's current GPU."""
-        return self.cupy.cuda.Device(self.index)
+    def current(self) -> contextlib.AbstractContextManager[None]:
+        """See `on_gpu`."""
+        return on_gpu(self.cupy, self.index)
 
-    def bind_thread(self) -> None:
-        """Makes this the GPU of one of Holdfast's own threads. A thread begins on GPU 0, where its
-        CUDA calls would create a context of some hundred megabytes."""
-        with contextlib.suppress(self.cupy.cuda.runtime.CUDARuntimeError):  # Later calls report it.
-            self.current().use()
-
-    def mark(self, arrays: Iterable[Any] = (), stream: int | None = None) -> Any:
-        """Returns an event behind the work so far in `stream`, or else in the arrays' streams."""
+    def mark(self, arrays: Iterable[Any] = (), stream: int | None = None) -> Mark:
+        """Returns a mark behind the work so far in `stream`, or else in the arrays' streams."""
+        runtime = self.cupy.cuda.runtime
         try:
-            return self._mark(arrays, stream)
-        except self.cupy.cuda.runtime.CUDARuntimeError as error:
+            with self.current():
+                if stream is not None:
+                    return self._mark_callers(stream)
+                # A new stream, so that this call does not wait for the streams of other calls.
+                with temporary_stream(self.cupy) as joined:
+                    for other in {order_behind(array, joined) for array in arrays}:
+                        if other is not None:
+                            mark = self._mark_callers(other)
+                            runtime.streamWaitEvent(joined, mark.event)
+                    return self._mark_callers(joined)
+        except runtime.CUDARuntimeError as error:
             raise Unavailable(
                 f"failed to record an event in the caller's stream on GPU {self.index}: {error}"
             ) from error
 
-    def _mark(self, arrays: Iterable[Any], stream: int | None) -> Any:
-        cuda = self.cupy.cuda
-        with self.current():
-            event = self.event()
-            if stream is not None:
-                cuda.runtime.eventRecord(event.ptr, stream)
-                return event
-            # A new stream, so that this call does not wait for the streams of other calls.
-            joined = cuda.Stream(non_blocking=True)
-            for other in {order_behind(array, joined.ptr) for array in arrays} - {None}:
-                joined.wait_event(self._mark((), other))
-            event.record(joined)
-        return event
-
-    def event(self) -> Any:
-        """Returns an event for which a waiting thread sleeps."""
-        return self.cupy.cuda.Event(block=True, disable_timing=True)
+    def _mark_callers(self, stream: int) -> Mark:
+        if self.cupy.cuda.runtime.streamIsCapturing(stream):
+            raise InvalidArgument(
+                "the array's stream is being captured into a CUDA graph, and a get or put cannot "
+                "be part of one: make the call before or after the capture"
+            )
+        return Mark(self, stream)
 
     def flush_remote_writes(self) -> None:
         """Makes what NICs have written visible to kernels, unless the GPU does that itself."""
-        with self.current() as current:
+        with self.current():
             ordering = self.cupy.cuda.runtime.deviceGetAttribute(_WRITES_ORDERING, self.index)
             if ordering < cuda_driver.FLUSH_TO_OWNER:
-                current.use()  # The driver needs a context, which a new thread lacks.
-                cuda_driver.flush_remote_writes()
+                cuda_driver.flush_remote_writes(self.index)
 
     def pin(self, address: int, nbytes: int) -> int:
         """Pins host memory and returns the address at which kernels find it."""
@@ -142,75 +172,84 @@ class CudaStream:
 
     def __init__(self, device: CudaDevice) -> None:
         self.device = device
+        self._runtime = device.cupy.cuda.runtime
         self._lock = Lock()
         self._tiles = lru_cache(_LAYOUTS_MAX)(self._upload_tiles)
         self._factors = lru_cache(_LAYOUTS_MAX)(self._upload_factors)
         with device.current():
-            self._stream = device.cupy.cuda.Stream(non_blocking=True)
-        self.ptr: int = self._stream.ptr
+            self.ptr: int = self._runtime.streamCreateWithFlags(_NON_BLOCKING)
         with self._completed():
-            self._steps = device.cupy.asarray(crc_tables.steps())
-            self._checksums = device.cupy.empty(BLOCKS_MAX, np.uint32)
+            self._steps = self._upload(crc_tables.steps())
+            self._checksums = device.pool.malloc(4 * BLOCKS_MAX)
 
     def copy(self, layout: Layout, blocks: Numbers, slots: Slots, *, into_pages: bool) -> None:
         """Copies up to BLOCKS_MAX blocks between their pages and one slot each."""
         with self._completed():
-            arguments = (
+            self._launch(
+                self.device.copy_kernel,
                 *self._blocks(layout, blocks, slots.numbers),
                 np.int64(slots.address),
                 np.int64(slots.slot_bytes),
                 np.int32(into_pages),
             )
-            self.device.copy_kernel((_THREAD_BLOCKS,), (_THREADS,), arguments)
 
     def checksums(self, layout: Layout, blocks: Numbers) -> list[int]:
         """Returns the CRC-32C of up to BLOCKS_MAX blocks, including all that NICs have written."""
-        device = self.device
-        device.flush_remote_writes()
+        self.device.flush_remote_writes()
         with self._completed():
             factors, checksum_of_zeros = self._factors(layout)
-            self._checksums.fill(np.uint32(checksum_of_zeros))
-            arguments = (*self._blocks(layout, blocks, ()), self._steps, factors, self._checksums)
-            device.checksum_kernel((_THREAD_BLOCKS,), (_THREADS,), arguments)
-            self._synchronize()  # `asnumpy` would spin instead.
-            found: list[int] = device.cupy.asnumpy(self._checksums)[: len(blocks)].tolist()
-        return found
+            found = np.full(len(blocks), checksum_of_zeros, np.uint32)
+            self._copy_bytes(self._checksums.ptr, found.ctypes.data, found.nbytes)
+            tables = (np.int64(it.ptr) for it in (self._steps, factors, self._checksums))
+            self._launch(self.device.checksum_kernel, *self._blocks(layout, blocks, ()), *tables)
+            self._synchronize()  # The copy would spin instead.
+            self._copy_bytes(found.ctypes.data, self._checksums.ptr, found.nbytes)
+        return list(found.tolist())
 
     def allocate(self, nbytes: int) -> Any:
-        """Returns memory for this stream. CuPy's pool hands out memory that the current stream's
-        earlier work may still use, so that must not be a caller's."""
-        with self._completed():
-            return self.device.cupy.cuda.alloc(nbytes)
+        """Returns GPU memory that no stream uses. Its `ptr` is valid while it is referenced."""
+        with self.device.current():
+            return self.device.pool.malloc(nbytes)
 
     def read(self, address: int, nbytes: int) -> bytes:
         """Returns bytes of the GPU's memory."""
         found = np.empty(nbytes, np.uint8)
-        self._copy_bytes(found.ctypes.data, address, nbytes)
+        with self._completed():
+            self._copy_bytes(found.ctypes.data, address, nbytes)
         return found.tobytes()
 
     def write(self, address: int, data: bytes | memoryview) -> None:
         """Writes bytes to the GPU's memory."""
         source = np.frombuffer(data, np.uint8)
-        self._copy_bytes(address, source.ctypes.data, len(source))
-
-    def _copy_bytes(self, target: int, source: int, nbytes: int) -> None:
         with self._completed():
-            runtime = self.device.cupy.cuda.runtime
-            runtime.memcpyAsync(target, source, nbytes, _INFER_DIRECTION, self.ptr)
+            self._copy_bytes(address, source.ctypes.data, len(source))
+
+    def close(self) -> None:
+        """Releases the stream and its tables."""
+        self._tiles.cache_clear()
+        self._factors.cache_clear()
+        with self.device.current():
+            self._runtime.streamDestroy(self.ptr)
 
     @contextlib.contextmanager
     def _completed(self) -> Iterator[None]:
-        """Makes this the current stream, and waits at the end for what it was given."""
-        with self._lock, self.device.current(), self._stream:
+        """Waits at the end for the work that the stream was given."""
+        with self._lock, self.device.current():
             try:
                 yield
             finally:
                 self._synchronize()
 
     def _synchronize(self) -> None:
-        done = self.device.event()
-        done.record(self._stream)
-        done.synchronize()
+        mark = Mark(self.device, self.ptr)
+        self._runtime.eventSynchronize(mark.event)
+
+    def _launch(self, kernel: Any, *arguments: Any) -> None:
+        kernel((_THREAD_BLOCKS,), (_THREADS,), arguments, stream=self)
+
+    def _copy_bytes(self, target: int, source: int, nbytes: int) -> None:
+        """CUDA has read or written pageable memory by the time that this returns."""
+        self._runtime.memcpyAsync(target, source, nbytes, _INFER_DIRECTION, self.ptr)
 
     def _blocks(self, layout: Layout, blocks: Numbers, slots: Numbers) -> tuple[Any, ...]:
         """Returns the first four arguments of both kernels."""
@@ -218,28 +257,79 @@ class CudaStream:
         moves["block"][0, : len(blocks)] = blocks
         moves["slot"][0, : len(slots)] = slots
         table, count = self._tiles(layout)
-        return table, np.int32(count), moves, np.int32(len(blocks))
+        return np.int64(table.ptr), np.int32(count), moves, np.int32(len(blocks))
+
+    def _upload(self, values: npt.NDArray[Any]) -> Any:
+        values = np.ascontiguousarray(values)
+        memory = self.device.pool.malloc(values.nbytes)
+        self._copy_bytes(memory.ptr, values.ctypes.data, values.nbytes)
+        return memory
 
     def _upload_tiles(self, layout: Layout) -> tuple[Any, int]:
         tiles = tiles_of(layout)
-        return self.device.cupy.asarray(tiles.view(np.int64)), len(tiles)
+        return self._upload(tiles), len(tiles)
 
     def _upload_factors(self, layout: Layout) -> tuple[Any, int]:
         tiles = tiles_of(layout)
-        factors = self.device.cupy.asarray(crc_tables.factors(tiles))
-        return factors, crc32c(bytes(tiled_bytes(tiles)))
+        return self._upload(crc_tables.factors(tiles)), crc32c(bytes(tiled_bytes(tiles)))
+
+
+@contextlib.contextmanager
+def on_gpu(cupy: Any, index: int | None) -> Iterator[None]:
+    """Prepares this thread for calls of CUDA on a GPU, and then leaves it as it was.
+
+    index: None keeps the current GPU. Raises ForkedError or Unsupported if CUDA cannot be used.
+    """
+    runtime = cupy.cuda.runtime
+    try:
+        current = runtime.getDevice()
+    except runtime.CUDARuntimeError as error:
+        if error.status == _INITIALIZATION_ERROR:
+            raise ForkedError(
+                f"CUDA cannot be used ({error}), as happens in a child that was forked after CUDA "
+                'had started: start processes with the method "spawn"'
+            ) from error
+        raise Unsupported(f"CUDA cannot be used: {error}") from error
+    with cuda_driver.relaxed_capture_mode():
+        if index is None or index == current:
+            yield
+            return
+        if index >= (count := runtime.getDeviceCount()):
+            raise Unsupported(f"there is no GPU {index}: this process sees {count}")
+        with cuda_driver.primary_context(index):
+            yield
+
+
+@contextlib.contextmanager
+def temporary_stream(cupy: Any) -> Iterator[int]:
+    """Yields a new stream of the current GPU. Its work goes on after the end."""
+    stream = cupy.cuda.runtime.streamCreateWithFlags(_NON_BLOCKING)
+    try:
+        yield stream
+    finally:
+        cupy.cuda.runtime.streamDestroy(stream)
 
 
 def cuda_device(index: int) -> CudaDevice:
-    """Returns the GPU with this number. Raises Unsupported, with what to do."""
+    """Returns the GPU with this number. Raises ForkedError, or Unsupported with what to do."""
     return _opened(load_cupy(), index, os.getpid())
 
 
-def locate(cupy: Any, address: int) -> tuple[int, int]:
-    """Returns the GPU that an address belongs to and its `cudaMemoryType`. Raises Unsupported."""
+def locate(cupy: Any, address: int, index: int | None = None) -> tuple[int, int]:
+    """Returns the GPU that an address belongs to and its `cudaMemoryType`. Raises Unsupported.
+
+    index: the GPU that it is said to be on.
+    """
+    if index is None:
+        with on_gpu(cupy, None):
+            try:
+                index = cuda_driver.gpu_of(address)
+            except Unsupported:
+                return 0, UNREGISTERED_MEMORY
     runtime = cupy.cuda.runtime
     try:
-        attributes = runtime.pointerGetAttributes(address)
+        with on_gpu(cupy, index):
+            attributes = runtime.pointerGetAttributes(address)
     except runtime.CUDARuntimeError as error:
         raise Unsupported(f"CUDA failed to look up the address {address:#x}: {error}") from error
     return attributes.device, attributes.type
@@ -251,13 +341,21 @@ def _opened(cupy: Any, index: int, _process: int) -> CudaDevice:
     return CudaDevice(cupy, index)
 
 
+def _load_compiler() -> None:
+    """CuPy 13 finds NVRTC in a wheel only once it is loaded. If this fails, CuPy says why."""
+    with contextlib.suppress(ImportError, RuntimeError):
+        from cuda.pathfinder import load_nvidia_dynamic_lib
+
+        load_nvidia_dynamic_lib("nvrtc")
+
+
 def load_cupy() -> Any:
     """Returns CuPy. Raises Unsupported, with what to install."""
     try:
         import cupy
     except ImportError as error:
         raise Unsupported(
-            "GPU memory requires CuPy: install cupy-cuda13x (cupy-cuda12x for CUDA 12) "
-            f"into this environment ({error})"
+            "GPU memory requires CuPy: install cupy-cuda13x (cupy-cuda12x for CUDA 12) into this "
+            f"environment, best through Holdfast's extra cuda13 or cuda12 ({error})"
         ) from error
     return cupy

@@ -12,33 +12,31 @@ from holdfast._gpu.cuda_device import (
     DEVICE_MEMORY,
     INDEX_MAX,
     UNREGISTERED_MEMORY,
-    CudaDevice,
     CudaStream,
     cuda_device,
     load_cupy,
     locate,
+    on_gpu,
+    temporary_stream,
 )
+from holdfast._gpu.direct_probe import DirectReach, probe_gpu_direct
 from holdfast._gpu.piece import DirectPath, Route
 from holdfast._gpu.staging import CLOSE_S, Staging
 from holdfast._gpu.transfer import Request, Transfer
 from holdfast._gpu.transfer_queue import TransferQueue
-from holdfast._memory.device_arrays import cuda_index, device_tensor
+from holdfast._memory.device_arrays import LEGACY_STREAM, cuda_index, device_tensor
 from holdfast._memory.dlpack import Tensor
 from holdfast._memory.region import Region
 from holdfast._memory.segments import DeviceSegments
-from holdfast._rdma.loopback import Loopback, loopback, usable_ports
-from holdfast._rdma.verbs import load_verbs
-from holdfast.errors import Closed, InvalidArgument, Unsupported
+from holdfast._rdma.driver import RdmaDriver
+from holdfast._rdma.port_map import all_ports_of
+from holdfast.errors import Closed, ForkedError, InvalidArgument, Unsupported
 from holdfast_kvstore.checks import check_deadline, check_integer
 from holdfast_native import Region as NativeRegion
 
 _LOG = logging.getLogger("holdfast")
 _shared: dict[int, Gpu] = {}
 _shared_lock = Lock()
-_SCRATCH_BYTES = 2 << 20
-"""A whole page of the GPU."""
-_PROBE_BYTES = 4096
-_BLOCKED = "check that the IOMMU and PCIe ACS allow peer-to-peer traffic"
 
 
 def _forget_shared_in_child() -> None:
@@ -67,6 +65,7 @@ class Gpu:
 
     Raises:
         Unsupported: CuPy or the GPU is missing, or the staging memory cannot be pinned.
+        ForkedError: This process was forked after CUDA had started.
     """
 
     def __init__(
@@ -85,8 +84,9 @@ class Gpu:
         self._device = cuda_device(index)
         self._direct = direct
         self._stream_wait_s = stream_wait_s
-        self._probes: dict[str, str | Unsupported] = {}
-        """By `rdma_device`: the mechanism of registration, or why there is none."""
+        self._probes: dict[str, DirectReach] = {}
+        """By the choice of ports."""
+        self._process = os.getpid()
         self._probe_lock = Lock()
         self._is_closed = False
         path = DirectPath()
@@ -129,22 +129,22 @@ class Gpu:
     def check_direct(self, rdma_device: str = "") -> str:
         """Tests GPUDirect RDMA once, and returns its mechanism: "dma-buf" or "nvidia-peermem".
 
+        A port that fails is named in a warning, and is not used for this GPU's memory.
+
         Args:
             rdma_device: The ports to test, as for `connect`. The default is all of them.
 
         Raises:
-            Unsupported: It does not work, so blocks are staged. The message has the cause.
+            Unsupported: It works on no port, so blocks are staged. The message has the cause.
         """
-        with self._probe_lock:
-            if rdma_device not in self._probes:
-                try:
-                    self._probes[rdma_device] = probe_gpu_direct(self._device, rdma_device)
-                except Unsupported as error:
-                    self._probes[rdma_device] = error
-        found = self._probes[rdma_device]
-        if isinstance(found, Unsupported):
-            raise Unsupported(str(found))
-        return found
+        reach = self._reach(all_ports_of(rdma_device))
+        if not reach.mechanism:
+            raise Unsupported(reach.cause)
+        return reach.mechanism
+
+    def direct_failures(self, rdma_device: str = "") -> dict[str, str]:
+        """Returns the RDMA devices that failed the test of `check_direct`, each with the cause."""
+        return dict(self._reach(all_ports_of(rdma_device)).failures)
 
     def stats(self) -> dict[str, int]:
         """Returns how many blocks were moved so far: `direct_blocks` and `staged_blocks`."""
@@ -157,17 +157,39 @@ class Gpu:
         """Cancels the calls in flight and releases the staging memory. Its regions become
         unusable. Closing twice has no effect."""
         self._is_closed = True
-        self._resources.close()
+        if os.getpid() == self._process:  # A forked child has neither the threads nor CUDA.
+            self._resources.close()
 
-    def _goes_direct(self, rdma_device: str) -> bool:
-        if self._direct and rdma_device not in self._probes:
-            try:
-                self.check_direct(rdma_device)
-            except Unsupported as error:
-                _LOG.warning("GPU memory is staged through host memory: %s", error)
-        return self._direct and isinstance(self._probes[rdma_device], str)
+    def _check_process(self) -> None:
+        if os.getpid() != self._process:
+            raise ForkedError(
+                f"this GPU memory was registered by process {self._process}, and CUDA cannot be "
+                'used in its forked child: start processes with the method "spawn"'
+            )
+
+    def _reach(self, choice: str) -> DirectReach:
+        self._check_process()
+        with self._probe_lock:
+            if choice not in self._probes:
+                reach = self._probes[choice] = probe_gpu_direct(self._device, choice)
+                if reach.mechanism and reach.failures:
+                    _LOG.warning("GPUDirect uses only some ports: %s", reach.cause)
+            return self._probes[choice]
+
+    def _goes_direct(self, rdma: RdmaDriver) -> bool:
+        if not self._direct:
+            return False
+        reach = self._probes.get(rdma.choice)
+        if reach is None:
+            reach = self._reach(rdma.choice)
+            if not reach.mechanism:
+                _LOG.warning("GPU memory is staged through host memory: %s", reach.cause)
+        if reach.mechanism and reach.failures:
+            rdma.keep_from_gpu(self.index, reach.failures)
+        return bool(reach.mechanism)
 
     def _start(self, request: Request) -> tuple[TransferQueue, Transfer]:
+        self._check_process()
         segments = request.segments
         queue = self._puts if request.is_put else self._gets
         piece_blocks = queue.staging.piece_blocks(segments.block_bytes)
@@ -203,10 +225,10 @@ class ArrayRegion(Region):
         self.gpu = gpu
         self.may_go_direct = False
 
-    def rdma_regions(self, rdma_device: str) -> list[Region]:
+    def rdma_regions(self, rdma: RdmaDriver) -> list[Region]:
         """Returns the memory that NICs access when this region's blocks are moved."""
         staging = [self.gpu._gets.staging.region, self.gpu._puts.staging.region]
-        is_direct = self.may_go_direct and self.gpu._goes_direct(rdma_device)
+        is_direct = self.may_go_direct and self.gpu._goes_direct(rdma)
         return [*staging, self] if is_direct else staging
 
 
@@ -218,14 +240,15 @@ def register_array(
     A transient region serves one call, which is not worth a registration with the NICs.
     """
     cupy = gpu._device.cupy if gpu else load_cupy()
-    # PyTorch exports a tensor only while its GPU is the current one.
     named = cuda_index(array)
-    with contextlib.nullcontext() if named is None else cupy.cuda.Device(named):
-        unused = cupy.cuda.Stream(non_blocking=True)
-        tensor = device_tensor(array, unused.ptr)
+    if named is None:
+        tensor = device_tensor(array, LEGACY_STREAM)  # It is not exported through DLPack.
+    else:
+        with on_gpu(cupy, named), temporary_stream(cupy) as unused:
+            tensor = device_tensor(array, unused)
     index, kind = gpu.index if gpu else named or 0, DEVICE_MEMORY
     if tensor.nbytes:  # An empty array has no address.
-        index, kind = locate(cupy, tensor.address)
+        index, kind = locate(cupy, tensor.address, named)
     if kind == UNREGISTERED_MEMORY:
         raise InvalidArgument(f"the address {tensor.address:#x} of the array is not GPU memory")
     gpu = gpu or Gpu.shared(index)
@@ -247,39 +270,3 @@ def array_regions(segments: DeviceSegments) -> list[ArrayRegion]:
             "were registered with the same Gpu object"
         )
     return regions
-
-
-def probe_gpu_direct(device: CudaDevice, rdma_device: str) -> str:
-    """Has every port that `rdma_device` selects read and write scratch memory on the GPU. That a
-    NIC registers memory does not mean that the bus lets it get there.
-
-    Returns how the memory was registered. Raises Unsupported with the cause.
-    """
-    mechanisms = set()
-    for port in usable_ports(rdma_device):
-        try:
-            scratch = device.control.allocate(_SCRATCH_BYTES)
-            with loopback(load_verbs(), port) as pair:
-                mechanisms.add(_probe(pair, device, scratch.ptr))
-        except Exception as error:  # pyverbs and CuPy each have errors of their own.
-            raise Unsupported(
-                f"{port[0]} cannot access the memory of GPU {device.index} ({error}): see "
-                "GPUDirect in docs/operations/rdma.md"
-            ) from error
-    return " and ".join(sorted(mechanisms))
-
-
-def _probe(pair: Loopback, device: CudaDevice, address: int) -> str:
-    first, second = os.urandom(_PROBE_BYTES), os.urandom(_PROBE_BYTES)
-    registered, mechanism = pair.device.register_gpu_memory(address, _SCRATCH_BYTES, readonly=False)
-    with contextlib.closing(registered):
-        # Read first: a NIC that gets somewhere else must not write there.
-        device.control.write(address, first)
-        if pair.read(address, registered.rkey, _PROBE_BYTES) != first:
-            raise Unsupported(f"the NIC read different bytes than the GPU holds; {_BLOCKED}")
-        pair.write(address, registered.rkey, second)
-        by_nic = pair.read(address, registered.rkey, _PROBE_BYTES)
-        device.flush_remote_writes()
-        if {by_nic, device.control.read(address, _PROBE_BYTES)} != {second}:
-            raise Unsupported(f"the GPU does not see the NIC's writes; {_BLOCKED}")
-    return mechanism

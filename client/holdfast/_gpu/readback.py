@@ -76,7 +76,7 @@ def _reader_of(region: Region, rdma_device: str) -> _NicReader:
             region._reader = _NicReader(region, rdma_device)
             _LOG.warning(
                 "gets into Region.on_device are verified by reading them back through the NIC, "
-                "which is slow: install CuPy (cupy-cuda13x or cupy-cuda12x)"
+                "which is slow: install the extra cuda13 or cuda12"
             )
         assert isinstance(region._reader, _NicReader)
         return region._reader

@@ -6,6 +6,7 @@ import bisect
 
 from holdfast._gpu.cuda_device import BLOCKS_MAX, CudaDevice
 from holdfast._memory.region import Region
+from holdfast._rdma.topology import Topology
 from holdfast.errors import Unavailable, Unsupported
 
 CLOSE_S = 10.0
@@ -21,7 +22,8 @@ def slot_bytes_of(block_bytes: int) -> int:
 
 
 class Staging:
-    """The memory of one direction, allocated in ranges by first fit. It is not thread-safe."""
+    """The memory of one direction, on the GPU's NUMA node. It is allocated in ranges by first fit,
+    and is not thread-safe."""
 
     def __init__(self, device: CudaDevice, nbytes: int) -> None:
         """Raises Unsupported if the memory cannot be allocated or pinned."""
@@ -31,7 +33,9 @@ class Staging:
         """The start and end of each range in use, in order."""
         try:
             # Allocated, not merely registered, so that data nodes on this host can map it.
-            self.region = Region.allocated(nbytes, 1, CLOSE_S)
+            self.region = Region.allocated(
+                nbytes, 1, CLOSE_S, Topology().numa_node_of(device.index)
+            )
         except Unavailable as error:
             raise Unsupported(f"staging_bytes exceeds the available memory: {error}") from error
         try:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import numpy as np
 import numpy.typing as npt
 
+from holdfast._gpu.cuda_device import Mark
 from holdfast._gpu.tiles import Layout, Runs
 from holdfast._memory.segments import DeviceSegments, GpuReport, Segments
 from holdfast.errors import HoldfastError
@@ -88,8 +89,8 @@ def layout_of(segments: DeviceSegments) -> Layout:
 class Transfer:
     """A call that proceeds in pieces. Until it has ended, its queue's lock guards it."""
 
-    def __init__(self, request: Request, mark: Any, piece_blocks: int) -> None:
-        """mark: an event behind the work that the caller had given the GPU before the call."""
+    def __init__(self, request: Request, mark: Mark, piece_blocks: int) -> None:
+        """mark: behind the work that the caller had given the GPU before the call."""
         self.request = request
         self.layout = layout_of(request.segments)
         self.piece_blocks = piece_blocks
@@ -106,7 +107,7 @@ class Transfer:
         self.staged_blocks = 0
         self.ended = Event()
         self.callbacks: list[Callable[[], object]] = []
-        self._mark = mark
+        self._mark: Mark | None = mark
         self._began_s = time.monotonic()
         self._stalled_since_s: float | None = None
         self._stalled_s = 0.0

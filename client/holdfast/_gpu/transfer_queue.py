@@ -122,11 +122,11 @@ class TransferQueue:
             _LOG.error("a GPU copy did not complete, so its staging memory is not released")
         else:
             self.staging.close()
+            self._route.stream.close()
 
     # ------------------------------------------------------------------------ threads
 
     def _work(self) -> None:
-        self._route.stream.device.bind_thread()
         while (piece := self._runnable.get()) is not None:
             self._advance(piece)
             del piece  # It would keep the caller's memory allocated while this thread is idle.
@@ -146,7 +146,6 @@ class TransferQueue:
                 self._fail(piece, error)
 
     def _watch(self) -> None:
-        self._route.stream.device.bind_thread()
         while not self._is_closed:
             poll_s = STREAM_POLL_S if self._stalled else _DEADLINE_POLL_S
             self._wake_timer.wait(poll_s if self._stalled or self._waiting else None)

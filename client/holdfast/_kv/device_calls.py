@@ -71,7 +71,7 @@ class ArrayCall(Call[R]):
             )
             return self._start_part(some, int(places[0]) if is_put else 0, segments, deadline_s)
 
-        is_direct = self._may_go_direct and rdma is not None and gpu._goes_direct(rdma.choice)
+        is_direct = self._may_go_direct and rdma is not None and gpu._goes_direct(rdma)
         request = Request(self._segments, is_put, is_direct, deadline_ms / 1000, start_call)
         return ArrayPending(*gpu._start(request), self.result_of)
 

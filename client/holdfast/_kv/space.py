@@ -170,7 +170,7 @@ class Space:
             The same region.
         """
         if (rdma := self._session.rdma) is not None:
-            used = region.rdma_regions(rdma.choice) if isinstance(region, ArrayRegion) else [region]
+            used = region.rdma_regions(rdma) if isinstance(region, ArrayRegion) else [region]
             for each in used:
                 rdma.register(each._native, wait=wait)
         return region

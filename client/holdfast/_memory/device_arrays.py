@@ -1,11 +1,15 @@
 """Finds the memory and the stream of an array on a GPU.
 
 The protocols are DLPack and https://numba.readthedocs.io/en/stable/cuda/cuda_array_interface.html
+The arrays of PyTorch and CuPy are read without DLPack. PyTorch exports a tensor only while its GPU
+is current, CuPy's export calls CUDA on the current GPU, and both draw the consumer's stream into a
+graph capture.
 """
 
 from __future__ import annotations
 
 import math
+import sys
 from typing import Any
 
 from holdfast._memory.dlpack import CUDA_DEVICES, Tensor, device_name, export, is_on_device
@@ -19,6 +23,8 @@ def is_device_array(source: Any) -> bool:
     """Returns whether `source` says that its memory is on a GPU."""
     if isinstance(source, (bytes, bytearray, memoryview, str)):
         return False
+    if _is_of_torch(source) or _is_of_cupy(source):
+        return True
     try:
         if hasattr(source, "__dlpack_device__"):
             return is_on_device(source)
@@ -28,7 +34,11 @@ def is_device_array(source: Any) -> bool:
 
 
 def cuda_index(source: Any) -> int | None:
-    """Returns the CUDA device that `source` names through DLPack, if it does."""
+    """Returns the CUDA device that `source` names, if it does."""
+    if _is_of_torch(source):
+        return int(source.device.index)
+    if _is_of_cupy(source):
+        return int(source.device.id)
     if not (is_device_array(source) and hasattr(source, "__dlpack_device__")):
         return None
     kind, index = map(int, source.__dlpack_device__())
@@ -50,14 +60,22 @@ def device_tensor(source: Any, stream: int) -> Tensor:
             f"the array is on {device_name(source)}, but only CUDA devices are supported: copy it "
             "to host memory"
         )
-    return _exported(source, stream) or _from_interface(source)
+    if _is_of_torch(source):
+        return _from_torch(source)
+    exported = None if _is_of_cupy(source) else _exported(source, stream)
+    return exported or _from_interface(source)
 
 
 def order_behind(source: Any, stream: int) -> int | None:
     """Asks the library of a device array to make `stream` wait for its work on the array.
 
-    An array without DLPack cannot do that. Its own stream is returned instead, if it has one.
+    Without DLPack, the array's own stream is returned instead, if it has one. The array's GPU must
+    be the current one.
     """
+    if _is_of_torch(source):
+        return stream_handle(sys.modules["torch"].cuda.current_stream(source.device))
+    if _is_of_cupy(source):
+        return stream_handle(sys.modules["cupy"].cuda.get_current_stream())
     if _exported(source, stream) is not None:
         return None
     interface = source.__cuda_array_interface__
@@ -79,6 +97,39 @@ def stream_handle(stream: Any) -> int:
             "__cuda_stream__, or a cudaStream_t as an integer"
         )
     return handle or LEGACY_STREAM
+
+
+def _is_of_torch(source: Any) -> bool:
+    """A subclass, such as DTensor, may have no memory of its own, so it is left to DLPack."""
+    torch = sys.modules.get("torch")
+    if torch is None or type(source).__module__.partition(".")[0] != "torch":
+        return False
+    is_plain = type(source) in (torch.Tensor, torch.nn.Parameter)
+    return is_plain and bool(source.is_cuda) and torch.version.hip is None
+
+
+def _is_of_cupy(source: Any) -> bool:
+    cupy: Any = sys.modules.get("cupy")
+    return isinstance(source, getattr(cupy, "ndarray", ())) and not cupy.cuda.runtime.is_hip
+
+
+def _from_torch(source: Any) -> Tensor:
+    if source.requires_grad:
+        raise InvalidArgument("the tensor requires gradients: pass tensor.detach()")
+    if source.layout != sys.modules["torch"].strided or source.is_conj() or source.is_neg():
+        raise InvalidArgument(
+            "the tensor is sparse, or a conjugate or negative view: pass a dense copy"
+        )
+    if not source.is_contiguous():
+        raise _not_contiguous(tuple(source.shape), source.stride())
+    return Tensor(source.data_ptr(), source.nbytes, False, (source, source.untyped_storage()))
+
+
+def _not_contiguous(shape: tuple[int, ...], strides: Any) -> InvalidArgument:
+    return InvalidArgument(
+        f"the array of shape {shape} and strides {strides} is not C-contiguous: register the whole "
+        "array that it is a view of, or a contiguous copy"
+    )
 
 
 def _exported(source: Any, stream: int) -> Tensor | None:
@@ -120,8 +171,5 @@ def _from_interface(source: Any) -> Tensor:
         raise InvalidArgument("a masked array cannot be registered: register its data")
     for axis, (length, stride) in enumerate(zip(shape, strides or (), strict=False)):
         if length > 1 and 0 not in shape and stride != item_bytes * math.prod(shape[axis + 1 :]):
-            raise InvalidArgument(
-                f"the array of shape {shape} and strides {strides} is not C-contiguous: register "
-                "the whole array that it is a view of, or a contiguous copy"
-            )
+            raise _not_contiguous(shape, strides)
     return Tensor(address, item_bytes * math.prod(shape), bool(readonly), source)

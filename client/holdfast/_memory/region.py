@@ -116,10 +116,12 @@ class Region:
         return region
 
     @classmethod
-    def allocated(cls, nbytes: int, block_bytes: int, close_s: float) -> Region:
+    def allocated(
+        cls, nbytes: int, block_bytes: int, close_s: float, numa_node: int | None = None
+    ) -> Region:
         """Allocates shared memory without a space. See `Space.allocate`."""
         check_integer("nbytes", nbytes, 1, _INT64_MAX)
-        sealed = SealedMemory(nbytes)
+        sealed = SealedMemory(nbytes, numa_node)
         try:
             native = NativeRegion(sealed.map, descriptor=sealed.descriptor, descriptor_offset=0)
         except NativeError as error:

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import errno
 import fcntl
+import logging
 import mmap
 import os
 import weakref
 
 from holdfast.errors import InvalidArgument, Unavailable
 from holdfast_kvstore.runtime.memory_room import room_for_memory
+from holdfast_kvstore.runtime.numa import prefer_for_range
 
+_LOG = logging.getLogger("holdfast")
 _MADV_POPULATE_WRITE = 23  # Linux 5.14; not named by the standard library
 _POPULATE_BYTES = 64 << 20
 """Populated at a time: `mmap` keeps other threads from running meanwhile."""
@@ -24,7 +28,7 @@ class SealedMemory:
     when its owner exits (F_SEAL_SHRINK; without it a truncation raises SIGBUS there).
     """
 
-    def __init__(self, nbytes: int) -> None:
+    def __init__(self, nbytes: int, numa_node: int | None = None) -> None:
         """Raises InvalidArgument for a size below 1, Unavailable when memory is short."""
         if nbytes < 1:
             raise InvalidArgument(f"cannot allocate {nbytes} bytes: the size must be at least 1")
@@ -36,6 +40,8 @@ class SealedMemory:
             seals = fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SEAL
             fcntl.fcntl(self.descriptor, fcntl.F_ADD_SEALS, seals)
             self.map = mmap.mmap(self.descriptor, nbytes)
+            if numa_node is not None:
+                self._prefer(numa_node)
             self._populate()
         except OSError as error:
             self._close_descriptor()
@@ -43,6 +49,13 @@ class SealedMemory:
                 f"failed to allocate {nbytes} bytes of shared memory ({error.strerror}): free "
                 "memory, or raise the memory limit of this process (`holdfast doctor`)"
             ) from error
+
+    def _prefer(self, numa_node: int) -> None:
+        address = ctypes.addressof(ctypes.c_char.from_buffer(self.map))
+        try:
+            prefer_for_range(address, len(self.map), numa_node)
+        except OSError as error:  # Containers often forbid the call.
+            _LOG.info("memory is not placed on NUMA node %d: %s", numa_node, error)
 
     def _populate(self) -> None:
         with contextlib.suppress(OSError):  # kernels without huge pages for shared memory

@@ -8,18 +8,20 @@ import itertools
 import logging
 import select
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from threading import Condition, Event, Lock, Thread, current_thread
 from typing import Any
 
+from holdfast._memory import cuda_driver
 from holdfast._memory.region import PIN_S
 from holdfast._rdma.device import Device
+from holdfast._rdma.port_chooser import PortChooser, Route
 from holdfast._rdma.queue_pair import COMPLETIONS, SEND_ID, Endpoint, Port, QueuePair
 from holdfast._rdma.searches import Searches
 from holdfast._rdma.verbs import STATUS_FLUSHED, Verbs
 from holdfast.errors import Busy, Unsupported
-from holdfast_native import Client, NativeError, RdmaLink, Region, rdma_ports
+from holdfast_native import Client, NativeError, RdmaLink, Region
 
 _LOOK_S = 0.5
 _LOG = logging.getLogger("holdfast")
@@ -27,8 +29,6 @@ _POLL_S = 1.0
 """How often it looks around without being told."""
 _DRAIN_S = 1.0
 """How long a queue pair that has failed may take to tell of its receives."""
-_PORTS_S = 1.0
-"""How long ports are remembered: their tables are thousands of files, and lanes open in bursts."""
 _LOCK_MORE = ": raise the locked memory limit (`ulimit -l`)"
 _ADVICE: dict[int | None, str] = {
     errno.ENOMEM: _LOCK_MORE,
@@ -95,15 +95,20 @@ class RdmaDriver:
     """Does what the native client asks of RDMA devices, until that is closed and every queue pair
     has ended. One that fails costs its lane nothing but speed."""
 
-    def __init__(self, native: Client, verbs: Verbs, deadline_s: float, choice: str = "") -> None:
-        """deadline_s: of most calls. choice: `rdma_device` of `holdfast.connect`."""
+    def __init__(self, native: Client, verbs: Verbs, deadline_s: float, ports: PortChooser) -> None:
+        """deadline_s: of most calls."""
         self._link = RdmaLink(native)
         self._verbs = verbs
         self._deadline_s = deadline_s
-        self.choice = choice
+        self.choice = ports.choice
         self._turns = itertools.count()
-        self._ports: dict[str, tuple[float, list[Port]]] = {}
-        """By local address: until when they count, and the ports."""
+        self._ports = ports
+        self._routes: dict[int, Route] = {}
+        """By queue pair."""
+        self._unproven: set[int] = set()
+        """Queue pairs that have received nothing yet."""
+        self._kept_from: frozenset[tuple[str, int]] = frozenset()
+        """Devices, each with a GPU whose memory it must not register."""
         self._searches = Searches()
         self._poller = select.epoll()
         self._poller.register(self._link.event_fd(), select.EPOLLIN)
@@ -138,10 +143,26 @@ class RdmaDriver:
 
     def _open_routed(self) -> set[int]:
         numbers = set()
-        for address in self._link.local_addresses():
+        for route in self._link.routes():
             with contextlib.suppress(Exception):  # no port, or errors of pyverbs' own
-                numbers |= {self._device(port[0]).number for port in self._ports_of(address)}
+                ports = self._ports.ports_for(Route(*route))
+                numbers |= {self._device(port[0]).number for port in ports}
         return numbers
+
+    def keep_from_gpu(self, index: int, devices: Collection[str]) -> None:
+        """Keeps devices from a GPU's memory, and moves their queue pairs if other ports fit."""
+        new = {(name, index) for name in devices} - self._kept_from
+        if not new:
+            return
+        self._kept_from |= new
+        self._ports.unfit |= frozenset(devices)
+        for pair, queue_pair in list(self._pairs.items()):
+            name, route = queue_pair.device.name, self._routes.get(pair)
+            with contextlib.suppress(OSError, NativeError):
+                if route and name in devices and self._ports.ports_for(route)[0][0] not in devices:
+                    self._link.failed(
+                        pair, f"{name} is replaced by a port that reaches GPU {index}"
+                    )
 
     def join(self, deadline_s: float) -> None:
         """Waits for its end, which follows that of the native client."""
@@ -204,9 +225,10 @@ class RdmaDriver:
             case "send":
                 self._send(*arguments)
             case "open":
-                self._open(*arguments)
+                self._open(arguments[0], Route(*arguments[1]))
             case "connect":
-                self._connect(arguments[0], Endpoint(*arguments[1]), is_found=not self.choice)
+                peer = Endpoint(*arguments[1])
+                self._connect(arguments[0], peer, is_found=self._ports.follows_routes)
             case "register":
                 self._begin_to_register(*arguments)
             case "close":
@@ -221,9 +243,9 @@ class RdmaDriver:
             except Exception as error:
                 self._link.failed(pair, f"failed to send an RDMA message: {error}")
 
-    def _open(self, pair: int, address: str) -> None:
+    def _open(self, pair: int, route: Route) -> None:
         try:
-            ports = self._ports_of(address)
+            ports = self._ports.ports_for(route)
         except OSError as error:
             self._link.failed(pair, str(error))
             return
@@ -231,27 +253,19 @@ class RdmaDriver:
         try:
             device = self._device(port[0])
             queue_pair = self._make(device, port)
-            self._pairs[pair] = queue_pair
+            self._pairs[pair], self._routes[pair] = queue_pair, route
+            self._unproven.add(pair)
             self._numbers[device.number, queue_pair.number] = pair
             own = queue_pair.open(self._deadline_s)
-        except Unsupported as error:
-            self._link.failed(pair, str(error))
-            return
         except Exception as error:
             why = (
                 f"failed to create a queue pair on {port[0]} ({error}): it needs access to "
                 "/dev/infiniband/uverbs* and locked memory (`ulimit -l`); see `holdfast doctor`"
             )
-            self._link.failed(pair, why)
+            self._ports.avoid(port, route)
+            self._link.failed(pair, str(error) if isinstance(error, Unsupported) else why)
             return
         self._link.opened(pair, device.number, own)
-
-    def _ports_of(self, address: str) -> list[Port]:
-        until_s, ports = self._ports.get(address, (0.0, []))
-        if time.monotonic() >= until_s:
-            ports = rdma_ports(self.choice, address)
-            self._ports[address] = time.monotonic() + _PORTS_S, ports
-        return ports
 
     def _make(self, device: Device, port: Port) -> QueuePair:
         if not device.reserve(COMPLETIONS):
@@ -313,6 +327,7 @@ class RdmaDriver:
         else:
             try:
                 if on_device:
+                    self._check_reach(device, address)
                     registered, _ = device.register_gpu_memory(address, nbytes, readonly=readonly)
                 else:
                     registered = device.register(address, nbytes, readonly=readonly)
@@ -329,11 +344,18 @@ class RdmaDriver:
         with self._registered:
             self._registered.notify_all()
 
+    def _check_reach(self, device: Device, address: int) -> None:
+        if self._kept_from and (device.name, cuda_driver.gpu_of(address)) in self._kept_from:
+            raise Unsupported("it has failed the test of GPUDirect")
+
     def _close(self, pair: int) -> None:
         queue_pair = self._pairs.get(pair)
         if queue_pair is None:
             self._link.closed(pair)  # It was never made.
             return
+        if pair in self._unproven:
+            self._unproven.remove(pair)
+            self._ports.avoid(queue_pair.port, self._routes[pair])
         try:
             queue_pair.fail()
         except Exception as error:
@@ -368,6 +390,7 @@ class RdmaDriver:
                 queue_pair.posted -= is_receive
                 batch.failures[pair] = f"a message was not delivered (status {entry.status})"
             elif is_receive:
+                self._unproven.discard(pair)
                 batch.messages.append((pair, queue_pair.received(entry.wr_id, entry.byte_len)))
                 queue_pair.await_next(entry.wr_id)
 
@@ -376,7 +399,7 @@ class RdmaDriver:
             queue_pair = self._pairs[pair]
             if queue_pair.posted > 0 and now_s < until_s:
                 continue
-            del self._draining[pair], self._pairs[pair]
+            del self._draining[pair], self._pairs[pair], self._routes[pair]
             del self._numbers[queue_pair.device.number, queue_pair.number]
             try:
                 queue_pair.close()

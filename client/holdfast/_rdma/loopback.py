@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 from holdfast._rdma import verbs as v
 from holdfast._rdma.device import Device
+from holdfast._rdma.port_map import all_ports_of
 from holdfast._rdma.queue_pair import MESSAGE_BYTES, Port, QueuePair
 from holdfast.errors import DeadlineExceeded, Unavailable, Unsupported
 from holdfast_native import rdma_ports
@@ -57,7 +58,7 @@ class Loopback(QueuePair):
 def usable_ports(rdma_device: str = "") -> list[Port]:
     """Returns the ports that `rdma_device` (see `connect`) selects. Raises Unsupported if none."""
     v.find_verbs(required=True)
-    ports = rdma_ports(rdma_device)
+    ports = rdma_ports(all_ports_of(rdma_device))
     if not ports:
         raise Unsupported("no RDMA port of this machine has an address: see `holdfast doctor`")
     return ports

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from holdfast import Gpu
 from holdfast.errors import Unsupported
+from holdfast.rdma import GpuPorts, gpu_ports
 from holdfast_cli.checks.finding import Finding, fine, note
 from holdfast_gateways.fuse.mount_points import missing_requirement
 from holdfast_kvstore.policies import TIMES
@@ -85,16 +86,43 @@ def check_fuse() -> list[Finding]:
     return [note("FUSE", f"volumes cannot be mounted: {reason}", advice)]
 
 
-def check_gpu(root: Path = Path("/")) -> list[Finding]:
-    """Tests the first GPU, if NVIDIA's driver is there. root: where `dev` lies."""
+def check_gpu(root: Path = Path("/"), rdma_device: str = "") -> list[Finding]:
+    """Shows each GPU's ports and tests GPUDirect, if NVIDIA's driver is there.
+
+    root: where `dev` lies. rdma_device: as for `connect`.
+    """
     if not (root / "dev/nvidiactl").exists():
         return []
     try:
-        gpu = Gpu(0, staging_bytes=_STAGING_BYTES)
+        choices = gpu_ports(rdma_device)
     except Unsupported as error:
-        return [note(_SUBJECT, "this Python environment cannot move GPU memory", str(error))]
-    with gpu:
+        return [note(_SUBJECT, "CUDA cannot be used", str(error))]
+    found = [_describe_ports(choice) for choice in choices if choice.ports]
+    for choice in choices:
         try:
-            return [fine(_SUBJECT, f"GPUDirect RDMA reaches GPU 0 through {gpu.check_direct()}")]
+            with Gpu(choice.index, staging_bytes=_STAGING_BYTES) as gpu:
+                found.append(_check_direct(gpu, rdma_device))
         except Unsupported as error:
-            return [note(_SUBJECT, "GPU memory is staged through pinned host memory", str(error))]
+            text = "this Python environment cannot move GPU memory"
+            found.append(note(f"{_SUBJECT} {choice.index}", text, str(error)))
+    return sorted(found, key=lambda it: (len(it.subject), it.subject))
+
+
+def _describe_ports(choice: GpuPorts) -> Finding:
+    ports = ", ".join(f"{port[0]}:{port[1]}" for port in choice.ports)
+    node = "" if choice.numa_node is None else f" on NUMA node {choice.numa_node}"
+    text = f"{choice.pci_address}{node} prefers {ports} ({choice.reason})"
+    return fine(f"{_SUBJECT} {choice.index}", text)
+
+
+def _check_direct(gpu: Gpu, rdma_device: str) -> Finding:
+    subject = f"{_SUBJECT} {gpu.index}"
+    try:
+        works = f"GPUDirect RDMA works through {gpu.check_direct(rdma_device)}"
+    except Unsupported as error:
+        return note(subject, "GPU memory is staged through pinned host memory", str(error))
+    if failures := gpu.direct_failures(rdma_device):
+        return note(
+            subject, f"{works}, except on {', '.join(failures)}", "; ".join(failures.values())
+        )
+    return fine(subject, works)

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
-import platform
 from collections.abc import Set
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,10 +12,8 @@ import structlog
 
 from holdfast_datanode.config import FlashConfig
 from holdfast_datanode.host.topology import Topology
+from holdfast_kvstore.runtime.numa import prefer_for_thread
 
-_SET_MEMPOLICY = {"x86_64": 238, "aarch64": 237}
-"""The number of the system call, for which glibc has no function."""
-_MPOL_PREFERRED = 1
 _log = structlog.get_logger(__name__)
 
 
@@ -58,20 +54,8 @@ def take_core_share(flash: FlashConfig, topology: Topology) -> None:
             with contextlib.suppress(ProcessLookupError):
                 os.sched_setaffinity(int(thread.name), share.cores)
         if share.numa_node is not None:
-            _prefer_memory_of(share.numa_node)
+            prefer_for_thread(share.numa_node)
     except OSError as error:
         _log.warning("cannot keep the node on its drive's NUMA node", why=str(error))
     else:
         _log.info("took a share of the host", cores=sorted(share.cores), numa_node=share.numa_node)
-
-
-def _prefer_memory_of(numa_node: int) -> None:
-    """Later threads inherit the policy. Unlike a binding, it lets a full NUMA node overflow."""
-    number = _SET_MEMPOLICY.get(platform.machine())
-    if number is None:
-        raise OSError(f"set_mempolicy is not known on {platform.machine()}")
-    mask = (ctypes.c_uint64 * (numa_node // 64 + 1))()
-    mask[-1] = 1 << numa_node % 64
-    call, mode, bits = map(ctypes.c_long, (number, _MPOL_PREFERRED, 64 * len(mask) + 1))
-    if ctypes.CDLL(None, use_errno=True).syscall(call, mode, mask, bits) != 0:
-        raise OSError(f"set_mempolicy failed: {os.strerror(ctypes.get_errno())}")

@@ -1,13 +1,14 @@
 //! The client, as Python sees it.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
+use std::net::IpAddr;
 use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use holdfast_client::{
-    Client as NativeClient, ClientConfig, ClusterMap, Keys, NodeEntry, OperationKind, Request,
-    SpaceOwners, TransportChoice,
+    Client as NativeClient, ClientConfig, ClusterMap, Keys, NearSubnets, NodeEntry, OperationKind,
+    Request, SpaceOwners, TransportChoice,
 };
 use holdfast_erasure::Scheme;
 use holdfast_wire::KeyStatus;
@@ -53,6 +54,7 @@ impl Client {
         boot_id = "",
         transport = "auto",
         rdma = false,
+        near_subnets = None,
     ))]
     #[allow(clippy::too_many_arguments)]
     fn new(
@@ -70,6 +72,7 @@ impl Client {
         boot_id: &str,
         transport: &str,
         rdma: bool,
+        near_subnets: Option<Vec<Vec<(IpAddr, u8)>>>,
     ) -> PyResult<Self> {
         let transport = match transport {
             "auto" => TransportChoice::Auto,
@@ -99,6 +102,7 @@ impl Client {
             boot_id: boot_id.to_owned(),
             transport,
             rdma,
+            near_subnets: NearSubnets(near_subnets.unwrap_or_default()),
             seed,
         };
         let native = NativeClient::new(config).map_err(raised)?;

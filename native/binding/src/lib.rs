@@ -80,7 +80,7 @@ mod _native {
     #[pymodule_export]
     use crate::rdma_memory::{RdmaDomain, RdmaRegistration};
     #[pymodule_export]
-    use crate::rdma_ports::{RdmaResolver, rdma_devices, rdma_ports};
+    use crate::rdma_ports::{RdmaResolver, rdma_devices, rdma_ports, rdma_subnets};
     #[pymodule_export]
     use crate::records::{
         KeyMap, compress_records, decompress_records, inspect_batch, place_batches,

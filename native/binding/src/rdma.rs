@@ -2,7 +2,7 @@
 
 use std::os::fd::RawFd;
 
-use holdfast_client::RdmaCommand;
+use holdfast_client::{RdmaCommand, Route};
 use holdfast_wire::Endpoint;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
@@ -16,6 +16,9 @@ use crate::region::Region;
 
 /// The fields of [`Endpoint`], in order.
 type EndpointTuple = (u32, u32, [u8; 16], u16, u8, u8, u32, u32, u8, u8, u8);
+
+/// The fields of [`Route`], in order.
+type RouteTuple = (String, String, bool);
 
 /// Commands of a client to the thread that drives its RDMA devices, and what came of them.
 #[pyclass(frozen, module = "holdfast_native")]
@@ -109,10 +112,10 @@ impl RdmaLink {
         py.detach(|| client.rdma_connected(pair)).map_err(raised)
     }
 
-    fn local_addresses(&self, py: Python<'_>) -> PyResult<Vec<String>> {
+    fn routes(&self, py: Python<'_>) -> PyResult<Vec<RouteTuple>> {
         let client = self.client.get().native();
-        let addresses = py.detach(|| client.local_addresses()).map_err(raised)?;
-        Ok(addresses.iter().map(ToString::to_string).collect())
+        let routes = py.detach(|| client.routes()).map_err(raised)?;
+        Ok(routes.into_iter().map(route_tuple).collect())
     }
 
     fn register(&self, py: Python<'_>, domain: u64, region: &Region) -> PyResult<bool> {
@@ -151,11 +154,14 @@ impl RdmaLink {
     }
 }
 
+fn route_tuple(route: Route) -> RouteTuple {
+    let [local, remote] = [route.local, route.remote].map(|it| it.to_canonical().to_string());
+    (local, remote, route.is_standby)
+}
+
 fn as_tuple<'py>(py: Python<'py>, command: RdmaCommand) -> PyResult<Bound<'py, PyTuple>> {
     match command {
-        RdmaCommand::Open { pair, address } => {
-            ("open", pair, address.to_string()).into_pyobject(py)
-        }
+        RdmaCommand::Open { pair, route } => ("open", pair, route_tuple(route)).into_pyobject(py),
         RdmaCommand::Connect { pair, peer } => {
             let gid = PyBytes::new(py, &peer.gid);
             let peer = (

@@ -22,12 +22,7 @@ impl RdmaResolver {
     }
 
     fn resolve(&self, py: Python<'_>, own: PortTuple, gid: [u8; 16], lid: u16) -> PyResult<()> {
-        let port = Port {
-            device: own.0,
-            port: own.1,
-            gid_index: own.2,
-            gid: own.3,
-        };
+        let port = port_of(own);
         py.detach(|| self.0.resolve(&port, gid, lid))
             .map_err(raised)
     }
@@ -50,6 +45,12 @@ pub fn rdma_ports(
     Ok(ports.into_iter().map(port_tuple).collect())
 }
 
+/// The subnets that a port is attached to, each as its address and the length of its prefix.
+#[pyfunction]
+pub fn rdma_subnets(py: Python<'_>, port: PortTuple) -> Vec<(IpAddr, u8)> {
+    py.detach(|| Ports::default().subnets(&port_of(port)))
+}
+
 /// The devices that a choice names; without one, those of this machine.
 #[pyfunction]
 #[pyo3(signature = (choice = ""))]
@@ -62,6 +63,15 @@ pub fn rdma_devices(choice: &str) -> PyResult<Vec<String>> {
 
 pub(crate) fn port_choice(text: &str) -> PyResult<PortChoice> {
     text.parse().map_err(raised)
+}
+
+fn port_of((device, port, gid_index, gid): PortTuple) -> Port {
+    Port {
+        device,
+        port,
+        gid_index,
+        gid,
+    }
 }
 
 fn port_tuple(port: Port) -> PortTuple {

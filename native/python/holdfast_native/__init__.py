@@ -78,6 +78,7 @@ from holdfast_native._native import (
     raw_fill,
     rdma_devices,
     rdma_ports,
+    rdma_subnets,
     repaired_parquet_footer,
     sound_parquet_footer,
 )
@@ -160,6 +161,7 @@ __all__ = [
     "raw_fill",
     "rdma_devices",
     "rdma_ports",
+    "rdma_subnets",
     "repaired_parquet_footer",
     "sound_parquet_footer",
 ]

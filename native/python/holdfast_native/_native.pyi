@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from ipaddress import IPv4Address, IPv6Address
 from typing import Any, Final, Literal, Self, TypeAlias, final
 
 from typing_extensions import Buffer
@@ -818,9 +819,12 @@ class Client:
         boot_id: str = "",
         transport: str = "auto",
         rdma: bool = False,
+        near_subnets: Sequence[Sequence[tuple[IPv4Address | IPv6Address, int]]] | None = None,
     ) -> Client:
         """`transport`: 'auto' (shared memory where a node's boot id equals `boot_id`), 'tcp', 'shm',
         'rdma'. `rdma`: an `RdmaLink` serves it, so that nodes may move payload by RDMA.
+        `near_subnets`: tiers of subnets, the nearest first. Of a node with several addresses, those
+        in the nearest tier carry the payload.
 
         `cluster`, `client`: 16 bytes. Raises ValueError for a setting out of its range."""
     def set_tenant_ticket(self, ticket: bytes) -> None: ...
@@ -935,7 +939,7 @@ class RdmaLink:
         """wakes: how many sends and receives have ended, of each device that had news. messages:
         that have arrived, with their queue pairs.
 
-        Answers the commands since the last call, in order: ('open', pair, local address),
+        Answers the commands since the last call, in order: ('open', pair, route as in `routes`),
         ('connect', pair, endpoint of the node), ('register', domain, address, nbytes, readonly,
         on_device), ('send', pair, message), ('close', pair), ('warn', why).
         """
@@ -949,8 +953,9 @@ class RdmaLink:
     def opened(self, pair: int, domain: int, own: _Endpoint) -> None:
         """A queue pair was made, on the device that is called `domain`."""
     def connected(self, pair: int) -> None: ...
-    def local_addresses(self) -> list[str]:
-        """This machine's on its routes to nodes that share no memory with it. Raises ClosedError."""
+    def routes(self) -> list[tuple[str, str, bool]]:
+        """The routes that carry payload to nodes that share no memory with this machine: the local
+        address, the node's, and whether the node has a nearer one. Raises ClosedError."""
     def register(self, domain: int, region: Region) -> bool:
         """Gives the command to register it, unless that was done or tried; True until the command
         is answered. Raises ClosedError."""
@@ -1002,6 +1007,9 @@ def rdma_ports(choice: str = "", address: str | None = None) -> list[_Port]:
 
     Raises ValueError for a choice that is none, OSError where no port fits the address.
     """
+
+def rdma_subnets(port: _Port) -> list[tuple[IPv4Address | IPv6Address, int]]:
+    """The subnets that a port is attached to: its address in each, and the length of the prefix."""
 
 def rdma_devices(choice: str = "") -> list[str]:
     """The devices that `choice` names; without one, this machine's. Raises ValueError likewise."""

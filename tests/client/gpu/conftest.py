@@ -1,9 +1,9 @@
-"""A stand-in GPU, and one cluster with flash and enough nodes for ec:4+2."""
+"""Simulated GPUs, and one cluster with flash and enough nodes for ec:4+2."""
 
 import pytest
 
 import holdfast
-from tests.support.host_cupy import HostCupy
+from tests.support.cuda.simulated_cupy import SimulatedCupy
 from tests.support.patience import PATIENT
 
 
@@ -22,8 +22,9 @@ def client(wide_cluster):
 
 @pytest.fixture
 def cupy():
-    with HostCupy().installed() as module:
+    with SimulatedCupy().installed() as module:
         yield module
+    module.end_work()
 
 
 @pytest.fixture
@@ -35,7 +36,7 @@ def gpu(cupy):
 
 @pytest.fixture
 def shared_gpu(cupy):
-    """The object that `Space.register` uses, which must not outlive its stand-in."""
+    """The object that `Space.register` uses, which must not outlive the test."""
     with holdfast.Gpu.shared(0) as shared:
         yield shared
 

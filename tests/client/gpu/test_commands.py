@@ -5,10 +5,10 @@ import sys
 
 import pytest
 
+from holdfast._gpu.cuda_device import Mark
 from holdfast_cli.checks import Level, check_gpu
 from holdfast_cli.exit_codes import ExitCode
 from tests.support.client.command_runner import runner
-from tests.support.host_cupy import Event
 
 
 @pytest.fixture
@@ -36,7 +36,7 @@ def test_the_benchmark_prints_each_cases_path_and_cleans_up(run, client):
 
 @pytest.mark.usefixtures("cupy")
 def test_the_benchmark_fails_if_calls_do_not_wait_for_the_stream(run, monkeypatch):
-    monkeypatch.setattr(Event, "done", True)
+    monkeypatch.setattr(Mark, "done", True)
     done = run("bench", "gpu", "--size", "1MiB", expect=ExitCode.FAILED)
     assert "wrong bytes" in done.output
 
@@ -46,10 +46,11 @@ def test_doctor_names_why_memory_is_staged_or_cannot_be_moved(tmp_path, monkeypa
     assert check_gpu(tmp_path) == []
     (tmp_path / "dev").mkdir()
     (tmp_path / "dev/nvidiactl").touch()
-    (staged,) = check_gpu(tmp_path)
+    staged, second = check_gpu(tmp_path)
+    assert (staged.subject, second.subject) == ("GPU 0", "GPU 1")
     assert (staged.level, "staged" in staged.found) == (Level.NOTE, True)
     assert "no RDMA device" in staged.advice
     with monkeypatch.context() as patch:
         patch.setitem(sys.modules, "cupy", None)
-        (missing,) = check_gpu(tmp_path)
+        missing, _ = check_gpu(tmp_path)
     assert "cupy-cuda13x" in missing.advice

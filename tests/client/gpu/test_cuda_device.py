@@ -1,4 +1,4 @@
-"""The kernels and copies through CuPy: on the stand-in, and on a real GPU where there is one."""
+"""The kernels and copies through CuPy."""
 
 import contextlib
 import ctypes
@@ -10,29 +10,13 @@ import numpy as np
 import pytest
 
 import holdfast
-from holdfast._gpu.cuda_device import Slots, cuda_device
-from holdfast._gpu.gpu import probe_gpu_direct
+from holdfast._gpu.cuda_device import CudaDevice, Slots, cuda_device
+from holdfast._gpu.direct_probe import probe_gpu_direct
 from holdfast._gpu.staging import Staging
 from holdfast._gpu.tiles import Runs
-from holdfast._memory import cuda_driver
 from holdfast_native import crc32c
 
 BLOCKS = 64
-
-
-@pytest.fixture(params=["stand-in", "real"])
-def either(request):
-    if request.param == "stand-in":
-        return request.getfixturevalue("cupy")
-    try:
-        import cupy
-
-        count = cupy.cuda.runtime.getDeviceCount()
-    except Exception as error:  # of whatever is missing: CuPy, a driver, a GPU
-        pytest.skip(f"needs an NVIDIA GPU with its driver, and CuPy: {error}")
-    if not count:
-        pytest.skip("needs an NVIDIA GPU: the driver knows of none")
-    return cupy
 
 
 def paged(cupy, run_bytes):
@@ -44,8 +28,8 @@ def paged(cupy, run_bytes):
     return values, array, (Runs(address, run_bytes, run_bytes, 3, BLOCKS * run_bytes),)
 
 
-def test_blocks_go_out_and_back_and_no_others_change(either):
-    values, array, layout = paged(either, 6_000)
+def test_blocks_go_out_and_back_and_no_others_change(cupy):
+    values, array, layout = paged(cupy, 6_000)
     device = cuda_device(0)
     staging = Staging(device, 1 << 20)
     copy = device.control.copy
@@ -53,46 +37,34 @@ def test_blocks_go_out_and_back_and_no_others_change(either):
     copy(layout, [10, 11, 0], Slots(staging.address, 18_176, [5, 2, 0]), into_pages=True)
     staging.close()
     values[:, [10, 11, 0]] = values[:, [63, 9, 4]]
-    assert np.array_equal(either.asnumpy(array), values)
+    assert np.array_equal(cupy.asnumpy(array), values)
 
 
 @pytest.mark.parametrize("run_bytes", [1, 3, 4, 2_047, 2_048, 2_050, 6_000])
-def test_the_kernels_checksums_are_those_of_data_nodes(either, run_bytes):
-    values, _array, layout = paged(either, run_bytes)
+def test_the_kernels_checksums_are_those_of_data_nodes(cupy, run_bytes):
+    values, _array, layout = paged(cupy, run_bytes)
     for blocks in ([9, 4, 63], [0], [*range(BLOCKS)] * 4):
         expected = [crc32c(values[:, block].tobytes()) for block in blocks]
         assert cuda_device(0).control.checksums(layout, blocks) == expected
 
 
-def test_remote_writes_are_flushed_before_they_are_read(cupy, monkeypatch):
-    values, array, layout = paged(cupy, 16)
-    cupy.writes_ordering = 0
-    array.host[:] = 0
-
-    def flush(target, scope):
-        assert (target, scope) == (0, 100)
-        array.host[:] = values
-        return 0
-
-    driver = SimpleNamespace(cuFlushGPUDirectRDMAWrites=flush, cuGetErrorName=lambda *_: 1)
-    monkeypatch.setattr(cuda_driver, "library", lambda: driver)
+def test_remote_writes_are_flushed_before_they_are_read(cupy):
+    values, _array, layout = paged(cupy, 16)
+    flushes = []
+    cupy.needs_flush = True
+    cupy.before_checksums = lambda: flushes.append(cupy.flushes)
     assert cuda_device(0).control.checksums(layout, [1]) == [crc32c(values[:, 1].tobytes())]
-    driver.cuFlushGPUDirectRDMAWrites = lambda *_: 801
-    with pytest.raises(
-        holdfast.Unsupported, match="cuFlushGPUDirectRDMAWrites failed with error 801"
-    ):
+    assert flushes == [1]
+    cupy.flush_status = 801
+    with pytest.raises(holdfast.Unsupported, match="cuFlushGPUDirectRDMAWrites failed with CUDA_"):
         cuda_device(0).control.checksums(layout, [1])
 
 
-def test_a_thread_that_has_never_used_cuda_can_flush(cupy, monkeypatch):
-    cupy.writes_ordering = 0
-    driver = SimpleNamespace(
-        cuFlushGPUDirectRDMAWrites=lambda *_: 0 if cupy.thread_has_context() else 201,
-        cuGetErrorName=lambda *_: 1,
-    )
-    monkeypatch.setattr(cuda_driver, "library", lambda: driver)
+def test_a_thread_that_has_never_used_cuda_can_flush(cupy):
+    cupy.needs_flush = True
     with ThreadPoolExecutor(1) as new_thread:
         new_thread.submit(cuda_device(0).flush_remote_writes).result()
+    assert cupy.flushes == 1
 
 
 def test_the_self_test_leaves_alone_memory_that_the_callers_stream_uses(cupy, stream, monkeypatch):
@@ -107,12 +79,15 @@ def test_the_self_test_leaves_alone_memory_that_the_callers_stream_uses(cupy, st
         def write(self, address, _key, data):
             ctypes.memmove(address, data, len(data))
 
+    cupy.empty(2 << 20, np.uint8).fill(0xA5)  # Its memory returns to CuPy's pool at once.
     nic = Nic()
     nic.device = nic
-    monkeypatch.setattr("holdfast._gpu.gpu.usable_ports", lambda _choice: [("nic",)])
-    monkeypatch.setattr("holdfast._gpu.gpu.load_verbs", lambda: None)
-    monkeypatch.setattr("holdfast._gpu.gpu.loopback", lambda *_: contextlib.nullcontext(nic))
-    assert probe_gpu_direct(cuda_device(0), "") == "dma-buf"
+    monkeypatch.setattr("holdfast._gpu.direct_probe.usable_ports", lambda _choice: [("nic",)])
+    monkeypatch.setattr("holdfast._gpu.direct_probe.load_verbs", lambda: None)
+    monkeypatch.setattr(
+        "holdfast._gpu.direct_probe.loopback", lambda *_: contextlib.nullcontext(nic)
+    )
+    assert probe_gpu_direct(cuda_device(0), "").mechanism == "dma-buf"
 
 
 def test_a_machine_without_cupy_is_told_what_to_install(monkeypatch):
@@ -121,10 +96,13 @@ def test_a_machine_without_cupy_is_told_what_to_install(monkeypatch):
         holdfast.Gpu()
 
 
-def test_a_kernel_that_cannot_be_built_is_unsupported(cupy):
-    cupy.build_error = RuntimeError("no libnvrtc.so.12")
+def test_a_kernel_that_cannot_be_built_is_unsupported(cupy, monkeypatch):
+    def without_a_compiler(**_):
+        raise RuntimeError("no libnvrtc.so.12")
+
+    monkeypatch.setattr(cupy.module, "RawModule", without_a_compiler)
     with pytest.raises(holdfast.Unsupported, match=r"no libnvrtc\.so\.12"):
-        holdfast.Gpu()
+        CudaDevice(cupy.module, 0)
 
 
 def test_memory_that_cannot_be_pinned_is_unsupported_with_the_setting(cupy):

@@ -53,6 +53,9 @@ class Driver:
             self.exported.append((handle._obj.value, address.value, nbytes.value))
         return self.export_status
 
+    def cuThreadExchangeStreamCaptureMode(self, _mode):
+        pass
+
     def cuGetErrorName(self, _status, text):
         text._obj.value = b"CUDA_ERROR_INVALID_VALUE"
 

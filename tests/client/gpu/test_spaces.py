@@ -12,7 +12,8 @@ import holdfast
 from holdfast import Plane, Segments, Status
 from holdfast._gpu.transfer import Request
 from holdfast.local_cluster.waiting import wait_for
-from tests.support.host_cupy import WAIT_S, OnlyCudaArrayInterface
+from tests.support.cuda.imitation import Array
+from tests.support.cuda.simulated_cupy import WAIT_S, OnlyCudaArrayInterface, OnlyDlpack
 from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
@@ -41,18 +42,6 @@ def on_host(space):
     with space.register(found) as region:
         assert space.get(KEYS, region.blocks()).all_hit
     return found
-
-
-class LikeJax:
-    """It takes -1 for the handle of a stream: https://github.com/NVIDIA/cuda-python/issues/285"""
-
-    def __init__(self, cupy, array):
-        self._cupy, self._array = cupy, array
-        self.__dlpack_device__ = array.__dlpack_device__
-
-    def __dlpack__(self, *, stream, max_version):
-        self._cupy.find(stream)
-        return self._array.__dlpack__(stream=stream, max_version=max_version)
 
 
 def zeros(cupy):
@@ -93,13 +82,13 @@ def test_a_round_trip(wide_cluster, cupy, new_name, transport, settings):
 @pytest.mark.parametrize(
     "kind",
     [
-        lambda cupy, host: cupy.adopt(host.view(np.uint16), BFLOAT),
-        lambda cupy, host: cupy.adopt(host, FLOAT8_E4M3FN),
+        lambda cupy, host: Array(host.view(np.uint16), BFLOAT),
+        lambda cupy, host: Array(host, FLOAT8_E4M3FN),
         lambda cupy, host: OnlyCudaArrayInterface(cupy.adopt(host.view(np.float32))),
         lambda cupy, host: OnlyCudaArrayInterface(cupy.adopt(host.view(np.uint16)), typestr="<V2"),
         lambda cupy, host: OnlyCudaArrayInterface(cupy.adopt(host), typestr="<f1"),
         lambda cupy, host: cupy.adopt(host.view("u2,u2")),
-        lambda cupy, host: LikeJax(cupy, cupy.adopt(host)),
+        lambda cupy, host: OnlyDlpack(cupy.adopt(host)),
     ],
     ids=[
         *("bfloat16", "float8", "interface", "interface-bfloat16", "interface-float8"),
@@ -158,16 +147,17 @@ def test_no_keys_are_no_work(space, cupy, gpu):
     assert len(space.get([], segments)) == len(space.put([], segments)) == 0
 
 
-@pytest.mark.parametrize("named_by", ["dlpack", "interface", "on_stream"])
+@pytest.mark.parametrize("named_by", ["library", "dlpack", "interface", "on_stream"])
 def test_calls_wait_for_the_callers_stream_and_for_no_other(space, cupy, gpu, named_by):
     array, source = zeros(cupy), cupy.adopt(VALUES)
     busy = cupy.cuda.Stream(non_blocking=True)
-    exported = OnlyCudaArrayInterface(array) if named_by == "interface" else array
+    wrappers = {"dlpack": OnlyDlpack, "interface": OnlyCudaArrayInterface}
+    exported = wrappers[named_by](array) if named_by in wrappers else array
     segments = gpu.register(exported, BLOCK_BYTES).blocks(indices=range(8))
     spare = gpu.register(zeros(cupy), BLOCK_BYTES).blocks(indices=[0])
 
     def behind(work, start):
-        gate = busy.hold()
+        gate = cupy.hold(busy)
         with busy:
             work()
             if named_by != "on_stream":
@@ -189,7 +179,7 @@ def test_calls_wait_for_the_callers_stream_and_for_no_other(space, cupy, gpu, na
 def test_gets_behind_a_busy_stream_neither_time_out_nor_delay_others(stored, cupy, gpu):
     arrays, busy = [zeros(cupy) for _ in range(4)], cupy.cuda.Stream(non_blocking=True)
     *behind, beside = (gpu.register(array, BLOCK_BYTES).blocks() for array in arrays)
-    gate = busy.hold()
+    gate = cupy.hold(busy)
     pendings = [stored.futures.get(KEYS, it.on_stream(busy), deadline=3) for it in behind]
     assert stored.get(KEYS, beside, deadline=10).all_hit
     with pytest.raises(holdfast.DeadlineExceeded, match="still in flight"):
@@ -206,7 +196,7 @@ def test_a_get_by_gpudirect_asks_no_node_before_the_stream_is_ready(cupy, gpu, s
         asked.set()
         raise holdfast.Busy("there is no NIC")
 
-    gate = stream.hold()
+    gate = cupy.hold(stream)
     _, transfer = gpu._start(Request(segments, False, True, WAIT_S, start_call))
     assert not asked.wait(0.5)
     gate.set()
@@ -226,7 +216,7 @@ def test_an_interface_without_a_stream_waits_for_the_default_one(space, cupy, gp
 
 
 def test_the_wait_for_the_stream_does_not_count_against_the_deadline(space, cupy, gpu, stream):
-    gate = stream.hold()
+    gate = cupy.hold(stream)
     segments = gpu.register(cupy.asarray(VALUES), BLOCK_BYTES).blocks(indices=[0])
     pending = space.futures.put(KEYS[:1], segments, deadline=1.5)
     with pytest.raises(holdfast.DeadlineExceeded, match="still in flight"):
@@ -239,7 +229,7 @@ def test_the_wait_for_the_stream_does_not_count_against_the_deadline(space, cupy
 @pytest.mark.parametrize("call", ["get", "put"])
 def test_a_stream_that_never_ends_times_the_keys_out(stored, cupy, stream, call):
     array = zeros(cupy)
-    stream.hold()
+    cupy.hold(stream)
     with holdfast.Gpu(staging_bytes=1 << 20, stream_wait_s=0.05) as gpu:
         result = getattr(stored, call)(KEYS, gpu.register(array, BLOCK_BYTES).blocks())
     assert result.count_of(Status.TIMED_OUT) == COUNT
@@ -248,7 +238,7 @@ def test_a_stream_that_never_ends_times_the_keys_out(stored, cupy, stream, call)
 
 
 def test_a_cancelled_get_writes_nothing_later_and_frees_its_region(stored, cupy, gpu, stream):
-    array, gate, called = zeros(cupy), stream.hold(), Event()
+    array, gate, called = zeros(cupy), cupy.hold(stream), Event()
     region = gpu.register(array, BLOCK_BYTES)
     pending = stored.futures.get(KEYS, region.blocks())
     pending.add_done_callback(lambda _pending: called.set())
@@ -273,7 +263,7 @@ def test_asyncio_calls_are_awaited_and_cancelled(space, cupy, stream):
         assert (await space.aio.get(KEYS, array)).all_hit
         assert np.array_equal(cupy.asnumpy(array), VALUES)
         array.host[:] = 0
-        gate = stream.hold()
+        gate = cupy.hold(stream)
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(space.aio.get(KEYS, array), 0.05)
         gate.set()
@@ -303,7 +293,7 @@ def test_a_failed_copy_is_never_a_hit(stored, cupy, gpu):
 
 
 def test_closing_the_gpu_cancels_its_calls(stored, cupy, gpu, stream):
-    stream.hold()
+    cupy.hold(stream)
     segments = gpu.register(zeros(cupy), BLOCK_BYTES).blocks()
     pending = stored.futures.get(KEYS, segments)
     gpu.close()
@@ -315,7 +305,7 @@ def test_closing_the_gpu_cancels_its_calls(stored, cupy, gpu, stream):
 def test_a_call_raises_if_its_cluster_object_is_closed_meanwhile(
     wide_cluster, space, cupy, gpu, stream
 ):
-    gate = stream.hold()
+    gate = cupy.hold(stream)
     with wide_cluster.connect(transport="tcp", timeouts=PATIENT) as cluster:
         segments = gpu.register(zeros(cupy), BLOCK_BYTES).blocks()
         pending = cluster.space(space.name).futures.put(KEYS, segments)
@@ -338,7 +328,7 @@ def test_bad_arrays_are_refused_with_the_cause(space, cupy):
         (OnlyCudaArrayInterface(zeros(cupy), typestr="u"), "no valid data, shape and typestr"),
         (OnlyCudaArrayInterface(zeros(cupy), mask=strided), "masked"),
         (OnlyCudaArrayInterface(zeros(cupy), data=(4096, False)), "0x1000 .* not GPU memory"),
-        (cupy.adopt(np.zeros(1, "O")), "failed to export its memory through DLPack"),
+        (Array(np.zeros(1, "O")), "failed to export its memory through DLPack"),
     ):
         with pytest.raises(holdfast.InvalidArgument, match=says):
             space.register(array)
@@ -346,7 +336,7 @@ def test_bad_arrays_are_refused_with_the_cause(space, cupy):
         space.register(OnRocm())
     with pytest.raises(holdfast.InvalidArgument, match="1200000 bytes, but 2 blocks"):
         space.get(KEYS[:2], zeros(cupy))
-    frozen = zeros(cupy)
+    frozen = Array(np.zeros_like(VALUES))
     frozen.host.flags.writeable = False
     with pytest.raises(holdfast.InvalidArgument, match="read-only"):
         space.get(KEYS, frozen)

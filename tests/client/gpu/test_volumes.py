@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 import holdfast
-from tests.support.host_cupy import WAIT_S
+from tests.support.cuda.simulated_cupy import WAIT_S
 
 pytestmark = [pytest.mark.usefixtures("shared_gpu", "stream")]
 LARGE_BYTES = (3 << 20) + 5_000
@@ -82,7 +82,7 @@ def test_asyncio_calls_wait_for_the_stream_of_the_loops_thread(volume, cupy):
 
 def test_asyncio_calls_do_not_wait_for_the_default_stream(volume, cupy):
     values = values_of(LARGE_BYTES)
-    gate = cupy.find(0).hold()
+    gate = cupy.hold(0)
     with holdfast.Gpu(staging_bytes=16 << 20, stream_wait_s=WAIT_S) as gpu:
 
         async def main():
@@ -107,17 +107,17 @@ def test_asyncio_refuses_arrays_whose_stream_it_cannot_know(volume, cupy):
 
 
 def test_no_thread_creates_a_context_on_another_gpu(volume, cupy):
-    cupy.cuda.Device(1).use()
-    cupy.contexts.clear()
-    array = cupy.asarray(values_of(LARGE_BYTES))
-    with holdfast.Gpu(1, staging_bytes=16 << 20) as gpu:
-        asyncio.run(volume.aio.put("a", gpu.register(array)))
-        volume.read_into("a", gpu.register(array))
-    assert cupy.contexts == {1}
+    with cupy.cuda.Device(1):
+        cupy.contexts = 0
+        array = cupy.asarray(values_of(LARGE_BYTES))
+        with holdfast.Gpu(1, staging_bytes=16 << 20) as gpu:
+            asyncio.run(volume.aio.put("a", gpu.register(array)))
+            volume.read_into("a", gpu.register(array))
+        assert cupy.contexts == 0b10
 
 
 def test_a_stream_that_never_ends_is_named(volume, cupy, stream):
-    stream.hold()
+    cupy.hold(stream)
     with holdfast.Gpu(staging_bytes=1 << 20, stream_wait_s=0.05) as gpu:
         with pytest.raises(holdfast.DeadlineExceeded, match="stream has not finished"):
             volume.put("file", gpu.register(cupy.empty(100, np.uint8)))

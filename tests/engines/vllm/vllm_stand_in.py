@@ -26,6 +26,7 @@ from holdfast.engines.vllm.scheduler.record import BoundaryState, Hashing
 from holdfast.engines.vllm.scheduler.scheduler_side import SchedulerSide
 from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.step import Report, Step
+from holdfast.engines.vllm.worker.block_parts import with_parts
 from holdfast.engines.vllm.worker.kv_memory import HostMemory, KvMemory, Page
 from holdfast.engines.vllm.worker.worker_side import Received, WorkerSide
 from tests.engines.vllm.gpu.host_device import HostDevice
@@ -127,13 +128,7 @@ class Worker:
             ]
             for group in groups
         }
-        self.device = HostDevice()
-        memory: KvMemory = HostMemory({0: region}, pages)
-        if engine.on_device:
-            memory = self.device.memory(
-                [self.memory], blocks, pages, engine.settings, engine.counters, _LOG
-            )
-        self.shards = [
+        wholes = [
             Shard(
                 group.number,
                 f"tiny.r{rank}.g{group.number}",
@@ -143,13 +138,20 @@ class Worker:
             )
             for group in groups
         ]
+        self.shards = [with_parts(whole, pages, is_divisible=True) for whole in wholes]
+        memory: KvMemory = HostMemory({0: region}, pages)
+        if engine.on_device:
+            self.device = HostDevice()
+            memory = self.device.memory(
+                [self.memory], blocks, pages, engine.settings, engine.counters, _LOG
+            )
         self.connection = Connection(engine.settings, engine.counters)
         self.side = WorkerSide(self.connection, memory, self.shards)
 
     def content(self, key: bytes, layer: int, group: int) -> npt.NDArray[np.uint8]:
         """What this worker computes for a block."""
         seed = hashlib.sha256(key + bytes([layer, group, self.rank])).digest()
-        return np.frombuffer(seed * (PAGE_BYTES // len(seed)), np.uint8)
+        return np.frombuffer(seed[:31] * (PAGE_BYTES // 31 + 1), np.uint8)[:PAGE_BYTES]
 
     def holds(self, block: int, key: bytes, group: int) -> bool:
         """Whether a block's memory is what would have been computed."""

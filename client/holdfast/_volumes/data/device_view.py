@@ -38,13 +38,12 @@ class DeviceView:
             else register_array(source, 1, CLOSE_S, transient=True)
         )
         self.readonly = self.region.readonly
+        self.region.gpu._check_process()
         self._device = self.region.gpu._device
         self._mark = self._device.mark([self.region.memory])
 
     def wait_for_stream(self) -> None:
         """Returns once that work has ended. Raises DeadlineExceeded."""
-        if _is_delegated.get():
-            self._device.bind_thread()
         limit_s = self.region.gpu._stream_wait_s
         until_s = time.monotonic() + limit_s
         while not self._mark.done:

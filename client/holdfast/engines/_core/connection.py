@@ -50,7 +50,8 @@ class Connection:
         self.counters = counters
         self.log = log or logging.getLogger("holdfast.engines")
         self.breaker = CircuitBreaker(counters, self.log, clock)
-        self._cluster = _cluster_of(settings)
+        self._gpu: int | None = None
+        self._cluster = _cluster_of(settings, None)
         self._lock = Lock()
         self._handles: list[SpaceHandle] = []
         self._regions: list[Region] = []
@@ -59,13 +60,16 @@ class Connection:
         self._thread: Thread | None = None
         self._process = os.getpid()
 
-    def open(self, label: str, fingerprint: Fingerprint, block_bytes: int) -> SpaceHandle:
+    def open(
+        self, label: str, fingerprint: Fingerprint, block_bytes: int, parts: int = 1
+    ) -> SpaceHandle:
         """A handle of the space of `fingerprint`, which is made if there is none. Never waits.
 
         label: part of the space's name that a person reads. block_bytes: of every block.
+        parts: see `SpaceHandle.parts`.
         """
         name = fingerprint.space_name(self.settings.space, label)
-        handle = SpaceHandle(name, fingerprint, block_bytes, self)
+        handle = SpaceHandle(name, fingerprint, block_bytes, self, parts)
         with self._lock:
             self._handles.append(handle)
             if self._thread is None:
@@ -76,9 +80,35 @@ class Connection:
         self._wake.set()
         return handle
 
+    def prefer_gpu(self, index: int) -> None:
+        """Uses the RDMA ports near one GPU, even if the process has a context on others too. Call
+        it before `open`."""
+        assert not self._handles
+        self._gpu = index
+        unused, self._cluster = self._cluster, _cluster_of(self.settings, index)
+        unused.close()
+
     def will_use(self, regions: Iterable[Region]) -> None:
-        """Names memory that lasts: RDMA devices begin to register it when a handle opens."""
-        self._regions = [*self._regions, *regions]
+        """Names memory that lasts, which RDMA devices register in the background once a handle is
+        open. Regions that were closed meanwhile are forgotten."""
+        self._regions = [it for it in (*self._regions, *regions) if not it.closed]
+        with self._lock:
+            handle = next((it for it in self._handles if it.ready), None)
+        if handle is not None:
+            handle.preregister(self._regions)
+
+    def existing_spaces(self) -> set[str]:
+        """Waits until the cluster names the tenant's spaces, or this is closed. If the cluster
+        refuses, the result is empty, and opening a space will report the cause."""
+        pauses = BACKOFF.pauses()
+        while not self._closing.is_set():
+            try:
+                return set(self.space_names())
+            except _REFUSED:
+                break
+            except HoldfastError:
+                self._closing.wait(next(pauses))
+        return set()
 
     def space_names(self) -> list[str]:
         """Names of the tenant's spaces. Waits for the cluster, so never on an engine's own
@@ -194,7 +224,7 @@ class Connection:
     def _read_key_again(self) -> None:
         """A key that was replaced lies where the old one lay. What the old one opened is shut."""
         try:
-            fresh = _cluster_of(self.settings)
+            fresh = _cluster_of(self.settings, self._gpu)
         except HoldfastError as error:
             self.log.info("failed to read the API key again, will retry: %s", error)
             return
@@ -220,7 +250,7 @@ class Connection:
         )
 
 
-def _cluster_of(settings: EngineSettings) -> Cluster:
+def _cluster_of(settings: EngineSettings, gpu: int | None) -> Cluster:
     return holdfast.connect(
         settings.address,
         tenant=settings.tenant,
@@ -230,6 +260,7 @@ def _cluster_of(settings: EngineSettings) -> Cluster:
         transport=settings.transport,
         connections_per_node=settings.connections_per_node,
         rdma_device=settings.rdma_device,
+        gpu="auto" if gpu is None else gpu,
         tls=Tls(settings.ca_file) if settings.ca_file else None,
         timeouts=holdfast.Timeouts(
             get_s=settings.load_deadline_ms / 1000, put_s=settings.save_deadline_ms / 1000

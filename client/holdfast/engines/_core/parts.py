@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from holdfast_kvstore.policies import LIMITS
 
 PARTS_MAX = 1_024
@@ -18,3 +20,8 @@ def equal_parts(nbytes: int, block_bytes_max: int = LIMITS.block_bytes_max) -> i
 def part_suffixes(parts: int) -> list[bytes]:
     """What stands behind a key in the name of each part; nothing where there is but one."""
     return [b""] if parts == 1 else [part.to_bytes(2, "big") for part in range(parts)]
+
+
+def part_keys(keys: Sequence[bytes], parts: int) -> list[list[bytes]]:
+    """Returns the keys of the stored blocks, part by part."""
+    return [[key + suffix for key in keys] for suffix in part_suffixes(parts)]

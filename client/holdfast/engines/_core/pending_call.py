@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import itertools
 import time
-from collections.abc import Callable, Mapping
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from threading import Lock
 
@@ -130,6 +132,35 @@ class PendingCall:
         if self._seconds is None:
             self._seconds = time.monotonic() - self._began
         return self._seconds
+
+
+class PartCalls:
+    """The calls for the parts of the same blocks, as one. A block is good if all its parts are."""
+
+    def __init__(self, calls: Sequence[PendingCall]) -> None:
+        self._calls = calls
+
+    def done(self) -> bool:
+        """Whether all have ended."""
+        return all(call.done() for call in self._calls)
+
+    def when_done(self, callback: Callable[[], object]) -> None:
+        """As `PendingCall.when_done`."""
+        ended = itertools.count(1)
+        for call in self._calls:
+            call.when_done(lambda: next(ended) == len(self._calls) and callback())
+
+    def cancel(self) -> None:
+        """Ends all of them now."""
+        for call in self._calls:
+            call.cancel()
+
+    def outcome(self) -> Outcome:
+        """Waits for all of them. The reasons count parts."""
+        outcomes = [call.outcome() for call in self._calls]
+        reasons = sum((Counter(it.reasons) for it in outcomes), Counter[str]())
+        good = np.all([it.good for it in outcomes], axis=0)
+        return Outcome(good, dict(reasons), max(it.seconds for it in outcomes))
 
 
 def reason_of(error: HoldfastError) -> str:

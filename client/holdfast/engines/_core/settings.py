@@ -6,14 +6,33 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 
-from pydantic import AliasChoices, ConfigDict, Field, ValidationError, field_validator
+from pydantic import (
+    AfterValidator,
+    AliasChoices,
+    ConfigDict,
+    Field,
+    ValidationError,
+    field_validator,
+)
 
 from holdfast.errors import ConfigInvalid, InvalidArgument
+from holdfast.rdma import all_ports_of
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.settings.config_faults import config_faults
-from holdfast_kvstore.settings.config_section import AliasedModel, PortChoice
+from holdfast_kvstore.settings.config_section import AliasedModel
 
 Milliseconds = Annotated[int, Field(ge=1, le=600_000)]
+
+
+def _check_ports(rdma_device: str) -> str:
+    try:
+        all_ports_of(rdma_device)
+    except InvalidArgument as error:
+        raise ValueError(str(error).removeprefix("rdma_device: ")) from None
+    return rdma_device
+
+
+PortsOrMap = Annotated[str, AfterValidator(_check_ports)]
 
 
 class EngineSettings(AliasedModel):
@@ -37,7 +56,7 @@ class EngineSettings(AliasedModel):
     """The PEM certificate of the CA that signed the metadata nodes' certificates; enables TLS."""
     transport: Literal["auto", "tcp", "shm", "rdma"] = "auto"
     """See `holdfast.connect`."""
-    rdma_device: PortChoice = ""
+    rdma_device: PortsOrMap = ""
     """See `holdfast.connect`."""
     connections_per_node: int = Field(
         default=2, ge=1, le=16, validation_alias=AliasChoices("connections_per_node", "lanes")

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from holdfast import Keys, Pending, Segments, Space, Status
+from holdfast import Keys, Pending, Region, Segments, Space, Status
 from holdfast.engines._core.pending_call import Outcome, PendingCall, reason_of
 from holdfast.engines._identity.fingerprint import Fingerprint
 from holdfast.errors import HoldfastError, NotFound, Unauthenticated
@@ -27,11 +27,18 @@ class SpaceHandle:
     """Made by `Connection.open`; usable at once, and full of misses until its space is open."""
 
     def __init__(
-        self, name: str, fingerprint: Fingerprint, block_bytes: int, connection: Connection
+        self,
+        name: str,
+        fingerprint: Fingerprint,
+        block_bytes: int,
+        connection: Connection,
+        parts: int = 1,
     ) -> None:
         self.name = name
         self.fingerprint = fingerprint
         self.block_bytes = block_bytes
+        self.parts = parts
+        """The number of blocks that the space has of each of the engine's blocks."""
         self.refused: HoldfastError | None = None
         """Why the cluster does not let this engine use the space."""
         self._connection = connection
@@ -78,6 +85,12 @@ class SpaceHandle:
         waiting, self._opened = self._opened, []
         for callback in (*waiting, *self._listeners):
             callback()
+
+    def preregister(self, regions: Iterable[Region]) -> None:
+        """Has RDMA devices register memory in the background, if the space is open."""
+        if (space := self._space) is not None:
+            for region in regions:
+                space.preregister(region, wait=False)
 
     def exists(self, keys: Keys) -> PendingCall:
         """Starts to ask which keys are stored."""

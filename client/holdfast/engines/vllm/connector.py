@@ -6,7 +6,6 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from functools import partial, wraps
 from typing import Any, TypeVar, cast
 
@@ -14,11 +13,9 @@ from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory
 from vllm.distributed.kv_transfer.kv_connector.v1.base import (
     KVConnectorBase_V1,
-    KVConnectorHandshakeMetadata,
     KVConnectorMetadata,
     KVConnectorRole,
     KVConnectorTransferResults,
-    KVConnectorWorkerMetadata,
     SupportsHMA,
 )
 from vllm.distributed.kv_transfer.kv_connector.v1.multi_connector import MultiConnector
@@ -27,9 +24,9 @@ from vllm.platforms import current_platform
 from holdfast.engines._core.callers import caller_of
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
+from holdfast.engines.vllm.messages import HoldfastMetadata, HoldfastShards, HoldfastWorkerMetadata
 from holdfast.engines.vllm.model.engine_settings import names_media_by_counter
 from holdfast.engines.vllm.model.fingerprint_fields import engine_fields
-from holdfast.engines.vllm.model.heads import Shard
 from holdfast.engines.vllm.model.layout import (
     Layout,
     check_engine,
@@ -43,41 +40,13 @@ from holdfast.engines.vllm.scheduler.record import BoundaryState, Hashing
 from holdfast.engines.vllm.scheduler.scheduler_side import SchedulerSide
 from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.stats import HoldfastPromMetrics, HoldfastStats
-from holdfast.engines.vllm.step import Report, Step
+from holdfast.engines.vllm.step import Step
 from holdfast.engines.vllm.worker.shards import open_shards
 from holdfast.engines.vllm.worker.worker_side import Received, WorkerSide
 from holdfast.errors import ConfigInvalid, Unsupported
 
 _LOG = logging.getLogger("vllm.holdfast")
 H = TypeVar("H", bound=Callable[..., Any])
-
-
-@dataclass
-class HoldfastMetadata(KVConnectorMetadata):
-    """The message from the scheduler side to the workers at each step."""
-
-    step: Step | None
-
-
-@dataclass
-class HoldfastWorkerMetadata(KVConnectorWorkerMetadata):
-    """The message from a worker to the scheduler side at each step."""
-
-    report: Report
-
-    def aggregate(self, other: KVConnectorWorkerMetadata) -> KVConnectorWorkerMetadata:
-        """Merges the reports of two workers."""
-        assert isinstance(other, HoldfastWorkerMetadata)
-        self.report.join(other.report)
-        return self
-
-
-@dataclass
-class HoldfastShards(KVConnectorHandshakeMetadata):
-    """A worker's handshake: the shards that it holds, or the reason why it holds none."""
-
-    shards: tuple[Shard, ...]
-    reason: str
 
 
 def _timed(hook: H) -> H:
@@ -193,6 +162,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             Hashing(layout.hash_tokens, layout.lookahead_tokens, names_media_by_counter(config)),
             config.parallel_config.world_size,
             prefix_caching=config.cache_config.enable_prefix_caching,
+            speculates=config.speculative_config is not None,
         )
         if getattr(config.kv_events_config, "enable_kv_cache_events", False):
             self._events = Events(self._scheduler.spaces, layout, self._counters)
@@ -212,6 +182,11 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
     def requires_kv_delivery(self) -> bool:
         """False, because a dropped save only causes a later miss."""
         return False
+
+    @property
+    def supports_transfer_polling(self) -> bool:
+        """Lets a worker report a load between two steps, so that its request waits less."""
+        return True
 
     @classmethod
     def get_required_kvcache_layout(cls, vllm_config: Any) -> str | None:
@@ -294,6 +269,11 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             self._scheduler.arrived(request)
 
     @_timed
+    def may_load_async(self, request: Any) -> bool:
+        """Returns whether the request should be asked about even while the batch is full."""
+        return self._scheduler is not None and self._scheduler.may_load(request)
+
+    @_timed
     def get_num_new_matched_tokens(
         self, request: Any, num_computed_tokens: int
     ) -> tuple[int | None, bool]:
@@ -327,8 +307,8 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
     def update_connector_output(self, connector_output: Any) -> None:
         """Processes the workers' reports."""
         reported = connector_output.kv_connector_worker_meta
-        if self._scheduler is not None and reported is not None:
-            self._scheduler.heard(reported.report)
+        if self._scheduler is not None:
+            self._scheduler.heard(None if reported is None else reported.report)
 
     @_timed
     def request_finished_all_groups(
@@ -348,6 +328,11 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
     def has_pending_push_work(self) -> bool:
         """Returns whether the engine must keep stepping until saves complete."""
         return self._scheduler is not None and self._scheduler.busy
+
+    @_timed
+    def has_pending_block_frees(self) -> bool:
+        """Returns whether the engine should wait for saves to end instead of preempting."""
+        return self._scheduler is not None and self._scheduler.frees_blocks_soon()
 
     def reset_cache(self) -> bool | None:
         """Identifies blocks by the weights in memory from now on, since they may have changed."""
@@ -397,11 +382,14 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             self._shards = HoldfastShards((), str(error))
 
     def unregister_kv_caches(self) -> None:
-        """Releases the memory before sleep, from vLLM 0.33 on. After waking, transfers are staged
-        until the NICs have pinned the new memory.
-        """
+        """Releases the memory before sleep, from vLLM 0.33 on."""
         if self._worker is not None:
             self._worker.unregister()
+
+    def restore_kv_caches(self) -> None:
+        """Registers the memory after waking. Transfers are staged until the NICs have pinned it."""
+        if self._worker is not None:
+            self._worker.restore()
 
     def get_handshake_metadata(self) -> HoldfastShards | None:
         """Returns this worker's shards. Under a MultiConnector, NixlConnector needs the single

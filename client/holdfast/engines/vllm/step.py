@@ -109,7 +109,8 @@ class Report:
     """What happened at some of the workers since their last report."""
 
     step: int
-    """The step that it was made in."""
+    """The last step that had begun. Where the engine polls, the report may arrive with the results
+    of the step before, and the reports of one step may arrive apart."""
     saved: dict[int, Saved] = field(default_factory=dict)
     """By the save's number."""
     loaded: dict[str, float] = field(default_factory=dict)
@@ -120,8 +121,9 @@ class Report:
     """Whether a load failed that a forward was waiting for."""
     weights: int = 0
     """How often the weights were replaced so far."""
-    digests: tuple[bytes, ...] = ()
-    """Of the weights of each worker that was asked and could read them."""
+    digests: tuple[tuple[int, bytes | None], ...] = ()
+    """For each worker that was asked: the step that asked, and the digest of its weights if it
+    could read them."""
     changed_adapters: set[str] = field(default_factory=set)
     """Paths whose files are not the adapter that a worker loaded."""
 

@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from holdfast.errors import HoldfastError
+from holdfast.rdma import all_ports_of
 from holdfast_cli import checks
 from holdfast_cli.checks import Finding, Level
 from holdfast_cli.checks.finding import finding_values, note, show_findings
@@ -33,6 +34,9 @@ def doctor(
             callback=home_expanded,
         ),
     ] = None,
+    rdma_device: Annotated[
+        str, typer.Option(help="RDMA ports or a map by GPU, to show each GPU's choice with them.")
+    ] = "",
     as_json: AsJson = False,
 ) -> None:
     """Check memory, limits, io_uring, direct I/O, RDMA, GPU, FUSE, clock, ports and the cluster.
@@ -43,7 +47,9 @@ def doctor(
     """
     connection = connection_of(context)
     connection.check_context()
-    found = [*_examine(connection, flash), *_examine_nodes(node_configs), *_ask(connection)]
+    all_ports_of(rdma_device)  # checks it
+    found = _examine(connection, flash, rdma_device)
+    found += [*_examine_nodes(node_configs), *_ask(connection)]
     if as_json:
         print_json(finding_values(found))
     else:
@@ -52,7 +58,7 @@ def doctor(
         raise typer.Exit(ExitCode.UNHEALTHY)
 
 
-def _examine(connection: ConnectionOptions, flash: Path) -> list[Finding]:
+def _examine(connection: ConnectionOptions, flash: Path, rdma_device: str) -> list[Finding]:
     return [
         *checks.check_memory(),
         *checks.check_limits(),
@@ -60,7 +66,7 @@ def _examine(connection: ConnectionOptions, flash: Path) -> list[Finding]:
         *checks.check_io_uring(),
         *checks.check_direct_io(flash),
         *checks.check_rdma(),
-        *checks.check_gpu(),
+        *checks.check_gpu(rdma_device=rdma_device),
         *checks.check_fuse(),
         *checks.check_clock(),
         *checks.check_ports(),

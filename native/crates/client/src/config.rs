@@ -1,7 +1,7 @@
 use holdfast_erasure::Scheme;
 use holdfast_quorum::Rules;
 
-use crate::ClientError;
+use crate::{ClientError, NearSubnets};
 
 /// Which transport the client asks nodes for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +50,8 @@ pub struct ClientConfig {
     pub transport: TransportChoice,
     /// Whether a thread of the program drives RDMA devices for this client.
     pub rdma: bool,
+    /// Of a node with several addresses, those in the nearest subnets carry the payload.
+    pub near_subnets: NearSubnets,
     /// Seed of write ids and of the jitter in pauses.
     pub seed: u64,
 }
@@ -73,6 +75,7 @@ impl ClientConfig {
             boot_id: String::new(),
             transport: TransportChoice::Auto,
             rdma: false,
+            near_subnets: NearSubnets::default(),
             seed,
         }
     }

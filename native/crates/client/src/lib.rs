@@ -29,6 +29,7 @@ mod stripe;
 
 pub use client::{Client, KEYS_PER_CALL_MAX, Request};
 pub use cluster::map::{ClusterMap, NodeEntry};
+pub use cluster::subnets::NearSubnets;
 pub use config::{ClientConfig, SpaceOwners, TransportChoice};
 pub use error::{ClientError, SegmentsError};
 pub use memory::region::{Deregister, Region};
@@ -36,7 +37,7 @@ pub use memory::segments::{Plane, Segments};
 pub use ops::handle::Operation;
 pub use ops::keys::Keys;
 pub use ops::operation::{OperationKind, OperationResult};
-pub use rdma::RdmaCommand;
+pub use rdma::{RdmaCommand, Route};
 pub use stats::NodeStats;
 
 /// A map whose keys no other process can choose, so that a fast hash is safe. It is used several

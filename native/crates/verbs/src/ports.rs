@@ -29,13 +29,8 @@ impl Port {
         Ipv6Addr::from(self.gid).to_canonical()
     }
 
-    /// The higher, the likelier it is the address that the port's network routes.
     fn rank(&self) -> u8 {
-        match self.address() {
-            IpAddr::V4(it) if !it.is_link_local() => 2,
-            IpAddr::V6(it) if !it.is_unicast_link_local() => 1,
-            _ => 0,
-        }
+        rank_of(self.address())
     }
 
     /// Leading bits that its address shares with another, as far as they can name a subnet.
@@ -45,6 +40,15 @@ impl Port {
             IpAddr::V4(_) => shared,
             IpAddr::V6(_) => shared.min(64),
         }
+    }
+}
+
+/// The higher, the likelier it is the address that a port's network routes.
+fn rank_of(address: IpAddr) -> u8 {
+    match address {
+        IpAddr::V4(it) if !it.is_link_local() => 2,
+        IpAddr::V6(it) if !it.is_unicast_link_local() => 1,
+        _ => 0,
     }
 }
 
@@ -99,7 +103,7 @@ impl Ports {
         let local = local.to_canonical();
         let mut allowed = self.allowed(choice);
         let mut interfaces = interfaces().unwrap_or_default();
-        interfaces.retain(|(own, _)| *own == local);
+        interfaces.retain(|it| it.address == local);
         let is_routed = |port: &&Port| port.address() == local || self.carries(port, &interfaces);
         if let Some(port) = allowed.iter().find(is_routed) {
             return Ok(vec![port.clone()]);
@@ -126,6 +130,19 @@ impl Ports {
         ports.sort_by_key(|it| (it.device.clone(), it.port, Reverse(it.rank())));
         ports.dedup_by_key(|it| (it.device.clone(), it.port));
         ports
+    }
+
+    /// The subnets that a port is attached to, each as its address and the length of its prefix.
+    /// Link-local ones are left out, because all ports share them.
+    #[must_use]
+    pub fn subnets(&self, port: &Port) -> Vec<(IpAddr, u8)> {
+        let mut found = interfaces().unwrap_or_default();
+        found.retain(|it| {
+            let is_own =
+                it.address == port.address() || self.carries(port, std::slice::from_ref(it));
+            is_own && rank_of(it.address) > 0
+        });
+        found.iter().map(|it| (it.address, it.prefix)).collect()
     }
 
     /// Every address of an active port that `choice` allows, port by port.
@@ -176,9 +193,9 @@ impl Ports {
     }
 
     /// Whether one of the interfaces is IP over this InfiniBand port.
-    fn carries(&self, port: &Port, interfaces: &[(IpAddr, String)]) -> bool {
-        let is_over_it = |(_, name): &(IpAddr, String)| {
-            let folder = self.interfaces.join(name);
+    fn carries(&self, port: &Port, interfaces: &[Interface]) -> bool {
+        let is_over_it = |interface: &Interface| {
+            let folder = self.interfaces.join(&interface.name);
             // Interfaces count a device's ports from 0.
             let place: u16 = read(&folder.join("dev_port")).parse().unwrap_or(0);
             folder.join("device/infiniband").join(&port.device).exists()
@@ -223,8 +240,16 @@ fn read(path: &Path) -> String {
         .to_owned()
 }
 
-/// This machine's addresses, each with its network interface.
-fn interfaces() -> io::Result<Vec<(IpAddr, String)>> {
+/// One address of a network interface.
+struct Interface {
+    name: String,
+    address: IpAddr,
+    /// The length of its subnet's prefix.
+    prefix: u8,
+}
+
+/// This machine's addresses.
+fn interfaces() -> io::Result<Vec<Interface>> {
     let mut list = std::ptr::null_mut();
     // SAFETY: the kernel's list is written to a pointer of this frame and freed below.
     if unsafe { libc::getifaddrs(&raw mut list) } != 0 {
@@ -238,7 +263,17 @@ fn interfaces() -> io::Result<Vec<(IpAddr, String)>> {
         if let Some(address) = unsafe { address_of(entry.ifa_addr) } {
             // SAFETY: every entry has a name that ends with zero.
             let name = unsafe { std::ffi::CStr::from_ptr(entry.ifa_name) };
-            found.push((address, name.to_string_lossy().into_owned()));
+            // SAFETY: the mask is null or a whole address, too.
+            let prefix = match unsafe { address_of(entry.ifa_netmask) } {
+                Some(IpAddr::V4(mask)) => mask.to_bits().count_ones() as u8,
+                Some(IpAddr::V6(mask)) => mask.to_bits().count_ones() as u8,
+                None => 128,
+            };
+            found.push(Interface {
+                name: name.to_string_lossy().into_owned(),
+                address,
+                prefix,
+            });
         }
         next = entry.ifa_next;
     }

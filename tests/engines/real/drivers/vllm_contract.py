@@ -260,7 +260,7 @@ def tensors() -> Checks:
     mla.impl = SimpleNamespace(do_kv_cache_update=update)
     cache = KvTensors({"mla": torch.zeros(4, 1, 16, 576)}, 4, {"mla": mla}, torch.float32)
     return {
-        "MLA canary": (len(cache.canary(["mla"], 16, Heads(1))), 64),
+        "MLA canary": (len(cache.canary({"mla": None}, 16, Heads(1))), 64),
         "packed weights": ((packed(1) == packed(1), packed(1) == packed(2)), (True, False)),
     }
 
@@ -286,7 +286,7 @@ def indexer(asked: dict[str, Any]) -> Checks:
         with mock.patch.object(_custom_ops, "indexer_k_quant_and_cache", write):
             try:
                 tensors = KvTensors({"k": cache}, 4, {"k": layer}, torch.bfloat16)
-                return tensors.canary(["k"], 64, Heads(1))
+                return tensors.canary({"k": None}, 64, Heads(1))
             except Unsupported as error:
                 return str(error).partition(":")[0]
 

@@ -97,8 +97,8 @@ class RankCaches:
         views = [TensorView(0, it.ctypes.data - start, it.shape, it.strides, 8) for it in arrays]
         return [page_of("layer", view, self._blocks, heads) for view in views]
 
-    def canary(self, layers, block_tokens, heads):
-        count = self.layers[layers[0]].array.shape[1] // heads.slices
+    def canary(self, specs, block_tokens, heads):
+        count = self.layers[next(iter(specs))].array.shape[1] // heads.slices
         return f"{count} {block_tokens} {count == 1 or self._deployment.heads_outermost}"
 
     def memory(self, pages, *_):

@@ -19,7 +19,7 @@ from holdfast.engines.vllm.step import Blocks
 from holdfast.engines.vllm.worker.kv_memory import Page
 from holdfast.local_cluster.waiting import wait_for
 from tests.engines.vllm.gpu.host_device import HostDevice
-from tests.support.host_cupy import WAIT_S
+from tests.support.cuda.simulated_cupy import WAIT_S
 
 LOG = logging.getLogger("tests.engines.device_memory")
 BLOCKS = 128

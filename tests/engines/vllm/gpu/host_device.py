@@ -1,10 +1,10 @@
-"""An engine's GPU on the stand-in for CuPy: a test says when the engine's work ends."""
+"""An engine's GPU on the simulated CUDA: a test says when the engine's work ends."""
 
 from __future__ import annotations
 
+import contextlib
 import logging
-from collections.abc import Mapping, Sequence
-from threading import Event
+from collections.abc import Iterator, Mapping, Sequence
 
 import numpy as np
 
@@ -12,16 +12,24 @@ from holdfast.engines._core.counters import Counters
 from holdfast.engines.vllm.gpu.device_memory import DeviceMemory, open_gpu
 from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.worker.kv_memory import Page
-from tests.support.host_cupy import HostCupy
+from tests.support.cuda.simulated_cupy import SimulatedCupy
 
 
-class HostDevice(HostCupy):
-    """The stand-in, and the stream that an engine computes in."""
+class Mapped(list):
+    """Arrays whose memory CUDA knows until they are cleared."""
+
+    def clear(self) -> None:
+        while self:
+            self.pop().unmap()
+
+
+class HostDevice(SimulatedCupy):
+    """The GPU, and the stream that an engine computes in."""
 
     def __init__(self) -> None:
         super().__init__()
         self.compute = self.cuda.Stream(non_blocking=True)
-        self._gates: list[Event] = []
+        self._arrays = Mapped()
 
     def memory(
         self,
@@ -35,17 +43,22 @@ class HostDevice(HostCupy):
         """As `device_memory_of`, for storages that stand in for a GPU's."""
         with self.installed():
             arrays = [self.adopt(storage) for storage in storages]
+            self._arrays.extend(arrays)
             gpu = open_gpu(0, settings, log)
             return DeviceMemory(gpu, arrays, blocks, pages, lambda: self.compute, counters)
 
     def work(self) -> None:
         """Gives the engine's stream work that lasts until `end_work`."""
-        self._gates.append(self.compute.hold())
+        self.hold(self.compute)
 
     def rest(self) -> None:
         """The engine goes on in an idle stream, while its earlier work still lasts."""
         self.compute = self.cuda.Stream(non_blocking=True)
 
-    def end_work(self) -> None:
-        while self._gates:
-            self._gates.pop().set()
+    @contextlib.contextmanager
+    def asleep(self) -> Iterator[None]:
+        """The KV cache is unmapped, as in vLLM's sleep mode."""
+        storages = [array.host for array in self._arrays]
+        self._arrays.clear()
+        yield
+        self._arrays.extend(map(self.adopt, storages))

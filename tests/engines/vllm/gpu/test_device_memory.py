@@ -22,7 +22,7 @@ from holdfast.errors import Unsupported
 from holdfast.local_cluster.waiting import wait_for
 from tests.engines.vllm.gpu.device_rig import BLOCKS, LOG, SLOTS, STAGING_BYTES, Rig
 from tests.engines.vllm.gpu.host_device import HostDevice
-from tests.support.host_cupy import WAIT_S
+from tests.support.cuda.simulated_cupy import WAIT_S
 from tests.support.rounds import draw_seed, rounds
 
 SOON_S = WAIT_S / 2
@@ -224,7 +224,7 @@ def test_a_broken_device_costs_misses_and_one_line(
         assert not outcome.good.any()
         assert outcome.reasons["device_error"] >= 4
     assert rig.empty(blocks)
-    assert sum("the device is broken" in line for line in caplog.messages) == 2
+    assert sum("a GPU copy failed" in line for line in caplog.messages) == 2
     rig.device.is_broken = False
     assert rig.memory.load(rig.handle, blocks).outcome().good.all()
     assert all(rig.right(blocks))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from itertools import count
 from typing import Any
 
@@ -121,8 +122,10 @@ def test_nothing_of_an_engine_that_sleeps_is_read_or_written(
         engine.begin_load(loading, found)
         engine.compute(saving)
         worker.device.end_work()
-        for _ in range(2):
+        worker.side.unregister()
+        with worker.device.asleep():
             worker.side.unregister()
+        worker.side.restore()
         worker.memory[:] = 255
         engine.scheduler.spaces.gather(worker.shards, lambda: {"weights": "read anew"})
         engine.until(lambda: "a" in engine.received.requests and not engine.scheduler.busy)
@@ -133,3 +136,29 @@ def test_nothing_of_an_engine_that_sleeps_is_read_or_written(
         fresh.until_open()
         fresh.run("b", unseen)  # checks whatever was stored
         assert fresh.run("c", prompt(40)[1:]) == 40 * HASH_TOKENS
+
+
+@pytest.mark.parametrize("hooks", ["rr", "ur", "uurr", "urur", "ruuurur"])
+def test_sleep_and_wake_hooks_repeat_in_any_order(reach, model, hooks):
+    with engine_of(reach, model) as engine, contextlib.ExitStack() as unmapped:
+        engine.until_open()
+        (worker,) = engine.workers
+        for hook in hooks:
+            if hook == "u":
+                worker.side.unregister()
+                unmapped.enter_context(worker.device.asleep())
+            else:
+                unmapped.close()
+                worker.side.restore()
+        assert engine.run("a", prompt(40)) == 40 * HASH_TOKENS
+
+
+def test_a_step_while_the_cache_is_unmapped_moves_nothing(reach, model):
+    with engine_of(reach, model) as engine:
+        engine.until_open()
+        (worker,) = engine.workers
+        worker.side.unregister()
+        with worker.device.asleep():
+            assert engine.run("a", prompt(40)) == engine.run("b", prompt(40)[1:]) == 0
+        assert engine.counters.total("save_blocks_good") == 0
+        assert engine.counters.total("load_blocks_good") == 0

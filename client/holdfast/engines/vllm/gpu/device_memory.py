@@ -8,13 +8,19 @@ from dataclasses import replace
 from threading import Lock
 from typing import TYPE_CHECKING, Any
 
-from holdfast import Gpu, Region, Segments
+from holdfast import Gpu, Plane, Region, Segments
 from holdfast.engines._core.counters import Counters
-from holdfast.engines._core.pending_call import Outcome, PendingCall
+from holdfast.engines._core.pending_call import Outcome, PartCalls
 from holdfast.engines._core.space_handle import SpaceHandle
 from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.step import Blocks
-from holdfast.engines.vllm.worker.kv_memory import Page, planes_of
+from holdfast.engines.vllm.worker.kv_memory import (
+    Page,
+    load_parts,
+    planes_of,
+    save_parts,
+    stored_bytes,
+)
 from holdfast.errors import Unsupported
 
 if TYPE_CHECKING:
@@ -53,77 +59,83 @@ class DeviceMemory:
         self._pages = pages
         self._stream = stream
         self._counters = counters
+        self.gpu: int | None = gpu.index
+        self.regions: list[Region] = []
+        self._planes: dict[int, list[list[Plane]]] = {}
+        """It is empty while the memory is not registered."""
         try:
-            self._register()
+            self.restore()
         except BaseException:
             gpu.close()
             raise
-        # Not renewed by `unregister`: opening a space must not pin memory that is unmapped.
-        self.regions = list(self._regions.values())
 
     def block_bytes(self, group: int) -> int:
-        """Bytes of one block of `group`."""
-        return sum(page.runs * page.run_bytes for page in self._pages[group])
+        """Bytes of one stored block of `group`."""
+        return stored_bytes(self._pages[group])
 
     def load(self, handle: SpaceHandle, blocks: Blocks) -> DeviceMove:
         """Starts to read `blocks`."""
-        segments = self._segments(blocks)
-        return DeviceMove("load", handle.get(blocks.keys, segments), segments, self._counters)
+        parts = self._segments(blocks)
+        return DeviceMove("load", load_parts(handle, blocks, parts), parts, self._counters)
 
     def save(self, handle: SpaceHandle, blocks: Blocks) -> DeviceMove:
         """Starts to write `blocks`, whose pages stay as they are until it ends."""
-        segments = self._segments(blocks)
-        call = handle.put(blocks.keys, segments, blocks.first_position)
-        return DeviceMove("save", call, segments, self._counters)
+        parts = self._segments(blocks)
+        return DeviceMove("save", save_parts(handle, blocks, parts), parts, self._counters)
 
     def unregister(self) -> None:
-        """No kernel and no NIC has the pages until the next move. Raises DeadlineExceeded."""
-        Region.close_all(self._regions.values())
-        self._register()
+        """No kernel and no NIC has the pages until `restore`. Raises DeadlineExceeded."""
+        self._planes = {}
+        Region.close_all(self.regions)
+
+    def restore(self) -> None:
+        """NICs register the regions only when a call or `Space.preregister` names them."""
+        if self._planes:
+            return
+        largest = max(map(self.block_bytes, self._pages))
+        self.regions = [self._gpu.register(storage, largest) for storage in self._storages]
+        regions = dict(enumerate(self.regions))
+        self._planes = {group: planes_of(it, regions) for group, it in self._pages.items()}
 
     def close(self) -> None:
         """Releases the memory; nothing is in flight any more."""
         self._gpu.close()
-        Region.close_all(self._regions.values())
+        Region.close_all(self.regions)
 
-    def _register(self) -> None:
-        """NICs register the regions only when a call or `Space.preregister` names them."""
-        largest = max(map(self.block_bytes, self._pages))
-        self._regions = {
-            number: self._gpu.register(storage, largest)
-            for number, storage in enumerate(self._storages)
-        }
-        self._planes = {group: planes_of(it, self._regions) for group, it in self._pages.items()}
-
-    def _segments(self, blocks: Blocks) -> Segments:
+    def _segments(self, blocks: Blocks) -> list[Segments]:
         # A number beyond the pages could still lie in the allocation, in another layer.
         assert all(0 <= number < self._blocks for number in blocks.ids)
-        return Segments.paged(self._planes[blocks.group], blocks.ids).on_stream(self._stream())
+        stream = self._stream()
+        return [
+            Segments.paged(it, blocks.ids).on_stream(stream) for it in self._planes[blocks.group]
+        ]
 
 
 class DeviceMove:
     """A `Moving` of blocks in GPU memory."""
 
     def __init__(
-        self, what: str, call: PendingCall, segments: Segments, counters: Counters
+        self, what: str, call: PartCalls, parts: Sequence[Segments], counters: Counters
     ) -> None:
         self.done = call.done
         self.cancel = call.cancel
         self._what = what
         self._call = call
-        self._segments = segments
+        self._parts = parts
         self._counters = counters
         self._uncounted = Lock()
 
     def outcome(self) -> Outcome:
         """Waits for the end and returns what became of the blocks."""
-        outcome, report = self._call.outcome(), self._segments.gpu_report()
-        if report is None:  # The call was never made.
-            return outcome
-        if report.direct_blocks and self._uncounted.acquire(blocking=False):
-            self._counters.add(f"{self._what}_blocks_direct", report.direct_blocks)
+        outcome = self._call.outcome()
+        # A call that was never made has no report.
+        reports = [report for part in self._parts if (report := part.gpu_report())]
+        direct_blocks = sum(report.direct_blocks for report in reports)
+        if direct_blocks and self._uncounted.acquire(blocking=False):
+            self._counters.add(f"{self._what}_blocks_direct", direct_blocks)
+        waited_s = max((report.stream_wait_s for report in reports), default=0.0)
         # Computing the blocks would have waited for the engine's earlier work as well.
-        return replace(outcome, seconds=max(0.0, outcome.seconds - report.stream_wait_s))
+        return replace(outcome, seconds=max(0.0, outcome.seconds - waited_s))
 
 
 def device_memory_of(

@@ -8,10 +8,10 @@ from typing import Any, Literal, Self
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 import holdfast
+from holdfast.engines._core.settings import PortsOrMap
 from holdfast.engines.vllm.loader.tensor_reader import READ_AHEAD_BYTES
 from holdfast.errors import ConfigInvalid
 from holdfast_kvstore.settings.config_faults import config_faults
-from holdfast_kvstore.settings.config_section import PortChoice
 
 
 class LoaderSettings(BaseModel):
@@ -25,7 +25,7 @@ class LoaderSettings(BaseModel):
 
     transport: Literal["auto", "tcp", "shm", "rdma"] = "auto"
     """See `holdfast.connect`."""
-    rdma_device: PortChoice = ""
+    rdma_device: PortsOrMap = ""
     """See `holdfast.connect`."""
     connections_per_node: int = Field(default=2, ge=1, le=16)
     """Connections to each data node."""

@@ -25,7 +25,8 @@ _KINDS: tuple[tuple[Kind, str, str, str | None], ...] = (
 """Our name, vLLM's spec class, its manager class, and the field with the tokens attended to."""
 _SPECS = frozenset(
     {"AttentionSpec", "FullAttentionSpec", "SlidingWindowSpec", "ChunkedLocalAttentionSpec",
-     "MLAAttentionSpec", "SlidingWindowMLASpec", "NVFP4AttentionSpec", "MambaSpec"}
+     "MLAAttentionSpec", "SlidingWindowMLASpec", "NVFP4AttentionSpec", "MambaSpec",
+     "SelfAddressedMLASpec", "SdsaCoreSpec", "SdsaIndexerSpec"}
 )  # fmt: skip
 """The specs whose blocks depend on the prefix alone. A subclass need not, so names must match."""
 _FIELDS = """
@@ -56,8 +57,9 @@ class CacheGroup:
     """Tokens of a window or chunk. A window includes what vLLM retains for a drafter."""
     dcp_sharded: bool
     """Whether decode context parallelism spreads a block's tokens over ranks."""
-    replays: bool
-    """Whether vLLM recomputes the end of every hit."""
+    is_cached: bool
+    """Whether vLLM's own prefix cache keeps it. It leaves out the ring of a compressor, which is
+    empty where a hit ends, and windows that it computes again after every hit."""
     aligned_states: bool
     """Whether recurrent states are kept at the ends of blocks."""
 
@@ -69,6 +71,14 @@ def layer_specs(group: Any) -> dict[str, Any]:
     if hasattr(holder, "kv_cache_specs"):
         return dict(holder.kv_cache_specs)
     return dict.fromkeys(group.layer_names, holder)
+
+
+def holds_plain_numbers(spec: Any) -> bool:
+    """Returns whether a layer's pages have no scales or packed values in them."""
+    if hasattr(spec, "dtypes"):
+        return all(dtype.itemsize > 1 for dtype in spec.dtypes)
+    is_plain_fp8 = spec.kv_quant_mode.name == "FP8_PER_TENSOR"
+    return spec.state_content_bytes is None and (spec.dtype.itemsize > 1 or is_plain_fp8)
 
 
 def check_group(number: int, group: Any) -> None:
@@ -116,7 +126,7 @@ def _by_manager(group: Any) -> CacheGroup:
         group.block_size,
         getattr(params, field) + getattr(params, "extra_retained_tokens", 0) if field else None,
         group.dcp_sharded,
-        bool(group.prefix_replay_tokens),
+        group.prefix_cacheable,
         kind == "state" and params.enable_prefix_caching,
     )
 
@@ -136,6 +146,6 @@ def _by_specs(group: Any) -> CacheGroup:
         group.kv_cache_spec.block_size,
         window and window + max(getattr(spec, "extra_retained_tokens", 0) for spec in specs),
         group.kv_cache_spec.dcp_sharded,
-        any(spec.prefix_replay_tokens for spec in specs),
+        group.kv_cache_spec.prefix_cacheable,
         kind == "state" and all(spec.mamba_cache_mode == "align" for spec in specs),
     )

@@ -19,7 +19,6 @@ from holdfast.engines.vllm.model.model_info import (
     name_of_weights,
 )
 from holdfast.engines.vllm.settings import VllmSettings
-from holdfast.engines.vllm.worker.kv_memory import KvMemory
 
 _LAYER = re.compile(r"(?:^|\.)(\d+)(?:\.|$)")
 _MERGED_SPECS = {
@@ -52,7 +51,7 @@ def shard_of(
     vllm_config: Any,
     layout: Layout,
     tensors: Container[str],
-    memory: KvMemory,
+    block_bytes: int,
     specs: Sequence[Any],
     rank: int,
     canary: str,
@@ -62,8 +61,8 @@ def shard_of(
     """What the worker of tensor-parallel `rank` holds of `layers` in `group`.
 
     specs: the engine's, of those layers. canary: see `canary.canary`. heads: the shard's part of
-    the rank's heads; by default all of them. pages: the number of its pages in `memory`; by default
-    that of the group.
+    the rank's heads; by default all of them. pages: the number of its pages in the worker's memory;
+    by default that of the group.
     """
     spec, parallel, kv_group = specs[0], vllm_config.parallel_config, layout.groups[group]
     size = parallel.tensor_parallel_size
@@ -94,7 +93,7 @@ def shard_of(
         label += f".c{context_rank}"
     pages = group if pages is None else pages
     writes = rank % replicas < kv_group.context_ranks
-    return Shard(group, label, fields, memory.block_bytes(pages), writes, pages)
+    return Shard(group, label, fields, block_bytes, writes, pages)
 
 
 def _spec_name(spec: Any, kind: str) -> str:

@@ -77,10 +77,15 @@ class Shard:
     fields: Fields
     """Layers, heads, layout and canary: what its bytes depend on."""
     block_bytes: int
+    """Of one stored block."""
     writes: bool
     """Whether this worker stores it; of workers that hold the same, one does."""
     pages: int | None = None
     """The number of its pages in the worker's memory; None if it is that of the group."""
+    parts: int = 1
+    """The stored blocks that it has of each of the engine's blocks."""
+    cut: tuple[Shard, ...] = ()
+    """Shards that together hold the same in smaller parts, if its blocks are large."""
 
     @property
     def identity(self) -> str:

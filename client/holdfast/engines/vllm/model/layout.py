@@ -19,7 +19,7 @@ from holdfast.engines.vllm.model.engine_settings import (
     lookahead_tokens,
 )
 from holdfast.engines.vllm.model.model_info import check_scales, hash_fields
-from holdfast.engines.vllm.scheduler.groups import KvGroup
+from holdfast.engines.vllm.scheduler.groups import KvGroup, stored_groups
 from holdfast.errors import Unsupported
 
 _DRAFTS_FROM_TOKENS = (
@@ -55,15 +55,14 @@ def layout_of(vllm_config: Any, kv_cache_config: Any, settings: CheckpointSettin
         _group(number, group, vllm_config)
         for number, group in enumerate(kv_cache_config.kv_cache_groups)
     ]
-    apart = set(range(len(kinds))) - set(kv_cache_config.prefix_cacheable_group_ids)
-    if apart or not kinds:
-        raise Unsupported(
-            "this model has no KV cache, or layers whose cache does not depend on the prompt's "
-            f"prefix alone, such as cross-attention (KV groups {sorted(apart)})"
-        )
+    stored = stored_groups(kinds)
+    if not stored:
+        raise Unsupported("this model has no KV cache that depends on the prompt's prefix alone")
+    if apart := {it.number for it in stored} - set(kv_cache_config.prefix_cacheable_group_ids):
+        raise Unsupported(f"vLLM does not let connectors transfer the KV groups {sorted(apart)}")
     align, hash_tokens = resolve_kv_cache_block_sizes(kv_cache_config, vllm_config)
-    if any(group.block_tokens % hash_tokens for group in kinds):
-        sizes = [group.block_tokens for group in kinds]
+    if any(group.block_tokens % hash_tokens for group in stored):
+        sizes = [group.block_tokens for group in stored]
         raise Unsupported(
             f"block sizes of {sizes} tokens are not multiples of the hash block size, {hash_tokens}"
         )
@@ -112,22 +111,15 @@ def check_drafter(vllm_config: Any) -> None:
 
 
 def _group(number: int, engine_group: Any, vllm_config: Any) -> KvGroup:
-    check_group(number, engine_group)
     group = read_group(engine_group)
+    if not group.is_cached:
+        return KvGroup(number, group.block_tokens, "uncached")
+    check_group(number, engine_group)
     assert group.kind is not None, "check_group refuses a group of an unknown kind"
-    if group.replays:
-        raise Unsupported(
-            f"vLLM recomputes the last tokens of every cache hit for this model (KV group {number})"
-        )
     if group.kind == "state" and not group.aligned_states:
         raise Unsupported(
             f"recurrent states (KV group {number}) are kept at the ends of blocks only with "
             "--enable-prefix-caching, which sets --mamba-cache-mode align"
-        )
-    if group.kind == "state" and vllm_config.speculative_config is not None:
-        raise Unsupported(
-            f"speculative decoding may take back this model's recurrent states "
-            f"(KV group {number}); turn it off to offload"
         )
     ranks = vllm_config.parallel_config.decode_context_parallel_size if group.dcp_sharded else 1
     return KvGroup(number, group.block_tokens * ranks, group.kind, group.window or 0, ranks)

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from holdfast.engines._core.counters import Counters
 from holdfast.engines._core.pending_call import PendingCall
 from holdfast.engines._core.space_handle import SpaceHandle
+from holdfast.engines.vllm.scheduler.block_lookup import stored_keys, stored_whole
 from holdfast.engines.vllm.scheduler.spaces import Spaces
 
 BlockName = tuple[int, bytes | int]
@@ -119,18 +120,17 @@ class AnnouncedBlocks:
             by_group.setdefault(block.name[0], []).append(block)
         for group, blocks in by_group.items():
             keys = [block.key for block in blocks]
-            calls = [_look_up(handle, keys) for handle in self._spaces.handles()[group]]
+            calls = [_look_up(it, stored_keys(it, keys)) for it in self._spaces.handles()[group]]
             self._checks.append((blocks, calls))
 
     def _settle(self, blocks: list[_Block], calls: list[PendingCall]) -> list[BlockName]:
         outcomes = [call.outcome() for call in calls]
         answered = all(outcome.reasons.keys() <= {"absent"} for outcome in outcomes)
-        found = zip(*(outcome.good.tolist() for outcome in outcomes), strict=True)
         gone = []
-        for block, shards in zip(blocks, found, strict=True):
+        for block, is_stored in zip(blocks, stored_whole(calls, len(blocks)), strict=True):
             if self._blocks.get(block.name) is not block:
                 continue  # The block was withdrawn or stored again while the lookup ran.
-            block.unconfirmed_checks = 0 if all(shards) else block.unconfirmed_checks + 1
+            block.unconfirmed_checks = 0 if is_stored else block.unconfirmed_checks + 1
             if block.unconfirmed_checks >= (1 if answered else UNCONFIRMED_CHECKS_MAX):
                 self._remove(block.name)
                 gone.append(block.name)

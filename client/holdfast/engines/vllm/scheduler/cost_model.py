@@ -49,6 +49,7 @@ class CostModel:
         self._computing = LatencyEstimator()
         self._declined = 0
         self._steps: dict[int, tuple[float, int]] = {}
+        self._last_ended = 0
         self._ended_at = 0.0
 
     def offers(self, tokens: int) -> bool:
@@ -78,10 +79,14 @@ class CostModel:
         while len(self._steps) > _STEPS_MAX:
             del self._steps[min(self._steps)]
 
-    def step_ended(self, number: int) -> None:
-        """Its results are there."""
+    def step_ended(self, reported: int | None) -> None:
+        """The results of the oldest step are there. reported: the step that workers had begun by
+        then, which is that one or the next."""
+        self._last_ended += 1
+        if reported is not None:
+            self._last_ended = min(max(self._last_ended, reported - 1), reported)
         now = self._clock()
-        began, tokens = self._steps.pop(number, (now, 0))
+        began, tokens = self._steps.pop(self._last_ended, (now, 0))
         # Steps overlap where the engine schedules ahead: each begins when the one before ends.
         self._computing.took(tokens, now - max(began, self._ended_at))
         self._ended_at = now

@@ -14,6 +14,7 @@ from vllm.v1.core import kv_cache_utils
 from holdfast.engines._core.counters import Counters
 from holdfast.engines.vllm.model.layout import Layout
 from holdfast.engines.vllm.scheduler.announced import AnnouncedBlocks, BlockName
+from holdfast.engines.vllm.scheduler.groups import stored_groups
 from holdfast.engines.vllm.scheduler.spaces import Spaces
 from holdfast.engines.vllm.step import Blocks
 
@@ -38,7 +39,7 @@ class Events:
         # Routers take a stored block of any group for a part of the prefix, so the sparse blocks of
         # windows and states would add matches, and their removals would cut the real ones short.
         full = [group for group in layout.groups if group.kind == "full"]
-        self._groups = {group.number for group in full or layout.groups}
+        self._groups = {group.number for group in full or stored_groups(layout.groups)}
 
     def take(self, stored: Sequence[tuple[Any, Blocks]], generation: int) -> list[Any]:
         """Returns the events to publish, in order.

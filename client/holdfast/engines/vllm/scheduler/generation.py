@@ -33,6 +33,7 @@ class Generation:
         self._wanted = False
         self._asked: tuple[int, float] | None = None
         """The step that asks the workers for their digests, and the deadline."""
+        self._answers: list[bytes | None] = []
 
     def renew(self, first_step: int) -> None:
         """Starts a generation. first_step: the first step that ran with the present weights."""
@@ -56,7 +57,7 @@ class Generation:
         """Whether a request must wait for the digests, which step number `step` then asks for.
         They are taken only for a request, because a sleeping engine has no weights to read."""
         if self._wanted and self._asked is None:
-            self._asked = (step, self._clock() + _DIGEST_S)
+            self._asked, self._answers = (step, self._clock() + _DIGEST_S), []
         if self._asked is not None and self._clock() >= self._asked[1]:
             self._wanted, self._asked = False, None
         return self._wanted
@@ -67,11 +68,15 @@ class Generation:
 
     def heard(self, report: Report) -> bool:
         """Takes the workers' digests. Returns whether the nonce changed."""
-        if self._asked is None or report.step < self._asked[0]:
+        if self._asked is None:
+            return False
+        self._answers += [digest for step, digest in report.digests if step == self._asked[0]]
+        if len(self._answers) < self._workers:
             return False
         self._wanted, self._asked = False, None
-        if len(report.digests) != self._workers:
+        digests = sorted(filter(None, self._answers))
+        if len(digests) != self._workers:
             return False
-        self.nonce = hashlib.sha256(b"".join(sorted(report.digests))).digest()[:NONCE_BYTES]
+        self.nonce = hashlib.sha256(b"".join(digests)).digest()[:NONCE_BYTES]
         self._private = False
         return True

@@ -9,7 +9,7 @@ from typing import Literal
 import numpy as np
 import numpy.typing as npt
 
-Kind = Literal["full", "window", "chunk", "state"]
+Kind = Literal["full", "window", "chunk", "state", "uncached"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +22,8 @@ class KvGroup:
     """Tokens of one block."""
     kind: Kind = "full"
     """What the next token looks at: all before it, a window behind it, its chunk, or the state
-    that the last one left."""
+    that the last one left. An "uncached" group is not stored, because the engine does not need it
+    after a hit or computes it again."""
     window_tokens: int = 0
     """Tokens of the window (the next token included) or chunk."""
     context_ranks: int = 1
@@ -39,6 +40,19 @@ class KvGroup:
                 return tokens // self.window_tokens * self.window_tokens // self.block_tokens
             case "state":
                 return (tokens - 1) // self.block_tokens
+            case "uncached":
+                return tokens // self.block_tokens
+
+    def serves_hits(self, place: int, align: int) -> bool:
+        """Whether any hit needs the block at `place`, if hits are multiples of `align` tokens. Of
+        a short window, only the last blocks before such a boundary are needed."""
+        boundary = -(-(place + 1) * self.block_tokens // align) * align
+        return self.kind != "window" or self.first_needed(boundary) <= place
+
+
+def stored_groups(groups: Sequence[KvGroup]) -> tuple[KvGroup, ...]:
+    """Returns the groups whose blocks are stored and loaded."""
+    return tuple(group for group in groups if group.kind != "uncached")
 
 
 def is_plain(groups: Sequence[KvGroup]) -> bool:

@@ -14,6 +14,8 @@ from holdfast_kvstore.runtime.lru import LruCache
 Key = tuple[int, bytes]
 """A block: its KV group and its key."""
 _SAVES_AT_ONCE = 4
+_SLOW_SAVE_S = 1.0
+"""Running requests do not wait for blocks behind a save that has taken this long."""
 _POOL_SHARE = 4
 """One block in so many of the engine's pool may wait for its turn to be sent."""
 
@@ -70,17 +72,18 @@ class _Held:
     save: Save
     record: Record
     nbytes: int
-    sent: bool = False
+    sent_at: float | None = None
     saved: Saved | None = None
 
 
 class Holds:
     """Each save holds its blocks until all workers have said what became of it."""
 
-    def __init__(self, workers: int, bytes_max: int) -> None:
+    def __init__(self, workers: int, bytes_max: int, clock: Callable[[], float]) -> None:
         """workers: of the engine. bytes_max: of all saves that were sent and have not ended."""
         self._workers = workers
         self._bytes_max = bytes_max
+        self._clock = clock
         self._pool: BlockPool | None = None
         self._held: dict[int, _Held] = {}
         self._keys: set[Key] = set()
@@ -103,6 +106,15 @@ class Holds:
     def busy(self) -> bool:
         """Whether any save is under way or waits to be sent."""
         return bool(self._held)
+
+    def frees_soon(self) -> bool:
+        """Whether saves are the only users of some blocks, and none of them is slow."""
+        pool, slow_at = self._pool, self._clock() - _SLOW_SAVE_S
+        saves = self._held.values()
+        if pool is None or any(it.sent_at is not None and it.sent_at < slow_at for it in saves):
+            return False
+        numbers = (number for it in saves for part in it.save.blocks for number in part.ids)
+        return any(pool.blocks[number].ref_cnt == 1 for number in numbers)
 
     def capacity(self, block_bytes: int, *, urgent: bool = False) -> int:
         """Blocks of this size that may still be held: those that can be sent at once, and a share
@@ -148,7 +160,7 @@ class Holds:
             if self._sent_bytes and self._sent_bytes + held.nbytes > self._bytes_max:
                 break
             self._unsent.popleft()
-            held.sent = True
+            held.sent_at = self._clock()
             self._sent_bytes += held.nbytes
             saves.append(held.save)
         return tuple(saves)
@@ -211,7 +223,7 @@ class Holds:
     def _release(self, held: _Held) -> None:
         assert self._pool is not None
         del self._held[held.save.number]
-        self._sent_bytes -= held.nbytes if held.sent else 0
+        self._sent_bytes -= 0 if held.sent_at is None else held.nbytes
         parts = held.save.blocks
         self._keys.difference_update((part.group, key) for part in parts for key in part.keys)
         blocks = [self._pool.blocks[each] for part in parts for each in part.ids]

@@ -1,62 +1,19 @@
-"""The scheduler side's state of one request, with the lookup of its stored blocks."""
+"""The scheduler side's state of one request."""
 
 from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
-import numpy as np
-import numpy.typing as npt
-
-from holdfast.engines._core.pending_call import PendingCall
-from holdfast.engines._core.space_handle import SpaceHandle
+from holdfast.engines.vllm.scheduler.block_lookup import Lookup
 from holdfast.engines.vllm.step import Adapter
 
 _COUNTED_NAME = re.compile(r"renderer\d+-mm-\d+-")
 """vLLM's name for a media item that it did not hash. A separate front end can send it, too."""
-
-
-class Lookup:
-    """Asks every shard of every group at once; a block is stored if all its shards are."""
-
-    def __init__(
-        self,
-        handles: Mapping[int, Sequence[SpaceHandle]],
-        keys: Mapping[int, Sequence[bytes]],
-        now: float,
-    ) -> None:
-        """handles, keys: by group. now: monotonic seconds."""
-        self.keys = keys
-        self.asked_at = now
-        self._started: dict[int, list[PendingCall]] = {
-            group: [handle.exists(wanted) for handle in handles[group]] if wanted else []
-            for group, wanted in keys.items()
-        }
-
-    @property
-    def asked(self) -> bool:
-        """Whether every shard could be asked."""
-        return all(started.asked for asked in self._started.values() for started in asked)
-
-    def done(self) -> bool:
-        """Whether all have answered, or will not any more."""
-        return all(started.done() for asked in self._started.values() for started in asked)
-
-    def found(self, group: int) -> npt.NDArray[np.bool_]:
-        """bool[blocks] of one group; of a lookup that is done."""
-        stored = np.ones(len(self.keys[group]), dtype=np.bool_)
-        for started in self._started[group]:
-            stored &= started.outcome().good
-        return stored
-
-    def cancel(self) -> None:
-        """Nobody wants the answer any more."""
-        for asked in self._started.values():
-            for started in asked:
-                started.cancel()
 
 
 class BoundaryState(NamedTuple):
@@ -74,6 +31,7 @@ class EngineRequest(Protocol):
 
     request_id: str
     num_computed_tokens: int
+    num_prompt_tokens: int
     lora_request: Any
 
     @property
@@ -125,7 +83,7 @@ class Record:
     request: EngineRequest
     arrived_at: float
     """Monotonic seconds."""
-    saved: list[int]
+    saved: Counter[int] = field(default_factory=Counter)
     """By group, blocks from the first on that were looked at to be stored."""
     hashes_max: int = sys.maxsize
     """See `Hashing.hashes_max`."""

@@ -21,6 +21,7 @@ class SavePlanner:
     def __init__(
         self,
         groups: Sequence[KvGroup],
+        align: int,
         hash_tokens: int,
         spaces: Spaces,
         holds: Holds,
@@ -28,7 +29,8 @@ class SavePlanner:
         failed: KnownKeys,
         counters: Counters,
     ) -> None:
-        self._groups = groups
+        self._groups = {group.number: group for group in groups}
+        self._align = align
         self._hash_tokens = hash_tokens
         self._spaces = spaces
         self._holds = holds
@@ -76,7 +78,7 @@ class SavePlanner:
         parts: list[tuple[Blocks, int]] = []
         table: Sequence[Sequence[int]] = ()
         taken = 0
-        for group in self._groups:
+        for group in self._groups.values():
             first = record.saved[group.number]
             full = min(computed, hashed) // group.block_tokens
             if (
@@ -116,7 +118,7 @@ class SavePlanner:
         hashed = record.hashes * self._hash_tokens
         rest = sum(
             max(0, min(computed, hashed) // group.block_tokens - record.saved[group.number])
-            for group in self._groups
+            for group in self._groups.values()
             if group.kind != "state"
         )
         if rest:
@@ -156,7 +158,7 @@ class SavePlanner:
             if dropped := self._holds.drop_unsent(record):
                 self._counters.add("save_blocks_dropped/behind_hole", dropped)
             if saved.poisoned:
-                record.saved = [0] * len(record.saved)
+                record.saved.clear()
             else:
                 record.stopped = True
         return [part for part in stored if part.keys]
@@ -165,13 +167,14 @@ class SavePlanner:
         self, group: KvGroup, record: Record, ids: Sequence[int], first: int
     ) -> list[Blocks]:
         """Stretches of the blocks `ids`, the first of which has place `first`, that the engine
-        still has and the cluster is not known to have."""
+        still has, that a hit can use, and that the cluster is not known to have."""
         keys = self.keys(group, record, first, first + len(ids))
         wanted = [
-            not self._holds.is_null(block)
+            group.serves_hits(place, self._align)
+            and not self._holds.is_null(block)
             and (group.number, key) not in self._stored
             and (group.number, key) not in self._holds
-            for block, key in zip(ids, keys, strict=True)
+            for place, (block, key) in enumerate(zip(ids, keys, strict=True), first)
         ]
         parts = []
         for want, stretch in itertools.groupby(range(len(ids)), key=wanted.__getitem__):

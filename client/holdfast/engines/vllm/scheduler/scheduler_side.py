@@ -13,15 +13,15 @@ import numpy.typing as npt
 
 from holdfast.engines._core.connection import Connection
 from holdfast.engines.vllm.model.lora import Adapters
+from holdfast.engines.vllm.scheduler.block_lookup import Lookup
 from holdfast.engines.vllm.scheduler.cost_model import CostModel
 from holdfast.engines.vllm.scheduler.generation import Generation
-from holdfast.engines.vllm.scheduler.groups import KvGroup, is_plain, longest_hit
+from holdfast.engines.vllm.scheduler.groups import KvGroup, is_plain, longest_hit, stored_groups
 from holdfast.engines.vllm.scheduler.holds import BlockPool, Holds, KnownKeys
 from holdfast.engines.vllm.scheduler.record import (
     BoundaryState,
     EngineRequest,
     Hashing,
-    Lookup,
     Record,
     skips_reading,
 )
@@ -57,9 +57,11 @@ class SchedulerSide:
         clock: Callable[[], float] = time.monotonic,
         *,
         prefix_caching: bool = True,
+        speculates: bool = False,
     ) -> None:
         """align: tokens of which hits are whole multiples. workers: that answer to each save.
-        prefix_caching: whether the engine reuses its own blocks."""
+        prefix_caching: whether the engine reuses its own blocks. speculates: whether it verifies
+        draft tokens."""
         self.spaces = Spaces(connection)
         # A forward that waits for loads mixes what all workers read: where one of them failed, the
         # others would store what they computed from it.
@@ -71,16 +73,17 @@ class SchedulerSide:
             group.kind != "full" for group in groups
         )
         self._counters = connection.counters
-        self._groups = tuple(groups)
+        self._groups = stored_groups(groups)
         self._align = align
         self._hashing = hashing
         self._clock = clock
         self._records: dict[str, Record] = {}
         self._stored = KnownKeys(_STORED_MAX, _STORED_S, clock)
         self._failed = KnownKeys(_FAILED_MAX, _FAILED_S, clock)
-        self._holds = Holds(workers, settings.save_bytes_max)
+        self._holds = Holds(workers, settings.save_bytes_max, clock)
         self._saves = SavePlanner(
             self._groups,
+            align,
             hashing.tokens,
             self.spaces,
             self._holds,
@@ -89,6 +92,7 @@ class SchedulerSide:
             connection.counters,
         )
         self._saving = settings.save
+        self._speculates = speculates
         self._lookup_s = settings.lookup_deadline_ms / 1000
         self._adapters = Adapters(connection.counters, connection.log)
         self._cost_model = CostModel(settings.load_policy == "always", connection.counters, clock)
@@ -110,7 +114,7 @@ class SchedulerSide:
 
     def arrived(self, request: EngineRequest) -> None:
         """A new request: asks at once which of its blocks are stored."""
-        record = Record(request, self._clock(), [0] * len(self._groups))
+        record = Record(request, self._clock())
         record.hashes_max = self._hashing.hashes_max(request)
         parameters = getattr(request, "kv_transfer_params", None)
         if isinstance(parameters, Mapping):
@@ -150,6 +154,16 @@ class SchedulerSide:
             return 0, False
         record.offered = (computed, tokens)
         return tokens, self._asynchronous
+
+    def may_load(self, request: EngineRequest) -> bool:
+        """Whether `matched` may yet offer an asynchronous load for a request that is queued."""
+        record = self._records.get(request.request_id)
+        if record is None or not (self._asynchronous and record.loads) or skips_reading(request):
+            return False
+        if record.lookup is None:
+            return record.waits
+        is_open = not record.lookup.done() or self._is_old(record, record.lookup)
+        return is_open or self._hit(record, record.lookup, 0) > 0
 
     def allocated(self, request: EngineRequest, table: BlockTable, tokens: int) -> None:
         """The engine made room for `tokens` of those that were offered: they will be loaded."""
@@ -204,7 +218,7 @@ class SchedulerSide:
         for name, offered in states.items():
             record = self._records.get(name)
             if record is not None and self._may_save(record):
-                self._saves.plan_states(record, offered)
+                self._saves.plan_states(record, self._final(record, offered))
         self._step += 1
         if scheduled:
             self._keys.used(self._step)
@@ -223,9 +237,11 @@ class SchedulerSide:
             digest_weights=self._keys.asks_in(self._step),
         )
 
-    def heard(self, report: Report) -> None:
-        """What the workers say after a step."""
-        self._cost_model.step_ended(report.step)
+    def heard(self, report: Report | None) -> None:
+        """A step has ended. report: what the workers said meanwhile."""
+        self._cost_model.step_ended(None if report is None else report.step)
+        if report is None:
+            return
         if report.poisoned:
             self._poisoned()
         for name, keys in report.failed.items():
@@ -260,6 +276,10 @@ class SchedulerSide:
     def busy(self) -> bool:
         """Whether saves are under way, so that the engine must go on stepping to hear of them."""
         return self._holds.busy
+
+    def frees_blocks_soon(self) -> bool:
+        """Whether saves that are about to end hold blocks which no request uses."""
+        return self._holds.frees_soon()
 
     def release_all(self) -> None:
         """The engine wants all its blocks back, now: saves under way are given up."""
@@ -300,7 +320,7 @@ class SchedulerSide:
         if dropped := self._holds.drop_unsent():
             self._counters.add("save_blocks_dropped/after_failed_load", dropped)
             for record in self._records.values():
-                record.saved = [0] * len(self._groups)
+                record.saved.clear()
 
     def _share(self) -> None:
         """The weights are known: keys change to those that replicas use."""
@@ -310,7 +330,7 @@ class SchedulerSide:
         self._failed.clear()
         for record in self._records.values():
             record.lookup = record.offered = None
-            record.saved = [0] * len(self._groups)
+            record.saved.clear()
             record.arrived_at = self._clock()
 
     def _ask(self, record: Record) -> None:
@@ -325,7 +345,13 @@ class SchedulerSide:
         record.waits = salted is None
         if salted:
             keys = {group.number: self._saves.keys(group, record) for group in self._groups}
-            record.lookup = Lookup(handles, keys, self._clock())
+            places = {
+                it.number: [
+                    at for at in range(len(keys[it.number])) if it.serves_hits(at, self._align)
+                ]
+                for it in self._groups
+            }
+            record.lookup = Lookup(handles, keys, places, self._clock())
 
     def _ends_at(self, record: Record, computed: int) -> bool:
         """Whether no lookup can find more than `computed` tokens: the next block would not load."""
@@ -365,8 +391,8 @@ class SchedulerSide:
 
     def _found(self, group: KvGroup, lookup: Lookup) -> npt.NDArray[np.bool_]:
         found = lookup.found(group.number)
-        for place, key in enumerate(lookup.keys[group.number]):
-            block = (group.number, key)
+        for place in lookup.places[group.number]:
+            block = (group.number, lookup.keys[group.number][place])
             if not found[place]:
                 self._stored.discard(block)
             elif block in self._failed:
@@ -393,6 +419,13 @@ class SchedulerSide:
             )
         ]
 
+    def _final(self, record: Record, states: Sequence[BoundaryState]) -> Sequence[BoundaryState]:
+        """A step that verifies drafts leaves a state for each, and the engine moves the accepted
+        one into place later. Inside the prompt there are no drafts."""
+        if not self._speculates:
+            return states
+        return [state for state in states if state.tokens < record.request.num_prompt_tokens]
+
     def _plan_saves(self, record: Record, computed: int, table: Callable[[], BlockTable]) -> None:
         if self._may_save(record):
             self._saves.plan(record, computed, table)
@@ -415,4 +448,4 @@ class SchedulerSide:
         if record is not None:
             record.loading, record.load_failed = 0, True
             record.lookup = None
-            record.saved = [0] * len(self._groups)
+            record.saved.clear()

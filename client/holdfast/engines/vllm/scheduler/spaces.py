@@ -24,6 +24,7 @@ class Spaces:
         self._connection = connection
         self._lock = Lock()
         self._shards: dict[str, Shard] = {}
+        self._existing: set[str] = set()
         self._handles: dict[int, list[SpaceHandle]] = {}
         self._untold: SpaceNames | None = None
         self._gathered_soon_until = 0.0
@@ -34,7 +35,14 @@ class Spaces:
             return  # The engine tells the same again each time that it wakes.
         self._shards = {shard.identity: shard for shard in shards}
         self._gathered_soon_until = time.monotonic() + _GATHERED_SOON_S
-        LazyFields(self._connection, fields).when_known(self._known)
+
+        def find() -> Fields:
+            found = fields()
+            if any(shard.cut for shard in shards):
+                self._existing = self._connection.existing_spaces()
+            return found
+
+        LazyFields(self._connection, find).when_known(self._known)
 
     def handles(self) -> dict[int, list[SpaceHandle]]:
         """By KV group, a handle of each shard; empty while nothing can be looked up or stored."""
@@ -66,11 +74,23 @@ class Spaces:
             return
         names: dict[str, tuple[str, Fingerprint]] = {}
         handles: dict[int, list[SpaceHandle]] = {}
-        for identity, shard in self._shards.items():
+        for shard in (it for whole in self._shards.values() for it in self._stored(whole, fields)):
             fingerprint = Fingerprint({**fields, **shard.fields})
-            names[identity] = shard.label, fingerprint
-            handle = self._connection.open(shard.label, fingerprint, shard.block_bytes)
+            names[shard.identity] = shard.label, fingerprint
+            handle = self._connection.open(shard.label, fingerprint, shard.block_bytes, shard.parts)
             handles.setdefault(shard.group, []).append(handle)
         with self._lock:
             # Together: workers must know a space in the first step that has blocks for it.
             self._handles, self._untold = handles, names
+
+    def _stored(self, whole: Shard, fields: Fields) -> Sequence[Shard]:
+        """Returns the shards under which a worker's shard is stored. Releases up to 0.3 stored
+        large blocks whole, and their spaces stay in use."""
+
+        def exists(shard: Shard) -> bool:
+            fingerprint = Fingerprint({**fields, **shard.fields})
+            name = fingerprint.space_name(self._connection.settings.space, shard.label)
+            return name in self._existing
+
+        is_cut = whole.cut and (exists(whole.cut[0]) or not exists(whole))
+        return whole.cut if is_cut else (whole,)

@@ -2,13 +2,17 @@
 
 Tensors of equal shape and type can hold different bytes: kernels pack by instruction set, fp8
 depends on scales. Who gets the same digest from the same pattern can read the other's blocks.
+Indexers and compressors have no such operation. Their layout is described instead.
 """
 
 from __future__ import annotations
 
+import dataclasses
 from typing import Any
 
 import torch
+import vllm
+from vllm.platforms import current_platform
 
 from holdfast.engines.vllm.model.heads import Heads
 
@@ -16,6 +20,26 @@ CANARY_BLOCK = 1
 """Written into and restored before any request; the engine never uses block 0."""
 _INDEXER_GROUP = 128
 """Values of an indexer's key that share one scale."""
+
+
+def can_write_pattern(layer: Any, spec: Any) -> bool:
+    """Returns whether a layer writes its cache with an operation that `write_pattern` knows."""
+    if getattr(spec, "tokens_per_state", 1) != 1 or not getattr(spec, "uses_slot_mapping", True):
+        return False
+    is_indexer = type(layer).__name__ == "DeepseekV32IndexerCache"
+    return is_indexer or hasattr(getattr(layer, "impl", None), "do_kv_cache_update")
+
+
+def described_layout(layer: Any, spec: Any, cache: torch.Tensor) -> str:
+    """Returns all that selects the kernel which writes a layer's cache. Unlike the pattern, it
+    includes the release of vLLM and the kind of GPU, because either may change the bytes."""
+    backend = layer.get_attn_backend()
+    kinds = (type(layer), type(getattr(layer, "impl", None)), backend, type(spec))
+    fields = {field.name: getattr(spec, field.name) for field in dataclasses.fields(spec)}
+    platform = (current_platform.device_type, current_platform.get_device_capability())
+    page = (tuple(cache.shape[1:]), cache.stride()[1:], cache.dtype)
+    names = [f"{kind.__module__}.{kind.__qualname__}" for kind in kinds]
+    return repr((vllm.__version__, platform, names, backend.get_name(), fields, page))
 
 
 def write_pattern(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
@@ -13,7 +14,8 @@ from typing import Protocol
 import numpy as np
 
 from holdfast import Region, Segments
-from holdfast.engines._core.pending_call import Outcome, PendingCall
+from holdfast.engines._core.parts import part_keys
+from holdfast.engines._core.pending_call import Outcome, PartCalls
 from holdfast.engines._core.space_handle import SpaceHandle
 from holdfast.engines.vllm.model.heads import Heads
 from holdfast.engines.vllm.step import Blocks
@@ -21,7 +23,7 @@ from holdfast.errors import Unsupported
 from holdfast_kvstore.segments import Plane
 
 _PIECE_BYTES = 64 << 20
-"""Most that one call moves."""
+"""The most that is moved at once, in one call for each part."""
 _CALL_S_MIN = 0.001
 _AT_ONCE = 2
 """Calls under way at a time: the next is there when one ends, and no node is flooded."""
@@ -44,10 +46,12 @@ class KvMemory(Protocol):
     """Where the KV cache lies. One implementation for host memory, one for a GPU's."""
 
     regions: list[Region]
-    """What its calls name at the start."""
+    """What its calls name."""
+    gpu: int | None
+    """The number of the GPU that it is on."""
 
     def block_bytes(self, group: int) -> int:
-        """Bytes of one block of `group`."""
+        """Bytes of one stored block of `group`."""
 
     def load(self, handle: SpaceHandle, blocks: Blocks) -> Moving:
         """Starts to read `blocks`."""
@@ -56,8 +60,11 @@ class KvMemory(Protocol):
         """Starts to write `blocks`, whose memory stays as it is until it ends."""
 
     def unregister(self) -> None:
-        """Leaves the memory alone until the next move, so that the engine may unmap it. All moves
-        have ended. Raises DeadlineExceeded if it is still in use."""
+        """Leaves the memory alone until `restore`, so that the engine may unmap it. All moves have
+        ended. Raises DeadlineExceeded if it is still in use. Repeating it has no effect."""
+
+    def restore(self) -> None:
+        """Undoes `unregister`, once the memory is mapped again. Repeating it has no effect."""
 
     def close(self) -> None:
         """Lets the memory go; nothing is under way any more."""
@@ -74,6 +81,13 @@ class Page:
     run_bytes: int
     runs: int = 1
     run_stride: int = 0
+    part: int = 0
+    """Which stored block it belongs to, where a block is cut into several of equal size."""
+
+    @property
+    def nbytes(self) -> int:
+        """Its bytes of one block."""
+        return self.runs * self.run_bytes
 
 
 def joined(pages: Sequence[Page]) -> list[Page]:
@@ -94,12 +108,37 @@ def joined(pages: Sequence[Page]) -> list[Page]:
     return whole
 
 
-def planes_of(pages: Sequence[Page], regions: Mapping[int, Region]) -> list[Plane]:
-    """Pages as calls name them. regions: by storage."""
+def planes_of(pages: Sequence[Page], regions: Mapping[int, Region]) -> list[list[Plane]]:
+    """Pages as calls name them, part by part. regions: by storage."""
     return [
-        Plane(regions[it.storage], it.base, it.stride, it.run_bytes, it.runs, it.run_stride)
-        for it in joined(pages)
+        [
+            Plane(regions[it.storage], it.base, it.stride, it.run_bytes, it.runs, it.run_stride)
+            for it in joined(list(part))
+        ]
+        for _, part in itertools.groupby(pages, lambda page: page.part)
     ]
+
+
+def stored_bytes(pages: Sequence[Page]) -> int:
+    """Returns the size of one stored block."""
+    return sum(page.nbytes for page in pages if page.part == 0)
+
+
+def load_parts(
+    handle: SpaceHandle, blocks: Blocks, parts: Sequence[Segments], deadline_s: float | None = None
+) -> PartCalls:
+    """Starts to read `blocks`. parts: where each part of them goes."""
+    named = zip(part_keys(blocks.keys, len(parts)), parts, strict=True)
+    return PartCalls([handle.get(keys, part, deadline_s) for keys, part in named])
+
+
+def save_parts(
+    handle: SpaceHandle, blocks: Blocks, parts: Sequence[Segments], deadline_s: float | None = None
+) -> PartCalls:
+    """Starts to write `blocks`. parts: where each part of them is."""
+    named = zip(part_keys(blocks.keys, len(parts)), parts, strict=True)
+    position = blocks.first_position
+    return PartCalls([handle.put(keys, part, position, deadline_s) for keys, part in named])
 
 
 class HostMemory:
@@ -108,49 +147,44 @@ class HostMemory:
     def __init__(self, regions: Mapping[int, Region], pages: Mapping[int, Sequence[Page]]) -> None:
         """regions: by storage. pages: by KV group, its layers in order."""
         self.regions = list(regions.values())
+        self.gpu: int | None = None
         self._planes = {group: planes_of(layers, regions) for group, layers in pages.items()}
 
     def block_bytes(self, group: int) -> int:
-        """Bytes of one block of `group`."""
-        return sum(plane.bytes_per_block for plane in self._planes[group])
+        """Bytes of one stored block of `group`."""
+        return sum(plane.bytes_per_block for plane in self._planes[group][0])
 
     def load(self, handle: SpaceHandle, blocks: Blocks) -> Moving:
         """Starts to read `blocks`."""
-        return self._moving(
-            blocks,
-            handle.load_s,
-            lambda part, left_s: handle.get(part.keys, self._segments(part), left_s),
-        )
+        return self._moving(blocks, handle.load_s, partial(load_parts, handle))
 
     def save(self, handle: SpaceHandle, blocks: Blocks) -> Moving:
         """Starts to write `blocks`."""
-        return self._moving(
-            blocks,
-            handle.save_s,
-            lambda part, left_s: handle.put(
-                part.keys, self._segments(part), part.first_position, left_s
-            ),
-        )
-
-    def _segments(self, blocks: Blocks) -> Segments:
-        return Segments.paged(self._planes[blocks.group], blocks.ids)
+        return self._moving(blocks, handle.save_s, partial(save_parts, handle))
 
     def _moving(
-        self, blocks: Blocks, deadline_s: float, start: Callable[[Blocks, float], PendingCall]
+        self,
+        blocks: Blocks,
+        deadline_s: float,
+        start: Callable[[Blocks, Sequence[Segments], float], PartCalls],
     ) -> Moving:
-        most = max(1, _PIECE_BYTES // self.block_bytes(blocks.group))
+        parts, until = self._planes[blocks.group], time.monotonic() + deadline_s
+
+        def move(piece: Blocks) -> PartCalls:
+            segments = [Segments.paged(planes, piece.ids) for planes in parts]
+            return start(piece, segments, max(_CALL_S_MIN, until - time.monotonic()))
+
+        most = max(1, _PIECE_BYTES // (self.block_bytes(blocks.group) * len(parts)))
         if len(blocks.ids) <= most:
-            return start(blocks, deadline_s)
-        until = time.monotonic() + deadline_s
-
-        def next_piece(part: Blocks) -> PendingCall:
-            return start(part, max(_CALL_S_MIN, until - time.monotonic()))
-
-        parts = [blocks.part(first, first + most) for first in range(0, len(blocks.ids), most)]
-        return Pieces([(len(part.ids), partial(next_piece, part)) for part in parts])
+            return move(blocks)
+        pieces = [blocks.part(first, first + most) for first in range(0, len(blocks.ids), most)]
+        return Pieces([(len(piece.ids), partial(move, piece)) for piece in pieces])
 
     def unregister(self) -> None:
         """Nothing: sleep mode unmaps only a GPU's memory."""
+
+    def restore(self) -> None:
+        """Nothing, as `unregister`."""
 
     def close(self) -> None:
         """Closes the regions; nothing is under way any more."""
@@ -203,11 +237,11 @@ class Pieces:
     call that fails: what stands behind its blocks in a prefix is of no use.
     """
 
-    def __init__(self, starts: Sequence[tuple[int, Callable[[], PendingCall]]]) -> None:
+    def __init__(self, starts: Sequence[tuple[int, Callable[[], PartCalls]]]) -> None:
         """starts: of each call its number of blocks, and what starts it."""
         self._starts = starts
         self._lock = RLock()
-        self._started: list[PendingCall] = []
+        self._started: list[PartCalls] = []
         self._over: set[int] = set()
         self._stopped = False
         self._began = self._ended = time.monotonic()

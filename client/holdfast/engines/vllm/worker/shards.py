@@ -9,12 +9,14 @@ from typing import Any, Protocol
 
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
-from holdfast.engines.vllm.model.cache_groups import layer_specs
+from holdfast.engines.vllm.model.cache_groups import holds_plain_numbers, layer_specs
 from holdfast.engines.vllm.model.fingerprint_fields import shard_of
 from holdfast.engines.vllm.model.heads import Heads, Shard, distinct_ranks, slices_of
 from holdfast.engines.vllm.model.layout import Layout
+from holdfast.engines.vllm.scheduler.groups import stored_groups
 from holdfast.engines.vllm.settings import VllmSettings
-from holdfast.engines.vllm.worker.kv_memory import KvMemory, Page
+from holdfast.engines.vllm.worker.block_parts import with_parts
+from holdfast.engines.vllm.worker.kv_memory import KvMemory, Page, stored_bytes
 from holdfast.errors import Unsupported
 
 
@@ -27,7 +29,7 @@ class LayerCaches(Protocol):
     def pages(self, layers: Sequence[str], heads: Heads) -> list[Page]:
         """Where the slice `heads` of each block is. Raises Unsupported."""
 
-    def canary(self, layers: Sequence[str], block_tokens: int, heads: Heads) -> str:
+    def canary(self, specs: Mapping[str, Any], block_tokens: int, heads: Heads) -> str:
         """A digest of the byte layout of that slice. Raises Unsupported."""
 
     def memory(
@@ -71,7 +73,8 @@ def open_shards(
     """Returns the worker's memory and its shards. Raises Unsupported."""
     size = vllm_config.parallel_config.tensor_parallel_size
     slices: list[_Slice] = []
-    for number, group in enumerate(kv_cache_config.kv_cache_groups):
+    for number in (it.number for it in stored_groups(layout.groups)):
+        group = kv_cache_config.kv_cache_groups[number]
         for ranks, specs in _by_heads(layer_specs(group), caches, size, rank):
             count = min(
                 slices_of(it, ranks, settings.store_tp_size or size) for it in specs.values()
@@ -87,15 +90,15 @@ def open_shards(
                     error,
                 )
     pages = {number: each.pages for number, each in enumerate(slices)}
-    memory = caches.memory(pages, settings, connection.counters, connection.log)
-    shards = [
-        shard_of(
-            each.group, list(each.specs), vllm_config, layout, caches, memory,
+    shards = []
+    for number, each in enumerate(slices):
+        whole = shard_of(
+            each.group, list(each.specs), vllm_config, layout, caches, stored_bytes(each.pages),
             list(each.specs.values()), rank.number, each.canary, each.heads, number,
-        )
-        for number, each in enumerate(slices)
-    ]  # fmt: skip
-    return memory, shards
+        )  # fmt: skip
+        is_divisible = all(map(holds_plain_numbers, each.specs.values()))
+        shards.append(with_parts(whole, pages, is_divisible=is_divisible))
+    return caches.memory(pages, settings, connection.counters, connection.log), shards
 
 
 def _by_heads(
@@ -120,7 +123,7 @@ def _slices(
         heads = Heads(ranks, count, index)
         canary = ""  # States are plain arrays, which their shapes and types describe.
         if kv_group.kind != "state":
-            canary = caches.canary(layers, kv_group.block_tokens // kv_group.context_ranks, heads)
+            canary = caches.canary(specs, kv_group.block_tokens // kv_group.context_ranks, heads)
         slices.append(_Slice(group, specs, heads, caches.pages(layers, heads), canary))
     if len({each.canary for each in slices}) > 1:
         raise Unsupported("the attention backend does not keep the KV heads apart")

@@ -15,7 +15,12 @@ from holdfast.engines._core.space_handle import CLOSE_S
 from holdfast.engines.vllm.gpu.device_memory import device_memory_of
 from holdfast.engines.vllm.model.heads import Heads
 from holdfast.engines.vllm.settings import VllmSettings
-from holdfast.engines.vllm.worker.canary import CANARY_BLOCK, write_pattern
+from holdfast.engines.vllm.worker.canary import (
+    CANARY_BLOCK,
+    can_write_pattern,
+    described_layout,
+    write_pattern,
+)
 from holdfast.engines.vllm.worker.kv_memory import HostMemory, KvMemory, Page, TensorView, page_of
 from holdfast.errors import Unsupported
 
@@ -44,27 +49,39 @@ class KvTensors:
         found = [page_of(name, self._views[name], self._blocks, heads) for name in layers]
         return list(dict.fromkeys(found))
 
-    def canary(self, layers: Sequence[str], block_tokens: int, heads: Heads) -> str:
-        """Returns the SHA-256 of the slice `heads` of a block of `layers` that holds the test
-        pattern in that slice. Raises Unsupported where the engine has no operation to write it."""
+    def canary(self, specs: Mapping[str, Any], block_tokens: int, heads: Heads) -> str:
+        """Returns a digest of the byte layout of the slice `heads` of some layers. specs: theirs,
+        by name. Raises Unsupported if the layout cannot be told."""
         digest = hashlib.sha256()
-        for name in layers:
-            whole = self._runs(name, Heads(heads.ranks))
-            before = [run.clone() for run in whole]
+        for name, spec in specs.items():
             module = self._modules.get(name)
             try:
-                write_pattern(module, self._tensors[name], block_tokens, self._dtype, heads)
-                digest.update(torch.cat(self._runs(name, heads)).cpu().numpy().tobytes())
-            except (AttributeError, KeyError, TypeError, RuntimeError) as error:
+                if can_write_pattern(module, spec):
+                    digest.update(self._pattern_bytes(name, block_tokens, heads))
+                elif heads.slices == 1:
+                    digest.update(described_layout(module, spec, self._tensors[name]).encode())
+                else:
+                    raise Unsupported(f"no test pattern shows where layer {name} keeps its heads")
+            except (AssertionError, AttributeError, KeyError, TypeError, RuntimeError) as error:
                 raise Unsupported(
                     f"this model cannot be offloaded: Holdfast cannot check the byte layout of the "
                     f"cache of layer {name} ({type(module).__name__}), so it could not tell "
                     f"which engines may share it (the test write failed: {error})"
                 ) from error
-            finally:
-                for run, old in zip(whole, before, strict=True):
-                    run.copy_(old)
         return digest.hexdigest()
+
+    def _pattern_bytes(self, layer: str, block_tokens: int, heads: Heads) -> bytes:
+        """Returns the slice `heads` of a block that holds the test pattern in that slice."""
+        whole = self._runs(layer, Heads(heads.ranks))
+        before = [run.clone() for run in whole]
+        try:
+            write_pattern(
+                self._modules[layer], self._tensors[layer], block_tokens, self._dtype, heads
+            )
+            return bytes(torch.cat(self._runs(layer, heads)).cpu().numpy().tobytes())
+        finally:
+            for run, old in zip(whole, before, strict=True):
+                run.copy_(old)
 
     def __contains__(self, layer: object) -> bool:
         return layer in self._views

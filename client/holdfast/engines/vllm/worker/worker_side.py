@@ -72,6 +72,9 @@ class WorkerSide:
         """Returns a digest of the weights in this worker's memory; may raise."""
         self._connection = connection
         self._memory = memory
+        self._is_asleep = False
+        if memory.gpu is not None:
+            connection.prefer_gpu(memory.gpu)
         connection.will_use(memory.regions)
         self._shards: dict[int, list[Shard]] = {}
         for shard in shards:
@@ -106,13 +109,13 @@ class WorkerSide:
         if step.spaces is not None:
             self._open(step.spaces)
         if step.digest_weights:
-            self._report.digests = self._digests()
+            self._report.digests += ((step.number, self._digest()),)
 
     def load(self, step: Step) -> None:
         """Starts the step's loads, and waits for them if its forward needs them."""
         for load in step.loads:
             mine = [part for part in load.blocks if part.group in self._shards]
-            outdated = load.outdated or step.weights < self._weights
+            outdated = load.outdated or step.weights < self._weights or self._is_asleep
             outdated = outdated or not self._pin(load) or not self._has(load.adapter)
             moving = [] if outdated else [(part, it) for part in mine for it in self._load(part)]
             self._loading[load.request] = _Loading(load, moving, outdated=outdated)
@@ -125,6 +128,8 @@ class WorkerSide:
         for save in step.saves:
             if step.weights < self._weights:
                 self._give_up(save, "weights_changed")
+            elif self._is_asleep:
+                self._give_up(save, "engine_reset", retry=False)
             elif step.epoch <= self._poisoned:
                 self._give_up(save, "after_failed_load")
             elif not self._has(save.adapter):
@@ -161,10 +166,18 @@ class WorkerSide:
     def unregister(self) -> None:
         """The engine is about to unmap its KV cache: what is under way is given up, and reported
         after its sleep. Raises DeadlineExceeded if the memory is still in use."""
+        self._is_asleep = True
         self._fail_loads()
         for saving in self._saving:
             saving.cancel()
         self._memory.unregister()
+
+    def restore(self) -> None:
+        """The engine's KV cache is mapped again."""
+        if self._is_asleep:
+            self._memory.restore()
+            self._connection.will_use(self._memory.regions)
+            self._is_asleep = False
 
     def close(self) -> None:
         """Ends loads, gives saves the time that they have, and lets the memory go."""
@@ -183,12 +196,13 @@ class WorkerSide:
         for group, shards in self._shards.items():
             self._handles[group] = [
                 (shard, self._connection.open(*spaces[shard.identity], shard.block_bytes))
-                for shard in shards
+                for whole in shards
+                for shard in ((whole,) if whole.identity in spaces else whole.cut)
             ]
 
-    def _digests(self) -> tuple[bytes, ...]:
+    def _digest(self) -> bytes | None:
         try:
-            return () if self.digest_weights is None else (self.digest_weights(),)
+            return None if self.digest_weights is None else self.digest_weights()
         except Exception as error:  # torch's own errors too: serving must go on
             self._connection.counters.add("weights_unread")
             self._connection.log.warning(
@@ -196,7 +210,7 @@ class WorkerSide:
                 "in its memory could not be hashed: %s",
                 error,
             )
-            return ()
+            return None
 
     def _pin(self, load: Load) -> bool:
         """Whether the request will compute with the adapter that this worker has now."""

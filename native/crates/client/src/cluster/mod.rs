@@ -3,4 +3,5 @@
 pub(crate) mod map;
 pub(crate) mod peer;
 pub(crate) mod resolver;
+pub(crate) mod subnets;
 pub(crate) mod view;

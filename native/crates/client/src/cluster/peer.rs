@@ -7,7 +7,7 @@ use holdfast_wire::TransportKind;
 
 use crate::runtime::random::Random;
 use crate::stripe::LatencyTracker;
-use crate::{ClientConfig, NodeEntry, TransportChoice};
+use crate::{ClientConfig, NearSubnets, NodeEntry, TransportChoice};
 
 /// Whether a node is worth asking.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +27,8 @@ pub(crate) struct Peer {
     pub connections: Vec<Option<u64>>,
     /// Its further addresses, as it has completed the handshake over TCP last.
     pub rails: Vec<SocketAddr>,
+    /// Its addresses that carry payload only while the nearer ones cannot.
+    pub standby: Vec<SocketAddr>,
     pub health: Health,
     /// Until when no further connection is opened: it did not complete the handshake on one
     /// although it answers on others.
@@ -65,6 +67,7 @@ impl Peer {
             entry,
             connections: vec![None; connections],
             rails: Vec::new(),
+            standby: Vec::new(),
             health: Health::Good,
             no_new_connections_until: None,
             failures: 0,
@@ -82,6 +85,32 @@ impl Peer {
     pub(crate) fn rail(&self, place: usize) -> Option<SocketAddr> {
         let further = (place % (self.rails.len() + 1)).checked_sub(1)?;
         Some(self.rails[further])
+    }
+
+    /// Adopts the rails of a handshake. `main` is the address in the cluster map.
+    ///
+    /// If a rail is among the nearest addresses, the farther ones are left out. The address in the
+    /// map always stays, so that there is another way to the node.
+    pub(crate) fn set_rails(
+        &mut self,
+        rails: &[SocketAddr],
+        main: Option<SocketAddr>,
+        near: &NearSubnets,
+    ) {
+        let rank = |address: &SocketAddr| near.rank(address.ip());
+        let nearest = rails.iter().chain(&main).map(rank).min();
+        self.rails = rails.to_vec();
+        if rails.iter().any(|it| Some(rank(it)) == nearest) {
+            self.rails.retain(|it| Some(rank(it)) == nearest);
+        }
+        let is_farther = |it: &SocketAddr| Some(rank(it)) != nearest;
+        self.standby = self
+            .rails
+            .iter()
+            .copied()
+            .chain(main)
+            .filter(is_farther)
+            .collect();
     }
 
     /// Whether a request may be sent to it now.

@@ -139,6 +139,8 @@ pub(crate) struct Connection {
     pub opened_at: Instant,
     /// The TCP address that it connects to.
     pub address: Option<SocketAddr>,
+    /// Whether its node has an address in a nearer subnet.
+    pub is_standby: bool,
     views: Views,
     offers: Offers,
     queue_pair: Option<QueuePair>,
@@ -201,6 +203,7 @@ impl Connection {
             tenant_generation: tenant.generation,
             opened_at: now,
             address: None,
+            is_standby: false,
             views: Views::default(),
             offers: Offers::default(),
             queue_pair: None,

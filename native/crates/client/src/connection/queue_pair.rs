@@ -1,7 +1,6 @@
 //! A connection's RDMA queue pair. After one successful round trip, it carries gets and puts as
 //! messages. Other requests, and those that do not fit in a message, use the stream.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,7 +12,7 @@ use holdfast_wire::{
 use super::{Connection, ConnectionContext, ConnectionEvent, ConnectionFailure, CopyBlock};
 use crate::ops::request::{Outcome, Request, RequestKind};
 use crate::stripe::Bounce;
-use crate::{Plane, Region};
+use crate::{Plane, Region, Route};
 
 /// Bytes of a `PutOffered` for each block, besides its pieces; a get has fewer.
 const ENTRY_BYTES: usize = 28;
@@ -58,14 +57,19 @@ pub(crate) struct RdmaWork {
 }
 
 impl Connection {
-    /// Notes that a queue pair is being made for it; the address that it is to have.
-    pub(crate) fn begin_queue_pair(&mut self, pair: u64) -> Option<IpAddr> {
-        let (address, _) = self.stream.addresses().ok().flatten()?;
+    /// Notes that a queue pair is being made for it, and returns the route of its stream.
+    pub(crate) fn begin_queue_pair(&mut self, pair: u64) -> Option<Route> {
+        let (local, _) = self.stream.addresses().ok().flatten()?;
+        let route = Route {
+            local,
+            remote: self.address?.ip(),
+            is_standby: self.is_standby,
+        };
         if self.queue_pair.is_some() {
             return None;
         }
         self.queue_pair = Some(QueuePair::new(pair));
-        Some(address)
+        Some(route)
     }
 
     /// Tells the node of this side's queue pair.
@@ -220,6 +224,14 @@ impl Connection {
             planes
                 .iter()
                 .all(|it| it.region.remote_key(domain).is_some())
+        })
+    }
+
+    /// Whether the device of its queue pair has refused to register a request's memory.
+    pub(crate) fn is_refused(&self, request: &Request) -> bool {
+        let memory = self.rdma_domain().zip(request.segments.as_ref());
+        memory.is_some_and(|(domain, segments)| {
+            (segments.planes().iter()).any(|it| it.region.is_refused(domain))
         })
     }
 

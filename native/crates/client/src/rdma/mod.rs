@@ -27,16 +27,26 @@ use crate::runtime::timer_queue::TimerQueue;
 use crate::stripe::{Bounce, BufferPools};
 use crate::{ClientConfig, ClientError, Numbered, TransportChoice};
 
+/// The two ends of a stream to a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Route {
+    /// This machine's address.
+    pub local: IpAddr,
+    /// The node's address.
+    pub remote: IpAddr,
+    /// Whether the node has an address in a nearer subnet.
+    pub is_standby: bool,
+}
+
 /// What the thread that drives the device's library is to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RdmaCommand {
-    /// Make a queue pair on the port that has this address; answered by
-    /// [`crate::Client::rdma_opened`].
+    /// Make a queue pair on a port for this route; answered by [`crate::Client::rdma_opened`].
     Open {
         /// Its number here.
         pair: u64,
-        /// This side's address on the connection's stream.
-        address: IpAddr,
+        /// That of the connection's stream.
+        route: Route,
     },
     /// Connect it; answered by [`crate::Client::rdma_connected`].
     Connect {
@@ -185,11 +195,11 @@ impl RdmaState {
         let pair = self.last_pair + 1;
         if connection.node_supports(FEATURE_RDMA)
             && !self.is_closed
-            && let Some(address) = connection.begin_queue_pair(pair)
+            && let Some(route) = connection.begin_queue_pair(pair)
         {
             self.last_pair = pair;
             self.pairs.insert(pair, number);
-            self.command(RdmaCommand::Open { pair, address });
+            self.command(RdmaCommand::Open { pair, route });
             let by = Instant::now() + self.connect_timeout;
             self.timers.push(by, RdmaTimer::Open(pair));
         }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use holdfast_wire::TransportKind;
 
 use super::RdmaState;
-use crate::{Client, ClientError, Deregister, RdmaCommand, Region};
+use crate::{Client, ClientError, Deregister, RdmaCommand, Region, Route};
 
 /// How long memory goes without a device that would not register it.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
@@ -58,18 +58,19 @@ impl RdmaState {
 }
 
 impl Client {
-    /// This machine's addresses on its routes to nodes that share no memory with it.
-    pub fn local_addresses(&self) -> Result<BTreeSet<IpAddr>, ClientError> {
+    /// The routes that carry payload to nodes that share no memory with this machine.
+    pub fn routes(&self) -> Result<BTreeSet<Route>, ClientError> {
         let state = self.lock()?;
         let mut nodes = Vec::new();
         for peer in state.pool.peers() {
             if peer.transport(state.pool.config()) == Some(TransportKind::Tcp) {
-                nodes.extend(state.pool.resolver().find(&peer.entry.tcp_address));
-                nodes.extend(&peer.rails);
+                let main = state.pool.resolver().find(&peer.entry.tcp_address);
+                let addresses = main.into_iter().chain(peer.rails.iter().copied());
+                nodes.extend(addresses.filter(|it| !peer.standby.contains(it)));
             }
         }
         drop(state);
-        Ok(nodes.into_iter().filter_map(source_of_route).collect())
+        Ok(nodes.into_iter().filter_map(route_to).collect())
     }
 
     /// Has memory registered with a device, and the pools if blocks are striped, unless that was
@@ -113,12 +114,16 @@ impl Client {
 }
 
 /// Connecting a datagram socket sends nothing, and has the kernel choose the route.
-fn source_of_route(node: SocketAddr) -> Option<IpAddr> {
+fn route_to(node: SocketAddr) -> Option<Route> {
     let any: IpAddr = match node {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(node).ok()?;
-    Some(socket.local_addr().ok()?.ip())
+    Some(Route {
+        local: socket.local_addr().ok()?.ip(),
+        remote: node.ip(),
+        is_standby: false,
+    })
 }

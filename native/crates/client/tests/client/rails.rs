@@ -11,7 +11,7 @@ use crate::support::{
     BLOCK, BLOCKS, Memory, call, client, config, eventually, finish, keys_of, map, random_bytes,
     start,
 };
-use holdfast_client::{Client, OperationKind};
+use holdfast_client::{Client, NearSubnets, OperationKind};
 use holdfast_wire::KeyStatus;
 
 const LONG_MS: u64 = 60_000;
@@ -125,4 +125,39 @@ fn a_rail_that_is_cut_costs_one_deadline_and_serves_again_when_it_is_mended() {
     assert!((0..8).all(|_| two_gets_hit(&client, LONG_MS)));
     rail.is_cut.store(false, Ordering::SeqCst);
     rail.await_payload(&client);
+}
+
+#[test]
+fn the_rail_in_the_nearest_subnet_carries_all_payload_until_it_is_cut() {
+    let listeners = ["127.0.1.1:0", "127.0.2.1:0"].map(|it| TcpListener::bind(it).expect("a port"));
+    let addresses = listeners
+        .each_ref()
+        .map(|it| it.local_addr().expect("bound"));
+    let node = RealNode::start_with(1, 16, |config| config.rails = addresses.to_vec());
+    let [far, near] = listeners.map(|it| Rail::serve(it, node.entry.tcp_address.clone()));
+    let mut config = config();
+    let tiers = [addresses[1], addresses[0]].map(|it| vec![(it.ip(), 24)]);
+    config.near_subnets = NearSubnets(tiers.to_vec());
+    let nodes = std::slice::from_ref(&node.entry);
+    let client = client(config, BLOCK as u32, 1, map(1, nodes, &[]));
+    let source = Memory::of(random_bytes(BLOCK * BLOCKS, 5)).segments(BLOCKS, BLOCK);
+    let keys = keys_of(BLOCKS, 0);
+    // Both start before the first handshake has named the rails.
+    let puts = [(); 2].map(|()| start(&client, OperationKind::Put, &keys, Some(&source), LONG_MS));
+    for put in &puts {
+        finish(put);
+    }
+
+    near.await_payload(&client);
+    near.bytes.store(0, Ordering::SeqCst);
+    assert!((0..4).all(|_| two_gets_hit(&client, LONG_MS)));
+    eventually("all payload on the near rail", || {
+        (near.bytes.load(Ordering::SeqCst) >= 8 * BLOCK * BLOCKS).then_some(())
+    });
+    assert_eq!(far.bytes.load(Ordering::SeqCst), 0);
+
+    near.is_cut.store(true, Ordering::SeqCst);
+    eventually("hits", || two_gets_hit(&client, 1_000).then_some(()));
+    near.is_cut.store(false, Ordering::SeqCst);
+    near.await_payload(&client);
 }

@@ -120,14 +120,20 @@ impl ConnectionPool {
         }
         let has_restarted = self.peers.get_mut(&welcome.node).is_some_and(|peer| {
             peer.recover(welcome.incarnation);
-            peer.rails.clone_from(&welcome.rails);
+            let main = self.resolver.find(&peer.entry.tcp_address).ok();
+            peer.set_rails(&welcome.rails, main, &self.config.near_subnets);
             welcome.incarnation != peer.entry.incarnation
         });
+        let standby = self
+            .peers
+            .get(&welcome.node)
+            .map_or(&[][..], |it| &it.standby);
         if let Some(connection) = self.connections.get_mut(&number) {
+            connection.is_standby = connection.address.is_some_and(|it| standby.contains(&it));
             rdma.open_pair(number, connection);
         }
-        if needs_rdma {
-            // This rail may carry only TCP, in which case it never becomes usable.
+        if needs_rdma || !standby.is_empty() {
+            // This rail may be a far one, or carry only TCP, in which case it never becomes usable.
             self.open_rails(welcome.node, Instant::now());
         }
         has_restarted

@@ -3,7 +3,7 @@
 //! The connections to a multi-rail node use its addresses in turn, and the routing table chooses
 //! the local port and RDMA device for each. A rail can be unreachable or fail alone. A connection
 //! therefore gets requests only once it works, and its failure does not count against a node that
-//! works on another rail.
+//! works on another rail. A connection to a farther subnet than the node's nearest is a standby.
 
 use std::time::Instant;
 
@@ -32,7 +32,12 @@ impl ConnectionPool {
         let streams = request.kind == RequestKind::Put && !is_offered;
         let mut chosen = self.choose(node, streams, now);
         if request.is_on_device() {
-            let with_pair = self.least_loaded(node, Connection::has_queue_pair);
+            let with_pair = self
+                .connections_to(node)
+                .filter(|(_, it)| it.has_queue_pair())
+                .min_by_key(|(_, it)| {
+                    (it.is_refused(&request), it.is_standby, it.outstanding_bytes)
+                });
             chosen = with_pair.map(|(number, _)| number).or(chosen);
         }
         let Some(number) = chosen else {
@@ -81,9 +86,15 @@ impl ConnectionPool {
             .connections(peer.connections.iter().flatten())
             .map(|(number, connection)| (number, load(connection)))
             .min_by_key(|(_, load)| *load);
+        // The first handshake names the rails, of which the next connection may need one.
+        let awaits_rails = |number: u64| {
+            !self.config.near_subnets.0.is_empty() && !self.connections[&number].ready()
+        };
         match (best, peer.connections.iter().position(Option::is_none)) {
             (Some((number, 0)), _) | (Some((number, _)), None) => Some(number),
-            (Some((number, _)), _) if peer.refuses_new_connections(now) => Some(number),
+            (Some((number, _)), _) if peer.refuses_new_connections(now) || awaits_rails(number) => {
+                Some(number)
+            }
             (Some((number, _)), Some(place)) => self.open(node, place, now).or(Some(number)),
             (None, Some(place)) => self.open(node, place, now),
             (None, None) => None,
@@ -94,7 +105,7 @@ impl ConnectionPool {
         let serving = self.least_loaded(node, Connection::serves);
         if let Some((number, load)) = serving.or_else(|| self.least_loaded(node, Connection::ready))
         {
-            if load > 0 {
+            if load > 0 || self.connections[&number].is_standby {
                 self.open_rails(node, now);
             }
             return Some(number);
@@ -104,11 +115,14 @@ impl ConnectionPool {
     }
 
     /// The eligible connection to a node with the least queued payload, and that payload in bytes.
+    /// A standby is chosen only if no nearer connection is eligible, or if it alone has RDMA.
     fn least_loaded(&self, node: u64, is_eligible: fn(&Connection) -> bool) -> Option<(u64, u64)> {
+        let has_standby = self.peer(node).is_some_and(|it| !it.standby.is_empty());
+        let lacks_rdma = |connection: &Connection| has_standby && !connection.has_queue_pair();
         self.connections_to(node)
             .filter(|(_, connection)| is_eligible(connection))
+            .min_by_key(|(_, it)| (lacks_rdma(it), it.is_standby, it.outstanding_bytes))
             .map(|(number, connection)| (number, connection.outstanding_bytes))
-            .min_by_key(|(_, load)| *load)
     }
 
     /// Whether a multi-rail node stays reachable without the closed connection at `place`.

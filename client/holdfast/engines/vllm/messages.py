@@ -1,0 +1,42 @@
+"""The messages between the connector's two sides, in the classes that vLLM carries."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from vllm.distributed.kv_transfer.kv_connector.v1.base import (
+    KVConnectorHandshakeMetadata,
+    KVConnectorMetadata,
+    KVConnectorWorkerMetadata,
+)
+
+from holdfast.engines.vllm.model.heads import Shard
+from holdfast.engines.vllm.step import Report, Step
+
+
+@dataclass
+class HoldfastMetadata(KVConnectorMetadata):
+    """The message from the scheduler side to the workers at each step."""
+
+    step: Step | None
+
+
+@dataclass
+class HoldfastWorkerMetadata(KVConnectorWorkerMetadata):
+    """The message from a worker to the scheduler side at each step."""
+
+    report: Report
+
+    def aggregate(self, other: KVConnectorWorkerMetadata) -> KVConnectorWorkerMetadata:
+        """Merges the reports of two workers."""
+        assert isinstance(other, HoldfastWorkerMetadata)
+        self.report.join(other.report)
+        return self
+
+
+@dataclass
+class HoldfastShards(KVConnectorHandshakeMetadata):
+    """A worker's handshake: the shards that it holds, or the reason why it holds none."""
+
+    shards: tuple[Shard, ...]
+    reason: str
