@@ -1,13 +1,25 @@
 """Whatever is loaded, every request generates the tokens that it would have computed."""
 
+import uuid
 from dataclasses import replace
+from unittest import mock
 
 import pytest
 from hypothesis import event, given, settings
 
+from holdfast.engines.vllm.worker import block_parts
 from tests.engines.vllm.contents.check_refusals import drafting
 from tests.engines.vllm.contents.configs import RELEASE
-from tests.engines.vllm.contents.scenario import LATENT, Deployment, Group, Model, Prompt
+from tests.engines.vllm.contents.engine import Engine
+from tests.engines.vllm.contents.scenario import (
+    DEEPSEEK_V4,
+    DEEPSEEK_V41,
+    LATENT,
+    Deployment,
+    Group,
+    Model,
+    Prompt,
+)
 from tests.engines.vllm.contents.strategies import scenarios
 from tests.support.rounds import rounds
 
@@ -120,6 +132,49 @@ def test_a_drafters_blocks_need_the_tokens_after_them(serve, lookahead, overlaps
 def test_recurrent_states(serve):
     first = asking(70, ranks=2, step_tokens=32)
     assert serve(Model((Group(), Group("state"))), first, first) == [[0], [64]]
+
+
+@pytest.mark.parametrize("overlaps_steps", [False, True])
+def test_recurrent_states_with_a_drafter(serve, overlaps_steps):
+    model = Model((Group(), Group("state"), Group(heads=(2,))), lookahead=1)
+    first = Deployment((Prompt(70, outputs=40),), ranks=2, overlaps_steps=overlaps_steps)
+    if RELEASE >= (0, 35):
+        assert serve(model, first, first) == [[0], [64]]
+    without = replace(model, lookahead=0)
+    assert serve(without, first, first, edit=drafting("ngram")) == [[0], [64]]
+
+
+@pytest.mark.parametrize("model", [DEEPSEEK_V4, DEEPSEEK_V41], ids=["V4", "V4.1"])
+def test_compressed_kv_with_windows_and_groups_that_vllm_does_not_cache(serve, model):
+    first = Deployment((Prompt(110, outputs=9),), ranks=2, step_tokens=40)
+    branch = replace(first, prompts=(Prompt(110, branch=70, outputs=9),))
+    assert serve(model, first, first, branch) == [[0], [96], [64]]
+
+
+@pytest.mark.parametrize("part_bytes", [256, 768])
+def test_blocks_that_are_cut_into_parts(serve, monkeypatch, part_bytes):
+    monkeypatch.setattr(block_parts, "PART_BYTES_MAX", part_bytes)
+    model = Model((Group(heads=(8, 8, 4, LATENT)), Group("window", 32), Group("state")))
+    failing = asking(70, ranks=2, lost=frozenset({2}))
+    assert serve(model, asking(70, ranks=2), asking(70, ranks=2), failing)[:2] == [[0], [64]]
+
+
+def test_a_request_waits_for_the_blocks_of_saves_instead_of_being_preempted(reach):
+    """The first request's blocks are still being saved when the second one needs them."""
+    prompts = (Prompt(96, branch=1), Prompt(15, outputs=80))
+    settings = {**reach, "weights_id": uuid.uuid4().hex}
+    with Engine(Model(), Deployment(prompts, is_tight=True), settings) as engine:
+        worker, delayed = engine.workers[0]._worker, []
+
+        def save_much_later(step, save=worker.save):
+            delayed.append(step)
+            while delayed and step.number > 60:
+                save(delayed.pop(0))
+
+        worker.save = save_much_later
+        with mock.patch("holdfast.engines.vllm.scheduler.holds._SLOW_SAVE_S", 60):
+            engine.serve()
+        assert engine.preemptions == 0
 
 
 def test_local_hits_that_end_inside_a_block(serve):

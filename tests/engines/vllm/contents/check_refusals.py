@@ -109,12 +109,6 @@ def test_a_drafter_with_another_precision_shares_nothing(serve, name):
     assert serve(Model(), *[TWO_RANKS] * 3, edit=edit) == [[0], [0], [32]]
 
 
-def test_recurrent_states_are_refused_with_a_drafter_that_reserves_no_states(serve, caplog):
-    model, first = Model((Group(), Group("state"))), Deployment((Prompt(70),), step_tokens=32)
-    assert serve(model, first, first, edit=drafting("ngram")) == [[0], [0]]
-    assert ["recurrent states" in each for each in warnings_in(caplog)] == [True, True]
-
-
 def test_the_operator_can_vouch_for_an_unknown_setting(serve):
     vouched = dataclasses.replace(TWO_RANKS, settings={"harmless_settings": ["cache_config.drop"]})
     assert serve(Model(), vouched, vouched, edit=unknown_setting(1)) == [[0], [32]]

@@ -11,7 +11,7 @@ from vllm.v1.core import single_type_kv_cache_manager as managers
 
 from holdfast.engines._core.versions import release_of
 from holdfast.engines.vllm.model.engine_settings import default_of
-from tests.engines.vllm.contents.scenario import BLOCK, DRAFT_TOKENS, LATENT
+from tests.engines.vllm.contents.scenario import BLOCK, DRAFT_TOKENS, LATENT, RATIO
 
 RELEASE = release_of(vllm.__version__)[:2]
 HAS_MANAGERS = hasattr(kv, "ManagerConfig")
@@ -21,6 +21,8 @@ _KINDS = {
     "window": ("SlidingWindow", "sliding_window"),
     "chunk": ("ChunkedLocalAttention", "attention_chunk_size"),
     "state": ("Mamba", None),
+    "ring": ("CircularBuffer", None),
+    "replay": ("SlidingWindow", "sliding_window"),
 }
 
 
@@ -70,6 +72,7 @@ def engine_config(model, deployment, settings):
             max_model_len=TOKENS_MAX, max_num_batched_tokens=deployment.step_tokens, max_num_seqs=8,
             async_scheduling=deployment.overlaps_steps, is_encoder_decoder=False,
             scheduler_reserve_full_isl=not deployment.is_tight,
+            **({"max_num_inflight_kv_loads": deployment.loads_max} if HAS_MANAGERS else {}),
         ),
         kv_transfer_config=vllm_config.KVTransferConfig(
             kv_connector="HoldfastConnector", kv_connector_module_path="holdfast.engines.vllm",
@@ -105,6 +108,9 @@ def _group(model, number, ranks):
         params["extra_retained_tokens"] = model.lookahead - 1
     if group.kind == "state":
         params = {"enable_prefix_caching": True} if HAS_MANAGERS else {"mamba_cache_mode": "align"}
+        params["num_speculative_blocks"] = DRAFT_TOKENS if model.lookahead else 0
+    if group.kind == "replay":
+        params["bounded_replay"] = True
     specs = {
         layer_name(number, index): _spec(group, heads, ranks, {} if HAS_MANAGERS else params)
         for index, heads in enumerate(group.heads)
@@ -112,7 +118,8 @@ def _group(model, number, ranks):
     if HAS_MANAGERS:
         manager = getattr(managers, f"{name}Manager")
         policy = kv.ManagerConfig(manager, manager.Params(**params))
-        return kv.KVCacheGroup(specs, policy, group.block_tokens, group.kind != "state")
+        is_sharded = group.kind not in ("state", "ring")
+        return kv.KVCacheGroup(specs, policy, group.block_tokens, is_sharded)
     if len(set(specs.values())) == 1:
         return kv.KVCacheGroupSpec(list(specs), next(iter(specs.values())))
     mixed = kv.UniformTypeKVCacheSpecs(group.block_tokens, specs, dcp_sharded=True)
@@ -124,7 +131,10 @@ def _spec(group, heads, ranks, more):
         return kv.MambaSpec(group.block_tokens, shapes=((16,),), dtypes=(torch.int64,), **more)
     shape = {"block_size": group.block_tokens, "head_size": 1, "dtype": torch.float32, **more}
     if heads == LATENT:
-        return kv.MLAAttentionSpec(num_kv_heads=1, max_tp_shards=1, **shape)
+        is_window = not HAS_MANAGERS and group.kind in ("window", "replay")
+        kind = kv.SlidingWindowMLASpec if is_window else kv.MLAAttentionSpec
+        ratio = RATIO if group.is_compressed else 1
+        return kind(num_kv_heads=1, max_tp_shards=1, tokens_per_state=ratio, **shape)
     kind = kv.AttentionSpec if HAS_MANAGERS else getattr(kv, f"{_KINDS[group.kind][0]}Spec")
     return kind(num_kv_heads=max(1, heads // ranks), **shape)
 

@@ -60,6 +60,8 @@ class Engine:
         self._media_counter = itertools.count(1)
         self._served = {}
         self._passes = 0
+        self._held = [[] for _ in self.workers]
+        """Of each worker, the results that no output has taken, with the steps that they are of."""
         self.wrong = []
         """What forward passes found wrong. vLLM may have discarded their results."""
 
@@ -73,6 +75,10 @@ class Engine:
     def total(self, counter):
         """The sum of one of the connector's counters over both sides."""
         return sum(it._counters.total(counter) for it in (*self.workers, self.scheduler.connector))
+
+    @property
+    def preemptions(self):
+        return sum(it.request.num_preemptions for it in self._served.values())
 
     def serve(self):
         """Serves the prompts and checks every output. Returns the tokens that each one loaded."""
@@ -90,7 +96,7 @@ class Engine:
                 if not scheduled.num_scheduled_tokens:
                     Event().wait(0.0005)  # As vLLM does, so that other threads get the GIL.
             if len(pending) > self._deployment.overlaps_steps or not busy:
-                self.scheduler.update_from_output(*pending.popleft())
+                self._deliver(*pending.popleft())
                 self._abort_due()
         for each in self._served.values():
             outputs = list(each.request.output_token_ids)
@@ -103,7 +109,9 @@ class Engine:
             return 400
         longest = max(it.length + it.outputs for it in self._deployment.prompts) + 2 * DRAFT_TOKENS
         ranks = self._deployment.context_ranks
-        return 2 + sum(longest // (it.block_tokens * ranks) + 2 for it in self._model.groups)
+        groups = self._model.groups
+        drafts = sum(DRAFT_TOKENS for it in groups if it.kind == "state" and self._model.lookahead)
+        return 2 + drafts + sum(longest // (it.block_tokens * ranks) + 2 for it in groups)
 
     def _worker(self, rank, cache):
         worker = HoldfastConnector(self.config, KVConnectorRole.WORKER, cache)
@@ -137,8 +145,9 @@ class Engine:
             block_hasher=hasher,
         )  # fmt: skip
         self._served[request.request_id] = SimpleNamespace(
-            prompt=prompt, truth=truth, request=request, known=0, preemptions=-1, steps=0, loaded=0
-        )
+            prompt=prompt, truth=truth, request=request, known=0, preemptions=-1, steps=0, loaded=0,
+            has_drafted=False,
+        )  # fmt: skip
         self.scheduler.add_request(request)
 
     def _image(self, position, content):
@@ -175,38 +184,48 @@ class Engine:
                 worker.start_load_kv(None)
         for copy, rank in itertools.product(scheduled.kv_cache_block_copies or (), self.ranks):
             rank.copy_block(*copy)
-        sampled = self._forward(scheduled)
-        outputs = []
-        for worker in self.workers:
+        works = {name: self._work(scheduled, name) for name in scheduled.num_scheduled_tokens}
+        sampled = self._forward(works)
+        for worker, held in zip(self.workers, self._held, strict=True):
             if not waits:
                 worker.start_load_kv(None)
             if not self._model.lookahead:
                 worker.wait_for_save()
-            outputs.append(self._output(worker, scheduled, sampled))
+            held.append((scheduled, _results(worker, scheduled.finished_req_ids)))
             if self._model.lookahead:
                 worker.wait_for_save()
             worker.clear_connector_metadata()
-        return self._aggregator.aggregate(outputs)
+        for work, rank in itertools.product(works.values(), self.ranks):
+            rank.keep_boundary_states(work)
+        return sampled
 
-    def _output(self, worker, scheduled, sampled):
-        results = worker.get_transfer_results(scheduled.finished_req_ids)
-        index = {"req_id_to_index": {name: place for place, name in enumerate(sampled)}}
-        return ModelRunnerOutput(
-            req_ids=list(sampled),
-            **(index if _TAKES_INDEX else {}),
-            sampled_token_ids=[list(tokens) for tokens in sampled.values()],
-            kv_connector_output=KVConnectorOutput(
-                finished_recving=results.finished_recving,
-                failed_recving=results.failed_recving,
-                invalid_block_ids=worker.get_block_ids_with_load_errors(),
-                kv_connector_worker_meta=worker.build_connector_worker_meta(),
-            ),
-        )
+    def _deliver(self, scheduled, sampled):
+        """Gives the scheduler a step's output. With polling, it also has what is known of the next
+        step, unless that waits for loads. Only the first worker polls, so that workers differ."""
+        outputs = []
+        for worker, held in zip(self.workers, self._held, strict=True):
+            _, results = held.pop(0) if held and held[0][0] is scheduled else (None, None)
+            results = results or KVConnectorOutput()
+            steps = [it.kv_connector_metadata.step for it, _ in held]
+            polls = self._deployment.polls and worker.supports_transfer_polling
+            if polls and worker is self.workers[0] and not any(it and it.wait for it in steps):
+                for later in (*(it for _, it in held), _results(worker, set())):
+                    _merge(results, later)
+                held.clear()
+            index = {"req_id_to_index": {name: place for place, name in enumerate(sampled)}}
+            outputs.append(
+                ModelRunnerOutput(
+                    req_ids=list(sampled),
+                    **(index if _TAKES_INDEX else {}),
+                    sampled_token_ids=[list(tokens) for tokens in sampled.values()],
+                    kv_connector_output=results,
+                )
+            )
+        self.scheduler.update_from_output(scheduled, self._aggregator.aggregate(outputs))
 
-    def _forward(self, scheduled):
+    def _forward(self, works):
         """Returns the sampled tokens by request. As in a real layer, all KV is written first."""
-        self._passes += bool(scheduled.num_scheduled_tokens)
-        works = {name: self._work(scheduled, name) for name in scheduled.num_scheduled_tokens}
+        self._passes += bool(works)
         wrong = {name: self._differences(work, of_states=True) for name, work in works.items()}
         for work, rank in itertools.product(works.values(), self.ranks):
             rank.write(work, is_right=True)
@@ -231,11 +250,34 @@ class Engine:
         each, count = self._served[name], scheduled.num_scheduled_tokens[name]
         if each.preemptions != each.request.num_preemptions:
             each.preemptions, each.known = each.request.num_preemptions, each.request.num_tokens
+            each.has_drafted = False
         # The scheduler counts the drafts of a step in flight as accepted.
         start = min(each.request.num_computed_tokens - count, each.known - 1)
         drafts = len(scheduled.scheduled_spec_decode_tokens.get(name, ()))
         accepted = start + count - start % (drafts + 1)
         tables = self.scheduler.kv_cache_manager.get_block_ids(name)
+        follows_drafts, each.has_drafted = each.has_drafted, each.has_drafted or drafts > 0
+        first = getattr(each.request, "replay_start", 0)
+        span = max(it.span * (it.kind == "replay") for it in self._model.groups)
         return Work(
-            each.truth, tables, start, start + count, accepted, max(each.known, accepted + 1)
-        )
+            each.truth, tables, start, start + count, accepted, max(each.known, accepted + 1),
+            drafts, follows_drafts, range(first, first + span if first else 0),
+        )  # fmt: skip
+
+
+def _results(worker, finished):
+    results = worker.get_transfer_results(finished)
+    return KVConnectorOutput(
+        finished_recving=results.finished_recving,
+        failed_recving=results.failed_recving,
+        invalid_block_ids=worker.get_block_ids_with_load_errors(),
+        kv_connector_worker_meta=worker.build_connector_worker_meta(),
+    )
+
+
+def _merge(results, later):
+    results.finished_recving = (results.finished_recving or set()) | later.finished_recving
+    results.failed_recving |= later.failed_recving
+    results.invalid_block_ids |= later.invalid_block_ids
+    first, second = results.kv_connector_worker_meta, later.kv_connector_worker_meta
+    results.kv_connector_worker_meta = first.aggregate(second) if first else second

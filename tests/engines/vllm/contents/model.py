@@ -12,7 +12,7 @@ import numpy as np
 from holdfast import Region
 from holdfast.engines.vllm.worker.kv_memory import HostMemory, TensorView, page_of
 from tests.engines.vllm.contents.configs import layer_name
-from tests.engines.vllm.contents.scenario import LATENT
+from tests.engines.vllm.contents.scenario import DRAFT_TOKENS, LATENT, RATIO
 
 WRONG = 1
 GARBAGE = 0xBAD
@@ -113,30 +113,60 @@ class RankCaches:
         """Writes the KV of the tokens that `work` computes."""
         for layer in self.layers.values():
             group = self._model.groups[layer.group]
-            # A drafter writes its last positions again once it knows the tokens that follow them.
-            first = max(0, work.start - max(0, layer.lookahead - 1))
-            positions = np.arange(work.end - 1 if group.kind == "state" else first, work.end)
+            positions = self._written(layer, work)
             blocks, slots, positions = self._slots(layer, work, positions)
             values = self._values(layer, work, positions)
-            is_final = (positions + layer.lookahead < work.known_after) & (
-                positions < work.accepted
-            )
+            last = positions | (RATIO - 1) * group.is_compressed
+            is_final = (positions + layer.lookahead < work.known_after) & (last < work.accepted)
             values = np.where(is_final[:, None] & is_right, values, GARBAGE)
             layer.array[blocks[blocks > 0], :, slots[blocks > 0]] = values[blocks > 0]
+            if group.kind == "state" and work.drafts:
+                running = (work.end - 1) // group.block_tokens
+                layer.array[work.tables[layer.group][running : running + 1 + DRAFT_TOKENS]] = (
+                    GARBAGE
+                )
+
+    def keep_boundary_states(self, work):
+        """After a pass with drafts, vLLM moves an accepted state that ends a block into that."""
+        for layer in self.layers.values():
+            group = self._model.groups[layer.group]
+            end = work.accepted - work.accepted % group.block_tokens
+            if group.kind == "state" and work.drafts and end > work.start:
+                block = work.tables[layer.group][end // group.block_tokens - 1]
+                layer.array[block, :, 0] = self._values(layer, work, np.array([end - 1]))
+
+    def _written(self, layer, work):
+        group = self._model.groups[layer.group]
+        # A drafter writes its last positions again once it knows the tokens that follow them.
+        first = max(0, work.start - max(0, layer.lookahead - 1))
+        if group.kind == "state":
+            first = work.end - 1
+        elif group.kind == "ring":
+            first = max(first, work.end - group.block_tokens)
+        elif group.kind != "replay":
+            first = max(first - first % RATIO * group.is_compressed, work.replayed.stop)
+        return np.arange(first, work.end)
 
     def differences(self, work, *, of_states):
         """Describes the KV from earlier passes that `work` attends to and that is wrong."""
         for name, layer in self.layers.items():
             group = self._model.groups[layer.group]
-            if (group.kind == "state") != of_states:
+            if (group.kind in ("state", "ring")) != of_states:
                 continue
+            if group.kind == "state" and work.follows_drafts:
+                continue  # The runner finds it among the drafts' states.
             end = work.start - max(0, layer.lookahead - 1)
             first = {
                 "full": 0,
                 "window": end - group.span + 1,
+                "replay": max(end - group.span + 1, work.replayed.start),
                 "chunk": work.start - work.start % (group.span or 1),
                 "state": end - 1,
+                "ring": end - end % RATIO,
             }[group.kind]
+            if group.kind == "full" and work.start in work.replayed:
+                end = work.replayed.stop
+            end -= end % RATIO * group.is_compressed
             blocks, slots, positions = self._slots(layer, work, np.arange(max(0, first), end))
             wrong = (layer.array[blocks, :, slots] != self._values(layer, work, positions)).any(1)
             if wrong.any():
@@ -148,6 +178,8 @@ class RankCaches:
         table = np.array(work.tables[layer.group])
         if group.kind == "state":
             return table[positions // group.block_tokens], positions * 0, positions
+        if group.kind == "ring":
+            return table[positions * 0], positions % group.block_tokens, positions
         ranks, run = deployment.context_ranks, deployment.interleave
         positions = positions[positions // run % ranks == self._rank % ranks]
         places, inside = np.divmod(positions, group.block_tokens * ranks)
@@ -172,3 +204,8 @@ class Work:
     """The end of the tokens that are not rejected drafts."""
     known_after: int
     """The number of tokens that are known once the pass has sampled."""
+    drafts: int
+    follows_drafts: bool
+    """Whether an earlier pass since the request was last admitted had drafts."""
+    replayed: range
+    """The last positions of a hit, which are computed again only for groups of the kind "replay"."""

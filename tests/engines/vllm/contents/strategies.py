@@ -7,7 +7,16 @@ from hypothesis import strategies as st
 
 from tests.engines.vllm.contents.configs import RELEASE
 from tests.engines.vllm.contents.model import IMAGE_TOKENS
-from tests.engines.vllm.contents.scenario import BLOCK, LATENT, Deployment, Group, Model, Prompt
+from tests.engines.vllm.contents.scenario import (
+    BLOCK,
+    DEEPSEEK_V4,
+    DEEPSEEK_V41,
+    LATENT,
+    Deployment,
+    Group,
+    Model,
+    Prompt,
+)
 
 one_of = st.sampled_from
 
@@ -16,14 +25,16 @@ one_of = st.sampled_from
 def models(draw):
     kinds = draw(one_of([
         ["full"], ["full", "window"], ["full", "chunk"], ["full", "state"], ["window"], ["chunk"],
-        ["full", "window", "chunk"],
+        ["full", "window", "chunk"], ["full", "state", "full"], DEEPSEEK_V4, DEEPSEEK_V41,
     ]))  # fmt: skip
+    if isinstance(kinds, Model):
+        return kinds
     groups = []
     for kind in kinds:
         counts = [1, 2, 4, 8] + [LATENT] * (kind == "full")
         heads = draw(st.lists(one_of(counts), min_size=1, max_size=1 if kind == "state" else 2))
         spans = {"window": [17, 32, 33, 40], "chunk": [32, 64]}.get(kind, [0])
-        sizes = [BLOCK, BLOCK, 2 * BLOCK] if groups and kind != "state" else [BLOCK]
+        sizes = [BLOCK, BLOCK, 2 * BLOCK] if groups and "state" not in kinds else [BLOCK]
         if kind == "chunk":  # vLLM refuses a model in which another group has larger blocks.
             sizes = [size for size in sizes if all(size >= it.block_tokens for it in groups)]
         groups.append(Group(kind, draw(one_of(spans)), tuple(heads), draw(one_of(sizes))))
@@ -89,6 +100,8 @@ def scenarios(draw):
             prompts=tuple(draw(asked)),
             image_pixels=draw(one_of([None, None, None, None, 100])),
             overlaps_steps=draw(st.booleans()),
+            polls=draw(st.booleans()),
+            loads_max=draw(one_of([None, None, 1])),
             step_tokens=draw(one_of([512, 32, 40])),
             is_tight=draw(st.booleans()),
             lost=draw(st.frozensets(st.integers(0, 5), max_size=1)),

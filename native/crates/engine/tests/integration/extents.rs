@@ -333,6 +333,20 @@ fn a_new_block_size_of_one_tenant_takes_from_the_old() {
 }
 
 #[test]
+fn a_new_block_size_loses_no_block_while_the_old_one_has_stale_blocks() {
+    let engine = engine(16);
+    let (old, new) = (space(1, 32 << 10), space(2, 256 << 10));
+    for number in 0..1024 {
+        assert!(put(&engine, &old, id(number), number, 0));
+    }
+    for number in 0..48 {
+        assert!(put(&engine, &new, id(number), number, 0));
+    }
+    assert_eq!(count(&engine, &new, 0..48, 0), 48);
+    engine.verify();
+}
+
+#[test]
 fn a_block_as_large_as_an_extent_fits_and_a_larger_is_refused() {
     let engine = engine(2);
     let whole = space(1, MIB as u32);
