@@ -51,7 +51,11 @@ class ClusterAccess:
 
     @contextlib.contextmanager
     def connect(
-        self, transport: Transport = "auto", lanes: int = 2, rdma_device: str = ""
+        self,
+        transport: Transport = "auto",
+        lanes: int = 2,
+        rdma_device: str = "",
+        gpu: int | None = None,
     ) -> Iterator[holdfast.Cluster]:
         """A cluster object with long deadlines."""
         with tempfile.NamedTemporaryFile("w", suffix=".pem") as authority:
@@ -64,6 +68,7 @@ class ClusterAccess:
                 transport=transport,
                 lanes=lanes,
                 rdma_device=rdma_device,
+                gpu=gpu,
                 tls=holdfast.Tls(Path(authority.name)),
                 timeouts=PATIENT,
             ) as cluster:

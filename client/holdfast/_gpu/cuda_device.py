@@ -10,12 +10,13 @@ from __future__ import annotations
 import contextlib
 import os
 import weakref
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import cache, lru_cache
 from pathlib import Path
 from threading import Lock
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -53,6 +54,7 @@ _LAYOUTS_MAX = 1_024
 """Layouts whose tables one stream keeps on the GPU."""
 
 Numbers = Sequence[int] | npt.NDArray[np.int64]
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -300,6 +302,13 @@ def on_gpu(cupy: Any, index: int | None) -> Iterator[None]:
             yield
 
 
+def off_thread(call: Callable[[], T]) -> T:
+    """Runs `call` on a new thread. A thread's first load or launch of a kernel makes CuPy call
+    `cudaSetDevice`, which `on_gpu` cannot undo on a caller's thread that has no context."""
+    with ThreadPoolExecutor(1, "holdfast-cuda") as thread:
+        return thread.submit(call).result()
+
+
 @contextlib.contextmanager
 def temporary_stream(cupy: Any) -> Iterator[int]:
     """Yields a new stream of the current GPU. Its work goes on after the end."""
@@ -338,7 +347,7 @@ def locate(cupy: Any, address: int, index: int | None = None) -> tuple[int, int]
 @cache
 def _opened(cupy: Any, index: int, _process: int) -> CudaDevice:
     """A forked child must not use its parent's streams."""
-    return CudaDevice(cupy, index)
+    return off_thread(lambda: CudaDevice(cupy, index))
 
 
 def _load_compiler() -> None:

@@ -9,6 +9,7 @@ import contextlib
 import ctypes
 import logging
 from collections.abc import Iterator
+from functools import partial
 from threading import Lock
 
 from holdfast._gpu.cuda_device import (
@@ -18,6 +19,7 @@ from holdfast._gpu.cuda_device import (
     cuda_device,
     load_cupy,
     locate,
+    off_thread,
 )
 from holdfast._gpu.transfer import Places, layout_of
 from holdfast._memory.region import Region
@@ -37,12 +39,9 @@ def checksums_in_place(segments: DeviceSegments, places: Places, rdma_device: st
     try:
         if (device := _device_of(segments)) is None:
             return [crc32c(b"".join(_runs(segments, it, rdma_device))) for it in blocks.tolist()]
-        layout = layout_of(segments)
-        return [
-            checksum
-            for first in range(0, len(blocks), BLOCKS_MAX)
-            for checksum in device.control.checksums(layout, blocks[first : first + BLOCKS_MAX])
-        ]
+        checksums = partial(device.control.checksums, layout_of(segments))
+        launches = [blocks[at : at + BLOCKS_MAX] for at in range(0, len(blocks), BLOCKS_MAX)]
+        return off_thread(lambda: [it for some in launches for it in checksums(some)])
     except Exception as error:  # pyverbs and CuPy each have errors of their own.
         raise Unsupported(
             f"blocks that were read into GPU memory cannot be verified ({error}): register the "

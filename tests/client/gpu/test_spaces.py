@@ -255,7 +255,7 @@ def test_a_cancelled_get_writes_nothing_later_and_frees_its_region(stored, cupy,
 
 @pytest.mark.usefixtures("shared_gpu")
 def test_asyncio_calls_are_awaited_and_cancelled(space, cupy, stream):
-    array = cupy.asarray(VALUES)
+    array = cupy.adopt(VALUES.copy())
 
     async def main():
         assert (await space.aio.put(KEYS, array)).all_kept

@@ -32,7 +32,7 @@ class Case:
 
     name: str
     engine: str
-    """Whose environment it needs: "vllm", "lmcache", "sglang" or "dynamo"."""
+    """Whose environment it needs: "vllm", "vllm-cuda", "lmcache", "sglang" or "dynamo"."""
     run: Callable[[Bed], Iterable[Row]] = field(repr=False)
     """Gives its rows one by one, so that those before an exception are told."""
     core: bool = False

@@ -4,6 +4,12 @@
 
 // ------------------------------------------------------------------------------------ contexts
 
+// PyTorch and vLLM link these, and the tests need none of them.
+API int cuGetExportTable() { return NOT_SUPPORTED; }
+API int cuTensorMapEncodeTiled() { return NOT_SUPPORTED; }
+API int cuFuncSetAttribute() { return NOT_SUPPORTED; }
+API int cuLaunchKernelEx() { return NOT_SUPPORTED; }
+
 // The handle of a GPU's primary context is its number plus one.
 API int cuInit(unsigned) { return initialize(); }
 API int cuDriverGetVersion(int* version) { return cudaDriverGetVersion(version); }
@@ -19,6 +25,9 @@ API int cuDeviceGetCount(int* count) { return *count = GPUS, check_initialized()
 API int cuDeviceGet(int* device, int ordinal) {
     CHECK(check_initialized());
     return *device = ordinal, ordinal >= 0 && ordinal < GPUS ? SUCCESS : INVALID_DEVICE;
+}
+API int cuDeviceGetName(char* name, int length, int) {
+    return snprintf(name, length, "%s", GPU_NAME), SUCCESS;
 }
 API int cuDeviceGetAttribute(int* value, int attribute, int device) {
     return cudaDeviceGetAttribute(value, attribute, device);

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import sys
 import threading
 from ctypes import byref, c_int, c_size_t, c_void_p
 from functools import partial
@@ -134,7 +135,8 @@ class Array:
 
     def __dlpack__(self, *, stream, max_version):
         event = runtime.eventCreateWithFlags(0)
-        runtime.eventRecord(event, _current_stream().ptr)
+        shared = getattr(sys.modules.get("cupy"), "cuda", cuda)  # It may be the real one.
+        runtime.eventRecord(event, shared.get_current_stream().ptr)
         runtime.streamWaitEvent(stream, event)
         capsule = self.host.__dlpack__(max_version=max_version)
         if self._type_code is not None:
@@ -166,6 +168,7 @@ def copyto(target, source):
 
 
 def RawModule(*, code, options):
+    runtime.setDevice(runtime.getDevice())  # As CuPy does, to bind the thread to a context.
     module = _get("cuModuleLoadData", code.encode())
     function = partial(_get, "cuModuleGetFunction", module)
     return SimpleNamespace(get_function=lambda name: partial(_launch, function(name.encode())))

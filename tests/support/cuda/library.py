@@ -85,6 +85,7 @@ def load_under_cupy() -> None:
     CuPy's wheels up to 14.2 have CUDA's runtime linked in, so each of its functions gets a jump.
     """
     library = load()
+    _load_under_bindings(library)
     from cupy_backends.cuda.api import runtime
 
     symbols = subprocess.check_output(["nm", runtime.__file__], text=True, timeout=60)
@@ -97,6 +98,18 @@ def load_under_cupy() -> None:
             assert ctypes.CDLL(None).mprotect(page, 8192, _READ_WRITE_EXECUTE) == 0
             jump = _JUMP + struct.pack("Q", _address(getattr(library, name)))
             ctypes.memmove(base + offset, jump, len(jump))
+
+
+def _load_under_bindings(library: ctypes.CDLL) -> None:
+    """From 14.3 on, CuPy takes the runtime's functions from a table of NVIDIA's bindings."""
+    try:
+        from cuda.bindings.cyruntime import __pyx_capi__ as functions
+    except ImportError:
+        return
+    set_pointer = ctypes.pythonapi.PyCapsule_SetPointer
+    for name, capsule in functions.items():
+        if hasattr(library, name):
+            set_pointer(ctypes.py_object(capsule), getattr(library, name))
 
 
 def _built() -> Path:

@@ -8,6 +8,7 @@
 #include "state.h"
 
 constexpr size_t MEMORY_BYTES = 80ul << 30;
+constexpr char GPU_NAME[] = "Simulated H100";
 
 // ------------------------------------------------------------------------------------ devices
 
@@ -50,7 +51,7 @@ API int cudaGetDeviceProperties(char* properties, int) {
         {336, 0x7fffffff}, {340, 65535}, {344, 65535}, {360, 9}, {384, 132}, {604, 2048},
     };
     memset(properties, 0, 768);
-    strcpy(properties, "Simulated H100");
+    strcpy(properties, GPU_NAME);
     memcpy(properties + 288, &MEMORY_BYTES, sizeof MEMORY_BYTES);
     for (const auto& [offset, number] : numbers) memcpy(properties + offset, &number, sizeof number);
     return initialize();

@@ -297,7 +297,7 @@ def indexer(asked: dict[str, Any]) -> Checks:
     digests = {written(layer, strict), written(layer, mock.Mock())}
     return {
         "indexer canary": (([len(it) for it in digests], bool(cache.any())), ([64, 64], False)),
-        "unknown cache": (written(torch.nn.Module(), strict), "this model cannot be offloaded"),
+        "not a cache": (written(torch.nn.Module(), strict), "this model cannot be offloaded"),
     }
 
 

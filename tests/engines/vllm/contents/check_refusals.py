@@ -13,7 +13,7 @@ from holdfast.engines.vllm.model.engine_settings import NOT_CAUSAL
 from holdfast.engines.vllm.model.known_settings import ACCOUNTED_FOR, FINGERPRINTED, REFUSED
 from holdfast.errors import ConfigInvalid
 from tests.engines.vllm.contents.configs import HAS_MANAGERS, RELEASE, Partial, speculative_config
-from tests.engines.vllm.contents.scenario import Deployment, Group, Model, Prompt
+from tests.engines.vllm.contents.scenario import Deployment, Model, Prompt
 
 TWO_RANKS = Deployment((Prompt(40),), ranks=2)
 

@@ -208,4 +208,4 @@ class Work:
     follows_drafts: bool
     """Whether an earlier pass since the request was last admitted had drafts."""
     replayed: range
-    """The last positions of a hit, which are computed again only for groups of the kind "replay"."""
+    """The last positions of a hit, which only groups of the kind "replay" compute again."""
