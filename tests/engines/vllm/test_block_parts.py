@@ -85,7 +85,7 @@ def test_a_data_node_fills_its_arena(daemons, monkeypatch, block_mib):
                 engine.run("request", tokens)
         (space,) = map(cluster.space, cluster.spaces())
         parts = part_keys(keys, LAYERS * vllm_stand_in.PAGE_BYTES // space.block_bytes)
-        kept_bytes = space.block_bytes * sum(space.exists(each).hits for each in parts)
+        kept_bytes = space.block_bytes * sum(space.exists(each).count for each in parts)
     assert 0.85 <= kept_bytes / (ARENA_MIB * MIB) <= 1
 
 

@@ -35,7 +35,10 @@ def pytorch(bed: Bed) -> Iterator[Row]:
     """With each of PyTorch's ways to get memory."""
     reach = {name: bed.reach[name] for name in ("address", "tenant", "key")}
     for is_expandable in (False, True):
-        environment = {"PYTORCH_CUDA_ALLOC_CONF": f"expandable_segments:{is_expandable}"}
+        environment = {
+            "PYTORCH_CUDA_ALLOC_CONF": f"expandable_segments:{is_expandable}",
+            "TORCH_CUDA_EXPANDABLE_SEGMENTS_IPC": "0",  # It needs NVML, which the simulation lacks.
+        }
         result = bed.drive("vllm-cuda", "torch_gpu", reach, env=environment)
         verdict = Verdict(f"simulated CUDA: PyTorch, expandable_segments:{is_expandable}")
         verdict.equal("expandable segments", result["is_expandable"], is_expandable)

@@ -4,10 +4,12 @@ use super::State;
 use super::relocate::Relocation;
 use super::write::Put;
 use crate::Millis;
-use crate::record::SlotState;
+use crate::record::{Slot, SlotState};
 
 /// Blocks evicted or relocated at a time while an extent is emptied for another class.
 const DRAIN_SLOTS: u32 = 1024;
+/// Victims in the same extent that one block waits for before it is evicted too.
+const VICTIMS_MAX: u32 = 16;
 /// For how long an extent with readers or writers stays reserved for a put to be repeated.
 const AWAIT_MS: Millis = 1000;
 
@@ -42,7 +44,8 @@ pub(super) enum Drained {
 
 impl State {
     /// Removes some of an extent's blocks. They move to free slots of their class if there are any.
-    /// Otherwise pinned blocks displace others, and the rest are evicted.
+    /// Otherwise pinned blocks and those of the put's own tenant displace others, and the rest are
+    /// evicted.
     pub(super) fn drain(&mut self, number: u32, put: &Put<'_>) -> Drained {
         let extent = self.extents.extent_mut(number);
         if extent.held > 0 && put.claim != Claim::Waits {
@@ -51,6 +54,7 @@ impl State {
         extent.draining = true;
         let class = extent.class;
         self.classes[class as usize].unlist_partial(number, &mut self.extents);
+        let is_own = self.classes[class as usize].tenant == put.spec.tenant;
         let (mut hosts, mut relocations) = (None, Vec::new());
         let (mut removed, mut stopped) = (0, None);
         for place in 0..self.extents.extent(number).slots() {
@@ -68,6 +72,7 @@ impl State {
             let is_live = self.is_live(&record, put.now);
             let target = match (is_live, is_pinned) {
                 (false, _) => None,
+                (true, false) if is_own => self.slot_for_unpinned(class, slot),
                 (true, false) => self.take_slot(class),
                 (true, true) => {
                     self.slot_for_pinned(hosts.get_or_insert_with(|| self.hosts_of(number)))
@@ -79,7 +84,8 @@ impl State {
                     stopped = Some(Drained::Pinned);
                     break;
                 }
-                None => self.evict(slot),
+                None if self.extents.record(slot).is_visible() => self.evict(slot),
+                None => {}
             }
         }
         match stopped {
@@ -91,6 +97,18 @@ impl State {
                 Drained::Empty
             }
         }
+    }
+
+    /// Takes a slot for a block that leaves its extent. An extent mixes old and new blocks, so the
+    /// class evicts its next victims to make room. Returns `None` if the block is one of them.
+    fn slot_for_unpinned(&mut self, class: u32, slot: Slot) -> Option<Slot> {
+        for _ in 0..VICTIMS_MAX {
+            if self.partial_extent(class).is_some() || self.evict_from(class)? == slot {
+                break;
+            }
+        }
+        let is_kept = self.extents.record(slot).is_visible();
+        is_kept.then(|| self.take_slot(class))?
     }
 
     /// Returns the extent that a put began to empty, unless another put has taken it since.

@@ -46,10 +46,14 @@ impl State {
         if let Some(slot) = self.take_slot(class) {
             return Placed::Slot(slot);
         }
+        let begun = self.still_draining(put.draining).map(|it| (it, put.claim));
         if let Some(placed) = self.place_in_free_extent(class, put) {
+            // The last relocation frees the extent that the put was emptying.
+            let was_emptied = put.draining.take_if(|_| begun.is_none()).is_some();
+            self.counters.extents_moved +=
+                u64::from(was_emptied && matches!(placed, Placed::Slot(_)));
             return placed;
         }
-        let begun = self.still_draining(put.draining).map(|it| (it, put.claim));
         if put.stays {
             self.abandon_drain(put);
         } else if let Some(claimed) = begun.or_else(|| self.review(class, put))

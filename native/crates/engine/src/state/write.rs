@@ -40,7 +40,7 @@ pub(crate) enum Step {
 
 /// A batch of reservations in progress.
 pub(crate) struct Put<'a> {
-    spec: &'a SpaceSpec,
+    pub(super) spec: &'a SpaceSpec,
     writes: &'a [PutKey],
     write_id: u32,
     age_ms: u64,

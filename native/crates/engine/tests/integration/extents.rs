@@ -347,6 +347,22 @@ fn a_new_block_size_loses_no_block_while_the_old_one_has_stale_blocks() {
 }
 
 #[test]
+fn a_block_size_that_gives_an_extent_loses_its_oldest_blocks() {
+    let engine = engine(16);
+    let (shared, new) = (space(1, 128 << 10), space(2, 256 << 10));
+    for number in 0..128 {
+        assert!(put(&engine, &shared, id(number), number, 0));
+    }
+    for number in 0..16 {
+        assert!(put(&engine, &shared, id(1000 + number), number, 0));
+        assert!(put(&engine, &new, id(number), number, 0));
+    }
+    assert_eq!(count(&engine, &shared, 1000..1016, 0), 16);
+    assert_eq!(count(&engine, &new, 0..16, 0), 16);
+    engine.verify();
+}
+
+#[test]
 fn a_block_as_large_as_an_extent_fits_and_a_larger_is_refused() {
     let engine = engine(2);
     let whole = space(1, MIB as u32);
