@@ -161,7 +161,8 @@ static int launch_copy(unsigned grid, unsigned block, void* stream, void** argum
         memcpy(some.slot, moves.slot + first, (end - first) * sizeof(int));
         Lock held(kernel_lock);
         // A GPU refuses words that are not aligned.
-        if (!run(grid, block, tiles, tile_count, &some, end - first, staging, slot_bytes, into_pages)) {
+        const int n = end - first;
+        if (!run(grid, block, tiles, tile_count, &some, n, staging, slot_bytes, into_pages)) {
             abort();
         }
     };

@@ -18,7 +18,9 @@ API int cudaDriverGetVersion(int* version) { return *version = 13050, SUCCESS; }
 API int cudaGetDeviceCount(int* count) { return *count = GPUS, initialize(); }
 API int cudaGetDevice(int* device) { return *device = current_device(), initialize(); }
 API int cudaDeviceCanAccessPeer(int* can, int, int) { return *can = 0, SUCCESS; }
-API int cudaMemGetInfo(size_t* free, size_t* total) { return *free = *total = MEMORY_BYTES, enter(); }
+API int cudaMemGetInfo(size_t* free, size_t* total) {
+    return *free = *total = MEMORY_BYTES, enter();
+}
 
 API int cudaSetDevice(int device) {
     if (device < 0 || device >= GPUS) return INVALID_DEVICE;
@@ -53,7 +55,7 @@ API int cudaGetDeviceProperties(char* properties, int) {
     memset(properties, 0, 768);
     strcpy(properties, GPU_NAME);
     memcpy(properties + 288, &MEMORY_BYTES, sizeof MEMORY_BYTES);
-    for (const auto& [offset, number] : numbers) memcpy(properties + offset, &number, sizeof number);
+    for (const auto& [offset, value] : numbers) memcpy(properties + offset, &value, sizeof value);
     return initialize();
 }
 API int cudaGetDeviceProperties_v2(char* properties, int device) {

@@ -140,7 +140,9 @@ static int initialize() {
     return state.is_forked ? NOT_INITIALIZED : SUCCESS;
 }
 
-static int current_device() { return thread.depth ? thread.stack[thread.depth - 1] : thread.device; }
+static int current_device() {
+    return thread.depth ? thread.stack[thread.depth - 1] : thread.device;
+}
 
 // Nearly every call of the runtime creates the current GPU's context, and binds it to the thread.
 static int enter() {
@@ -206,7 +208,8 @@ static void* map_memory(void* address, size_t nbytes, int protection) {
 static Stream* stream_of(void* handle) {
     if (reinterpret_cast<size_t>(handle) <= 2) return &state.legacy[current_device()];
     Lock held(state.lock);
-    return state.streams.count(static_cast<Stream*>(handle)) ? static_cast<Stream*>(handle) : nullptr;
+    const auto stream = static_cast<Stream*>(handle);
+    return state.streams.count(stream) ? stream : nullptr;
 }
 
 static int give(void* handle, Work work) {

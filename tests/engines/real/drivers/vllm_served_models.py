@@ -9,6 +9,7 @@ import sys
 import time
 import traceback
 from pathlib import Path
+from threading import Event
 
 from holdfast.local_cluster.waiting import wait_for
 from tests.engines.real.driven import RESULT
@@ -33,7 +34,7 @@ def serve(core, name, length):
         if request.status.name == "WAITING_FOR_REMOTE_KVS":
             loaded = request.num_computed_tokens
         if not has_computed:
-            time.sleep(0.001)
+            Event().wait(0.001)  # As vLLM does, so that other threads get the GIL.
     return loaded
 
 
