@@ -6,13 +6,15 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 
+from holdfast._connect import check_rdma_device
 from holdfast._memory import cuda_driver
 from holdfast._rdma.device import Device
 from holdfast._rdma.loopback import Loopback, loopback, usable_ports
 from holdfast._rdma.port_chooser import mapped_ports, ranked_ports
-from holdfast._rdma.port_map import all_ports_of
+from holdfast._rdma.port_map import all_ports_of, ports_by_gpu
 from holdfast._rdma.queue_pair import Port, QueuePair
 from holdfast._rdma.topology import Topology
+from holdfast.errors import InvalidArgument
 from holdfast._rdma.verbs import load_verbs
 
 __all__ = [
@@ -21,6 +23,7 @@ __all__ = [
     "Port",
     "all_ports_of",
     "check_library",
+    "check_ports",
     "check_queue_pair",
     "gpu_ports",
     "open_loopback",
@@ -34,12 +37,31 @@ class GpuPorts:
 
     index: int
     """The GPU's number in this process."""
+    host_number: int | None
+    """Its number among all GPUs of the host, as a map names it."""
     pci_address: str
     numa_node: int | None
     ports: list[Port]
     """It is empty if the machine has no usable port."""
     reason: str
     """Why these ports, such as "same PCIe switch"."""
+
+
+def check_ports(rdma_device: str) -> None:
+    """Raises InvalidArgument unless this machine has each device and GPU that is named, and a map
+    names each GPU once."""
+    check_rdma_device(all_ports_of(rdma_device))
+    gpus, seen = Topology().gpus, set()
+    addresses = {name: it for number, it in enumerate(gpus) for name in (number, it)}
+    for name in ports_by_gpu(rdma_device):
+        if name not in addresses:
+            found = ", ".join(f"{number} ({address})" for number, address in enumerate(gpus))
+            raise InvalidArgument(
+                f"rdma_device names GPU {name}, but this host's GPUs are: {found or 'none'}"
+            )
+        if addresses[name] in seen:
+            raise InvalidArgument(f"rdma_device names GPU {addresses[name]} twice")
+        seen.add(addresses[name])
 
 
 def gpu_ports(rdma_device: str = "") -> list[GpuPorts]:
@@ -54,7 +76,8 @@ def gpu_ports(rdma_device: str = "") -> list[GpuPorts]:
         reason = str(topology.distance(address, ports[0][0])) if ports else ""
         if mapped_ports(rdma_device, address, topology):
             reason = f"mapped, {reason}"
-        found.append(GpuPorts(index, address, topology.numa_node_of(index), ports, reason))
+        number = topology.gpus.index(address) if address in topology.gpus else None
+        found.append(GpuPorts(index, number, address, topology.numa_node_of(index), ports, reason))
     return found
 
 

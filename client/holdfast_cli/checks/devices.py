@@ -111,7 +111,8 @@ def check_gpu(root: Path = Path("/"), rdma_device: str = "") -> list[Finding]:
 def _describe_ports(choice: GpuPorts) -> Finding:
     ports = ", ".join(f"{port[0]}:{port[1]}" for port in choice.ports)
     node = "" if choice.numa_node is None else f" on NUMA node {choice.numa_node}"
-    text = f"{choice.pci_address}{node} prefers {ports} ({choice.reason})"
+    number = "" if choice.host_number is None else f" (number {choice.host_number} in a map)"
+    text = f"{choice.pci_address}{number}{node} prefers {ports} ({choice.reason})"
     return fine(f"{_SUBJECT} {choice.index}", text)
 
 

@@ -8,7 +8,7 @@ import pytest
 import holdfast
 from holdfast._rdma import port_chooser, topology
 from holdfast._rdma.port_chooser import PortChooser, Route
-from holdfast.rdma import gpu_ports
+from holdfast.rdma import check_ports, gpu_ports
 from holdfast_cli.checks import check_gpu
 from tests.support.made_up_sysfs import add_device
 
@@ -123,11 +123,27 @@ def test_doctor_prints_the_choice_of_each_visible_gpu(tmp_path):
     (tmp_path / "dev").mkdir()
     (tmp_path / "dev/nvidiactl").touch()
     assert [it.ports[0][0] for it in gpu_ports()] == ["mlx5_1", "mlx5_5"]
-    found = [(it.subject, it.found) for it in check_gpu(tmp_path, "5=mlx5_0;1=mlx5_1")]
-    assert [it for it in found if "prefers" in it[1]] == [
-        ("GPU 0", "0000:1a:00.0 on NUMA node 0 prefers mlx5_1:1 (mapped, same PCIe switch)"),
-        ("GPU 1", "0000:9a:00.0 on NUMA node 1 prefers mlx5_0:1 (mapped, other NUMA node)"),
+    found = [it.found for it in check_gpu(tmp_path, "5=mlx5_0;1=mlx5_1") if "prefers" in it.found]
+    assert [it.partition(" prefers ")[::2] for it in found] == [
+        ("0000:1a:00.0 (number 1 in a map) on NUMA node 0", "mlx5_1:1 (mapped, same PCIe switch)"),
+        ("0000:9a:00.0 (number 5 in a map) on NUMA node 1", "mlx5_0:1 (mapped, other NUMA node)"),
     ]
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("1=mlx5_l", "no RDMA device named 'mlx5_l'"),
+        ("8=mlx5_1", r"names GPU 8, but this host's GPUs are: 0 \(0000:18:00.0\), 1 "),
+        ("0000:ff:00.0=mlx5_1", "names GPU 0000:ff:00.0, but"),
+        ("1=mlx5_1;0000:1a:00.0=mlx5_1", "names GPU 0000:1a:00.0 twice"),
+    ],
+)
+def test_doctor_refuses_a_map_that_does_not_fit_the_host(server, monkeypatch, text, cause):
+    monkeypatch.setattr("holdfast._connect.rdma_devices", lambda choice="mlx5_1": choice.split(","))
+    check_ports("1=mlx5_1;0000:9a:00.0=mlx5_1")
+    with pytest.raises(holdfast.InvalidArgument, match=cause):
+        check_ports(text)
 
 
 @pytest.mark.process

@@ -12,6 +12,7 @@ from holdfast.engines._core.parts import part_keys
 from holdfast.engines.vllm.model.heads import Shard
 from holdfast.engines.vllm.worker import block_parts
 from holdfast.engines.vllm.worker.kv_memory import Page
+from tests.engines.core.test_connection import wrong_key
 from tests.engines.vllm import vllm_stand_in
 from tests.engines.vllm.vllm_stand_in import HASH_TOKENS, LAYERS, StandInEngine
 from tests.support.engines.settings import settings_for
@@ -94,9 +95,10 @@ def test_a_data_node_fills_its_arena(daemons, monkeypatch, block_mib):
 def test_a_block_over_16_mib_is_a_hit_only_with_all_its_parts(reach, monkeypatch, on_device):
     monkeypatch.setattr(vllm_stand_in, "PAGE_BYTES", 33 * MIB // 4)
     prefix, tokens = uuid.uuid4().hex[:8], prompt(0, 3)
+    settings = {**reach, "space": prefix, "staging_bytes": 32 * MIB}
 
     def serve():
-        with StandInEngine(reach, prefix, blocks=6, on_device=on_device, space=prefix) as engine:
+        with StandInEngine(settings, prefix, blocks=6, on_device=on_device) as engine:
             engine.until_open()
             return engine.run("request", tokens)
 
@@ -111,7 +113,9 @@ def test_a_block_over_16_mib_is_a_hit_only_with_all_its_parts(reach, monkeypatch
 
 
 @pytest.mark.process
-def test_a_space_of_whole_blocks_from_an_earlier_release_stays_in_use(reach, monkeypatch):
+def test_a_space_of_whole_blocks_from_an_earlier_release_stays_in_use(
+    engine_cluster, reach, monkeypatch, tmp_path
+):
     monkeypatch.setattr(vllm_stand_in, "PAGE_BYTES", 2 * MIB)
     weights = uuid.uuid4().hex
 
@@ -124,5 +128,10 @@ def test_a_space_of_whole_blocks_from_an_earlier_release_stays_in_use(reach, mon
                 return engine.run("request", prompt(0, blocks)) // HASH_TOKENS
 
     assert serve(2, is_released=True) == 0
+    (key := tmp_path / "key").write_text(wrong_key(engine_cluster.key))
+    with StandInEngine({**reach, "key": f"file:{key}"}, weights, blocks=8) as refused:
+        refused.until(lambda: refused.counters.total("spaces_refused/unauthenticated"))
+        key.write_text(engine_cluster.key)
+        refused.until_open()
     assert serve(4, is_released=False) == 2
     assert serve(5, is_released=True) == 4

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import holdfast
+from holdfast.engines.vllm.scheduler import scheduler_side
 from holdfast.engines.vllm.scheduler.groups import KvGroup
 from holdfast.engines.vllm.step import Report
 from tests.engines.vllm.vllm_stand_in import HASH_TOKENS, StandInEngine
@@ -423,3 +424,12 @@ def test_a_cluster_that_is_down_costs_misses_and_is_found_when_it_comes(model: s
 
             # The pauses of an outage grow to 15 s, and the node has to be told of again.
             engine.until(stored_again, seconds=90.0)
+
+
+def test_only_a_request_with_a_hit_is_queued_for_a_load(reach, monkeypatch):
+    monkeypatch.setattr(scheduler_side, "_QUEUEING_S", 30)
+    with StandInEngine(reach, next(_MODELS)) as engine:
+        engine.until_open()
+        engine.run("first", range(70))
+        requests = engine.arrive("hit", range(70)), engine.arrive("miss", range(1, 70))
+        assert [engine.scheduler.may_load(it) for it in requests] == [True, False]

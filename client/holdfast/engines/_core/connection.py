@@ -98,16 +98,23 @@ class Connection:
             handle.preregister(self._regions)
 
     def existing_spaces(self) -> set[str]:
-        """Waits until the cluster names the tenant's spaces, or this is closed. If the cluster
-        refuses, the result is empty, and opening a space will report the cause."""
-        pauses = BACKOFF.pauses()
+        """Waits until the cluster names the tenant's spaces, or this is closed. The result is empty
+        if the key is valid but may not list them, and opening a space will report any cause."""
+        pauses, is_reported = BACKOFF.pauses(), False
         while not self._closing.is_set():
             try:
                 return set(self.space_names())
+            except Unauthenticated as error:
+                self.counters.add(f"spaces_refused/{reason_of(error)}")
+                if not is_reported:
+                    self.log.error("no space can be used, serving continues without: %s", error)
+                is_reported = True
+                self._read_key_again()
             except _REFUSED:
                 break
             except HoldfastError:
-                self._closing.wait(next(pauses))
+                pass
+            self._closing.wait(next(pauses))
         return set()
 
     def space_names(self) -> list[str]:

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from holdfast.errors import HoldfastError
-from holdfast.rdma import all_ports_of
+from holdfast.rdma import check_ports
 from holdfast_cli import checks
 from holdfast_cli.checks import Finding, Level
 from holdfast_cli.checks.finding import finding_values, note, show_findings
@@ -47,7 +47,7 @@ def doctor(
     """
     connection = connection_of(context)
     connection.check_context()
-    all_ports_of(rdma_device)  # checks it
+    check_ports(rdma_device)
     found = _examine(connection, flash, rdma_device)
     found += [*_examine_nodes(node_configs), *_ask(connection)]
     if as_json:

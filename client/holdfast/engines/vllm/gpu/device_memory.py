@@ -22,6 +22,7 @@ from holdfast.engines.vllm.worker.kv_memory import (
     stored_bytes,
 )
 from holdfast.errors import Unsupported
+from holdfast_kvstore.policies import LIMITS
 
 if TYPE_CHECKING:
     import torch
@@ -92,7 +93,9 @@ class DeviceMemory:
         """NICs register the regions only when a call or `Space.preregister` names them."""
         if self._planes:
             return
-        largest = max(map(self.block_bytes, self._pages))
+        # A block that no space can hold moves only in parts.
+        sizes = map(self.block_bytes, self._pages)
+        largest = max((it for it in sizes if it <= LIMITS.block_bytes_max), default=1)
         self.regions = [self._gpu.register(storage, largest) for storage in self._storages]
         regions = dict(enumerate(self.regions))
         self._planes = {group: planes_of(it, regions) for group, it in self._pages.items()}

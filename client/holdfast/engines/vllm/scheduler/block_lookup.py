@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from threading import Event
 
 import numpy as np
 import numpy.typing as npt
 
 from holdfast.engines._core.parts import part_keys
-from holdfast.engines._core.pending_call import PendingCall
+from holdfast.engines._core.pending_call import PartCalls, PendingCall
 from holdfast.engines._core.space_handle import SpaceHandle
 
 
@@ -55,6 +56,13 @@ class Lookup:
     def done(self) -> bool:
         """Whether all have answered, or will not any more."""
         return all(started.done() for asked in self._started.values() for started in asked)
+
+    def wait(self, timeout_s: float) -> None:
+        """Waits until it is done, or for `timeout_s`."""
+        calls, ended = [it for asked in self._started.values() for it in asked], Event()
+        if calls:
+            PartCalls(calls).when_done(ended.set)
+            ended.wait(timeout_s)
 
     def found(self, group: int) -> npt.NDArray[np.bool_]:
         """bool[blocks] of one group; of a lookup that is done."""

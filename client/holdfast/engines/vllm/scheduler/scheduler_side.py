@@ -34,6 +34,9 @@ BlockTable = Sequence[Sequence[int]]
 """By KV group, the numbers of a request's blocks."""
 _LOOKUP_S = 5.0
 """Age at which a lookup is made again before its answer is used."""
+_QUEUEING_S = 0.002
+"""vLLM asks only once whether a new request may load, and a wrong yes delays the loads behind it.
+So the answer waits this long for the lookup."""
 _FAILED_S = 30.0
 _FAILED_MAX = 65_536
 _STORED_S = 300.0
@@ -44,7 +47,7 @@ SAVE_PARAMETER = "holdfast_save"
 
 
 class SchedulerSide:
-    """Runs in the process of the engine's scheduler. No method waits or does I/O."""
+    """Runs in the process of the engine's scheduler. No method does I/O, and only `may_load` waits."""
 
     def __init__(
         self,
@@ -162,6 +165,7 @@ class SchedulerSide:
             return False
         if record.lookup is None:
             return record.waits
+        record.lookup.wait(_QUEUEING_S)
         is_open = not record.lookup.done() or self._is_old(record, record.lookup)
         return is_open or self._hit(record, record.lookup, 0) > 0
 
