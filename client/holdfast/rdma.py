@@ -14,8 +14,8 @@ from holdfast._rdma.port_chooser import mapped_ports, ranked_ports
 from holdfast._rdma.port_map import all_ports_of, ports_by_gpu
 from holdfast._rdma.queue_pair import Port, QueuePair
 from holdfast._rdma.topology import Topology
-from holdfast.errors import InvalidArgument
 from holdfast._rdma.verbs import load_verbs
+from holdfast.errors import InvalidArgument
 
 __all__ = [
     "GpuPorts",

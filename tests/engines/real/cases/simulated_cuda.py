@@ -18,6 +18,7 @@ _HEADER = """| Model | Kind | Tested with | Tokens of a hit | Largest block | Sp
 |---|---|---|---|---|---|
 """
 _PATIENT = {"load_deadline_ms": 60_000, "save_deadline_ms": 60_000, "load_policy": "always"}
+_PREFIX = "served"
 _OFFLINE = {"VLLM_HAS_FLASHINFER_CUBIN": "1"}
 """Without it, vLLM tries to reach NVIDIA's server of kernels."""
 
@@ -48,7 +49,7 @@ def pytorch(bed: Bed) -> Iterator[Row]:
 
 def served_models(bed: Bed) -> Iterator[Row]:
     """One row for each model, and one for the guide's table. HOLDFAST_UPDATE=1 writes that."""
-    settings = {**bed.reach, **_PATIENT, "staging_bytes": 128 << 20}
+    settings = {**bed.reach, **_PATIENT, "space": _PREFIX, "staging_bytes": 128 << 20}
     request = {"kv": settings, "names": [model.name for model in CATALOG]}
     driven, table = bed.start("vllm-cuda", "vllm_served_models", request, _OFFLINE), _HEADER
     for model in CATALOG:
@@ -57,6 +58,8 @@ def served_models(bed: Bed) -> Iterator[Row]:
         if "refused" not in result:
             verdict.equal("tokens loaded by the first request", result["loaded"][0], 0)
             verdict.hits(result["loaded"][1], result["tokens"])
+            if result["loaded"][1] != result["tokens"]:
+                verdict.saw(f"counted {result['counted']}")
             verdict.equal("wrong pages", result["wrong"], [])
             verdict.holds("pages were compared", result["checked_bytes"] > 0)
             verdict.saw(f"{_mib(result['checked_bytes'])} compared")
@@ -66,6 +69,10 @@ def served_models(bed: Bed) -> Iterator[Row]:
             )
         yield verdict.row()
     driven.close()
+    with bed.cluster.connect() as cluster:  # They fill the cluster, which later cases share.
+        for name in cluster.spaces():
+            if name.startswith(_PREFIX):
+                cluster.delete_space(name)
     guide = re.sub(re.escape(_HEADER) + r"(\|.*\n)*", table, GUIDE.read_text())
     if os.environ.get("HOLDFAST_UPDATE") == "1":
         GUIDE.write_text(guide)

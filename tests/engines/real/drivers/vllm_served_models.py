@@ -8,6 +8,7 @@ import json
 import sys
 import time
 import traceback
+from collections import Counter
 from pathlib import Path
 from threading import Event
 
@@ -74,12 +75,14 @@ def measure(core, workers):
             getattr(worker.connector, f"{hook}_kv_caches")()
         worker.forward.forget()
     loaded = serve(core, "second", tokens + 9)
+    totals = sum((Counter(it.connector._counters.totals()) for it in workers), Counter())
     shards = [shard for each in handshakes for shard in each.shards]
     return {
         "tokens": tokens,
         "loaded": [first, loaded],
         "wrong": [it for worker in workers for it in worker.forward.wrong][:5],
         "checked_bytes": sum(worker.forward.checked_bytes for worker in workers),
+        "counted": {name: count for name, count in totals.items() if "seconds" not in name},
         "hit_tokens": unit,
         "block_bytes": max(it.block_bytes for it in shards),
         "spaces": len({it.identity for whole in shards for it in whole.cut or [whole]}),

@@ -47,7 +47,7 @@ SAVE_PARAMETER = "holdfast_save"
 
 
 class SchedulerSide:
-    """Runs in the process of the engine's scheduler. No method does I/O, and only `may_load` waits."""
+    """Runs in the engine's scheduler. No method does I/O, and only `may_load` waits."""
 
     def __init__(
         self,

@@ -16,8 +16,8 @@ pub struct Clock {
     inserts_per_tick: u64,
     blocks: u64,
     tick: u32,
-    /// The engine time (bytes inserted in all classes) at each mark, used to compare ages across
-    /// classes.
+    /// The engine time (bytes inserted in all classes) of each mark's last batch, used to compare
+    /// ages across classes.
     marks: [u64; MARKS],
     marked: u32,
 }
@@ -57,6 +57,8 @@ impl Clock {
             }
             self.marked = mark;
         }
+        // A class of few blocks stays at one mark for long, and its new blocks must not look old.
+        self.marks[mark as usize % MARKS] = engine_time;
     }
 
     pub(crate) fn inserted(&mut self) {

@@ -363,6 +363,22 @@ fn a_block_size_that_gives_an_extent_loses_its_oldest_blocks() {
 }
 
 #[test]
+fn a_block_size_that_returns_after_a_long_time_keeps_its_new_blocks() {
+    let engine = engine(16);
+    let (rare, old, new) = (space(1, 128 << 10), space(2, 32 << 10), space(3, 256 << 10));
+    assert!(put(&engine, &rare, id(0), 0, 0));
+    for number in 0..2048 {
+        assert!(put(&engine, &old, id(number), number, 0));
+    }
+    assert!(put(&engine, &rare, id(1), 1, 0));
+    for number in 0..16 {
+        assert!(put(&engine, &new, id(number), number, 0));
+    }
+    assert_eq!(count(&engine, &rare, 1..2, 0), 1);
+    engine.verify();
+}
+
+#[test]
 fn a_block_as_large_as_an_extent_fits_and_a_larger_is_refused() {
     let engine = engine(2);
     let whole = space(1, MIB as u32);
