@@ -67,7 +67,7 @@ def measure(core, workers):
     unit = core.scheduler.block_size
     tokens = max(2, 512 // unit) * unit
     spaces = core.scheduler.connector._scheduler.spaces
-    wait_for("the spaces", lambda: not spaces.opening, END_S)
+    wait_for("the spaces", lambda: spaces.handles() and not spaces.opening, END_S)
     first = serve(core, "first", tokens + 9)
     assert core.scheduler.reset_prefix_cache()
     for worker in workers:

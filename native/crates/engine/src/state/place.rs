@@ -219,8 +219,6 @@ impl State {
         let extent = self.extents.extent_mut(number);
         extent.attach(class_number, class.tenant, class.extent_slots);
         class.add_extent(number, &mut self.extents);
-        // A class that grows must not evict its new blocks while another still has stale ones.
-        class.evictions_to_review = 0;
         self.tenants.account(class.tenant).extents += 1;
     }
 

@@ -12,8 +12,7 @@ impl State {
     /// is furthest above it. A tenant at its share takes from its own least recently used class.
     pub(super) fn review(&mut self, class_number: u32, put: &Put<'_>) -> Option<(u32, Claim)> {
         let class = &self.classes[class_number as usize];
-        let (tenant, empty) = (class.tenant, class.extents.is_empty());
-        if class.evictions_to_review > 0 && !empty {
+        if class.evictions_to_review > 0 && !class.extents.is_empty() {
             return None;
         }
         // A stuck put skips the full searches, which would be too slow to repeat for each key.
@@ -22,8 +21,18 @@ impl State {
         {
             return Some((extent, Claim::Yields));
         }
-        let class = &mut self.classes[class_number as usize];
-        class.evictions_to_review = class.extent_slots;
+        let found = self.extent_of_donor(class_number, put);
+        // While another class can give, no put may evict this one's blocks, which are newer.
+        if found.is_none() {
+            let class = &mut self.classes[class_number as usize];
+            class.evictions_to_review = class.extent_slots;
+        }
+        found
+    }
+
+    fn extent_of_donor(&mut self, class_number: u32, put: &Put<'_>) -> Option<(u32, Claim)> {
+        let class = &self.classes[class_number as usize];
+        let (tenant, empty) = (class.tenant, class.extents.is_empty());
         let own_extents = self.tenants.get(tenant).extents;
         if let Some(donor) = self.tenant_above_share(tenant, own_extents) {
             return Some((self.extent_above_share(donor, put)?, Claim::EndsPins));
