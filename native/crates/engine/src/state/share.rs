@@ -152,7 +152,7 @@ impl State {
     /// least recently used class. Otherwise it takes the extent with the fewest timed pins, because
     /// one pin in each extent would lock out every other tenant.
     fn extent_above_share(&mut self, donor: u32, put: &Put<'_>) -> Option<u32> {
-        let stalest = self.stalest_class(donor, None)?;
+        let (_, stalest) = self.stalest_class(donor, None)?;
         let given = self.classes[stalest as usize].extent_to_give(&self.extents);
         if given.is_some() || put.stuck {
             return given;
@@ -188,19 +188,21 @@ impl State {
     /// Another class of the same tenant with blocks clearly older than this one's.
     fn stale_sibling(&mut self, class: u32, empty: bool) -> Option<u32> {
         let tenant = self.classes[class as usize].tenant;
-        let donor = self.stalest_class(tenant, Some(class))?;
+        let (staleness, donor) = self.stalest_class(tenant, Some(class))?;
         if empty {
             return Some(donor);
         }
         let own = self.staleness(class);
-        (self.staleness(donor) > own + own / 8).then_some(donor)
+        (staleness > own + own / 8).then_some(donor)
     }
 
-    fn stalest_class(&mut self, tenant: u32, except: Option<u32>) -> Option<u32> {
+    /// Returns the staleness too. It comes from a sample, so a second one may differ widely.
+    fn stalest_class(&mut self, tenant: u32, except: Option<u32>) -> Option<(u64, u32)> {
         self.classes_with_extents(tenant)
             .into_iter()
             .filter(|&number| Some(number) != except)
-            .max_by_key(|&number| self.staleness(number))
+            .map(|number| (self.staleness(number), number))
+            .max()
     }
 
     /// Returns the tenant's classes that have blocks, with the least recently used one last.

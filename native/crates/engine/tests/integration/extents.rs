@@ -379,6 +379,24 @@ fn a_block_size_that_returns_after_a_long_time_keeps_its_new_blocks() {
 }
 
 #[test]
+fn a_new_block_size_loses_no_block_beside_sizes_that_have_few_blocks() {
+    let engine = engine(32);
+    for number in 0..16 {
+        let sparse = space(10 + number, 8000 + number);
+        assert!(put(&engine, &sparse, id(0), 0, 0));
+    }
+    let (old, new) = (space(1, 32 << 10), space(2, 256 << 10));
+    for number in 0..512 {
+        assert!(put(&engine, &old, id(number), number, 0));
+    }
+    for number in 0..48 {
+        assert!(put(&engine, &new, id(number), number, 0));
+    }
+    assert_eq!(count(&engine, &new, 0..48, 0), 48);
+    engine.verify();
+}
+
+#[test]
 fn a_block_as_large_as_an_extent_fits_and_a_larger_is_refused() {
     let engine = engine(2);
     let whole = space(1, MIB as u32);
