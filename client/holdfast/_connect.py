@@ -12,7 +12,7 @@ from holdfast._meta.credentials import TenantCredential, checked_key
 from holdfast._meta.tls import Tls
 from holdfast._meta.web_identity import WebIdentity
 from holdfast._rdma.port_chooser import GpuChoice
-from holdfast._rdma.port_map import all_ports_of
+from holdfast._rdma.port_map import all_ports_of, check_rdma_device
 from holdfast._session import Target, Transport
 from holdfast.errors import ConfigInvalid, InvalidArgument
 from holdfast_kvstore.checks import check_integer, check_text
@@ -21,7 +21,6 @@ from holdfast_kvstore.objects.access import ANY_TENANT, split_token
 from holdfast_kvstore.security.secret import load_api_key
 from holdfast_kvstore.settings.addresses import split_addresses
 from holdfast_kvstore.settings.config_file import both_names_given
-from holdfast_native import rdma_devices
 
 _TRANSPORTS = ("auto", "tcp", "shm", "rdma")
 
@@ -165,20 +164,6 @@ def _connection_count(count: int | None, lanes: int | None) -> int:
         return 2
     check_integer(name, count, 1, 16)
     return count
-
-
-def check_rdma_device(choice: str) -> None:
-    """Raises InvalidArgument unless `choice` is empty or names ports of this machine's devices."""
-    check_text("rdma_device", choice)
-    try:
-        absent = set(rdma_devices(choice)) - set(rdma_devices())
-    except ValueError as error:
-        raise InvalidArgument(f"rdma_device: {error}") from None
-    if absent:
-        found = ", ".join(rdma_devices()) or "none"
-        raise InvalidArgument(
-            f"there is no RDMA device named {min(absent)!r}; available devices: {found}"
-        )
 
 
 def _texts(address: str | Sequence[str]) -> str | tuple[str, ...]:

@@ -6,12 +6,11 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 
-from holdfast._connect import check_rdma_device
 from holdfast._memory import cuda_driver
 from holdfast._rdma.device import Device
 from holdfast._rdma.loopback import Loopback, loopback, usable_ports
 from holdfast._rdma.port_chooser import mapped_ports, ranked_ports
-from holdfast._rdma.port_map import all_ports_of, ports_by_gpu
+from holdfast._rdma.port_map import all_ports_of, check_rdma_device, ports_by_gpu
 from holdfast._rdma.queue_pair import Port, QueuePair
 from holdfast._rdma.topology import Topology
 from holdfast._rdma.verbs import load_verbs

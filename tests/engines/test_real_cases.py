@@ -19,7 +19,7 @@ def test_cases_have_names_of_their_own_and_the_core_ones_come_first() -> None:
     assert names[: len(core)] == core
     wanted = {"vllm-fresh", "vllm-node-killed", "vllm-flipped-byte", "vllm-two-tenants"}
     assert wanted <= set(core)
-    assert {case.engine for case in cases} == {"vllm", "lmcache", "sglang", "dynamo"}
+    assert {case.engine for case in cases} == {"vllm", "vllm-cuda", "lmcache", "sglang", "dynamo"}
     assert (DRIVERS / "vllm_engine.py").exists()
 
 

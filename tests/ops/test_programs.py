@@ -63,7 +63,8 @@ def test_a_failed_installation_does_not_count_as_installed(path):
 
 def test_the_default_tests_need_nothing_of_debian_but_the_optional_programs():
     sources = {name: it for name, (group, it) in programs.PROGRAMS.items() if group == "test"}
-    elsewhere = [name for name, it in sources.items() if not isinstance(it, programs.CondaForge)]
+    portable = (programs.CondaForge, programs.Extra)
+    elsewhere = [name for name, it in sources.items() if not isinstance(it, portable)]
     assert elsewhere == list(programs.OPTIONAL)
 
 

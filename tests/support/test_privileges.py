@@ -41,6 +41,5 @@ def test_only_tests_of_hardware_skip_by_themselves():
     skipping = {it for it in TESTS.rglob("*.py") if skips.search(it.read_text())}
     assert {it.name for it in skipping} == {
         "privileges.py",
-        "test_cuda_device.py",
         "test_old_kernel.py",
     }

@@ -43,3 +43,16 @@ def all_ports_of(rdma_device: str) -> str:
     except ValueError as error:
         raise InvalidArgument(f"rdma_device: {error}") from None
     return choice
+
+
+def check_rdma_device(choice: str) -> None:
+    """Raises InvalidArgument unless `choice` is empty or names ports of this machine's devices."""
+    try:
+        absent = set(rdma_devices(choice)) - set(rdma_devices())
+    except ValueError as error:
+        raise InvalidArgument(f"rdma_device: {error}") from None
+    if absent:
+        found = ", ".join(rdma_devices()) or "none"
+        raise InvalidArgument(
+            f"there is no RDMA device named {min(absent)!r}; available devices: {found}"
+        )

@@ -140,7 +140,9 @@ def test_doctor_prints_the_choice_of_each_visible_gpu(tmp_path):
     ],
 )
 def test_doctor_refuses_a_map_that_does_not_fit_the_host(server, monkeypatch, text, cause):
-    monkeypatch.setattr("holdfast._connect.rdma_devices", lambda choice="mlx5_1": choice.split(","))
+    monkeypatch.setattr(
+        "holdfast._rdma.port_map.rdma_devices", lambda choice="mlx5_1": choice.split(",")
+    )
     check_ports("1=mlx5_1;0000:9a:00.0=mlx5_1")
     with pytest.raises(holdfast.InvalidArgument, match=cause):
         check_ports(text)
