@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from holdfast.errors import InvalidArgument
+from holdfast_kvstore.checks import check_text
 from holdfast_native import rdma_devices
 
 _GPU = re.compile(r"([0-9]{1,4})|(?:0{4})?([0-9a-f]{4}:[0-9a-f]{2}:[0-9a-f]{2}\.[0-7])")
@@ -47,6 +48,7 @@ def all_ports_of(rdma_device: str) -> str:
 
 def check_rdma_device(choice: str) -> None:
     """Raises InvalidArgument unless `choice` is empty or names ports of this machine's devices."""
+    check_text("rdma_device", choice)
     try:
         absent = set(rdma_devices(choice)) - set(rdma_devices())
     except ValueError as error:

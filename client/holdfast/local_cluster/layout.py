@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from holdfast._connect import check_rdma_device
+from holdfast._rdma.port_map import check_rdma_device
 from holdfast.errors import InvalidArgument, Unavailable
 from holdfast.local_cluster.gateway_kinds import select_gateways
 from holdfast_kvstore.checks import check_integer
