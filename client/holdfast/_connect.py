@@ -46,9 +46,6 @@ def connect(
 ) -> Cluster:
     """Returns a client of one cluster. Nothing is sent until it is first used.
 
-        with holdfast.connect("meta-1:7300", tenant="demo", key="file:demo.key") as cluster:
-            print(cluster.spaces())
-
     If `address`, `tenant` or `key` is left out, it comes from HOLDFAST_ADDRESS, HOLDFAST_TENANT or
     HOLDFAST_KEY, or else from the context file that `holdfast up` writes.
 
