@@ -12,8 +12,8 @@ from ops.soft_roce.exchange import Exchange
 from ops.soft_roce.guest import Guest, Images, cable
 from ops.soft_roce.scenarios import Result, Scenario
 
-RUN_LIMIT_S = 1_500.0
-"""From boot to end; an idle machine takes a tenth of it."""
+RUN_LIMIT_S = 2_400.0
+"""From boot to end; two idle cores at 2 GHz take half of it."""
 KEPT_LIMIT_S = 86_400.0
 LOOK_S = 0.2
 

@@ -8,6 +8,7 @@ import ctypes
 import mmap
 from collections.abc import Iterator
 
+from holdfast.engines._core.connection import Connection
 from holdfast.engines.vllm.worker.worker_side import WorkerSide
 from ops.soft_roce.cluster import RigCluster
 from ops.soft_roce.waiting import wait_for
@@ -55,10 +56,13 @@ def scenario_rdma_device_pages(cluster: RigCluster) -> None:
 
 def scenario_rdma_device_registered_ahead(cluster: RigCluster) -> None:
     """An engine's memory is registered when its space opens, without a move."""
-    with worker(cluster) as rig:
+    with (
+        worker(cluster) as rig,
+        contextlib.closing(Connection(rig.settings, rig.counters)) as connection,
+    ):
         before = pinned_bytes()
-        WorkerSide(rig.connection, rig.memory, [])
-        rig.connection.open("ahead", rig.handle.fingerprint, rig.block_bytes)
+        WorkerSide(connection, rig.memory, [])
+        connection.open("ahead", rig.handle.fingerprint, rig.block_bytes)
         wait_for("pinned pages", lambda: pinned_bytes() > before + rig.kv.nbytes, LIMIT_S)
 
 
@@ -74,6 +78,7 @@ def scenario_rdma_device_sleep(cluster: RigCluster) -> None:
         first = ctypes.c_void_p((rig.kv.ctypes.data // mmap.PAGESIZE + 1) * mmap.PAGESIZE)
         inner = ctypes.c_size_t(rig.kv.nbytes - 2 * mmap.PAGESIZE)
         assert ctypes.CDLL(None).madvise(first, inner, mmap.MADV_DONTNEED) == 0
+        rig.memory.restore()
         assert rig.memory.load(rig.handle, blocks).outcome().good.all()
         assert all(rig.right(blocks))
         await_queue_pairs(rig)
