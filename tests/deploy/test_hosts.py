@@ -191,15 +191,19 @@ def test_hosts_are_added_and_certificates_renewed_without_loss(deployment, tmp_p
     deployment.holdfast("volume", "create", "files", *tenant)
     (tmp_path / "file").write_text(content := "kept\n" * 200_000)
     deployment.holdfast("cp", tmp_path / "file", "holdfast://files/file", *tenant)
+    deployment.init("--renew")
+    for name in ("meta-1", "data-1"):
+        renewed = deployment.install(name).stdout
+        assert "node.pem" in renewed and "systemctl restart" not in renewed
     added = deployment.machines.add("meta-4")
     deployment.machines.add("data-7")
-    deployment.init("--renew", metanodes=f'{METANODES}, "{added.address}"', data_nodes=7)
+    deployment.init(metanodes=f'{METANODES}, "{added.address}"', data_nodes=7)
     for name in ("meta-4", "data-7"):
         deployment.install(name)
         deployment.boot(name)
     for name in ("meta-1", "data-1"):
-        # A renewed certificate needs no restart, but the data node's list of members has changed.
-        assert ("systemctl restart" in deployment.install(name).stdout) == (name == "data-1")
+        # The settings of both now name the new member.
+        assert "systemctl restart" in deployment.install(name).stdout
         (unit,) = deployment.machines[name].daemons
         deployment.machines[name].kill(unit)
         deployment.boot(name)
