@@ -44,7 +44,7 @@ def connect(
     token_file: str | Path | None = None,
     gpu: GpuChoice = "auto",
 ) -> Cluster:
-    """Returns a client of one cluster. Nothing is sent until it is first used.
+    """Returns a client of one cluster. Only its first call finds a wrong key or address.
 
     If `address`, `tenant` or `key` is left out, it comes from HOLDFAST_ADDRESS, HOLDFAST_TENANT or
     HOLDFAST_KEY, or else from the context file that `holdfast up` writes.
@@ -74,8 +74,7 @@ def connect(
 
     Raises:
         InvalidArgument: An argument is out of range, or the key is malformed.
-        ConfigInvalid: A file cannot be read, or no address, tenant or key is configured. A wrong
-            key or an unreachable cluster is reported by the first call instead.
+        ConfigInvalid: A file cannot be read, or no address, tenant or key is configured.
     """
     _check_transport(transport, spin_us, rdma_device, gpu)
     _check_types(tls=(tls, Tls), timeouts=(timeouts, Timeouts), limits=(limits, Limits))

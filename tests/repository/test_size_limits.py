@@ -6,8 +6,6 @@ The stub of the compiled module is exempt: it describes one module and has no co
 import ast
 import re
 
-import pytest
-
 from tests.support.source_files import ROOT, files_with_suffix, repository_files
 
 FILE_LINES_MAX = 499
@@ -27,7 +25,6 @@ def test_no_source_file_is_longer_than_the_limit() -> None:
     assert {path: n for path, n in lengths.items() if n > FILE_LINES_MAX} == {}
 
 
-@pytest.mark.full
 def test_no_python_function_is_longer_than_the_limit() -> None:
     long = {}
     for path in files_with_suffix(".py"):

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 
 from pyiceberg.typedef import Identifier
@@ -78,28 +78,17 @@ def maintain_table(
         except Exception as error:
             errors.append(error)
 
-    def compact() -> None:
-        end_s = time.monotonic() + rewrite_s
-        compaction = Compaction(warehouse.state_of(name), memory_bytes, fully=not in_background)
-        if not compaction.can_rewrite:
-            report.skipped.append("compaction: only position deletes in Parquet can be applied")
-        for group in compaction.groups():
-            if compaction.removed and time.monotonic() > end_s:
-                report.skipped.append("compaction: the time is up, and more files can be merged")
-                report.due_in_s = 0
-                break
-            with step("compaction"):
-                compaction.rewrite(group)
-        compaction.commit(warehouse, name)
-        report.files_rewritten = len(compaction.removed)
-        report.files_written = len(compaction.added)
-        report.manifests_rewritten = compaction.manifests_replaced
-
     if in_background and (paused_s := pause_s(metadata)):
         report.due_in_s = paused_s
     else:
         with step("compaction"):
-            compact()
+            end_s = time.monotonic() + rewrite_s
+            compaction = Compaction(warehouse.state_of(name), memory_bytes, fully=not in_background)
+            _rewrite(compaction, report, step, end_s)
+            compaction.commit(warehouse, name)
+            report.files_rewritten = len(compaction.removed)
+            report.files_written = len(compaction.added)
+            report.manifests_rewritten = compaction.manifests_replaced
     with step("expiry"):
         report.snapshots_expired, due_in_s = expire_snapshots(warehouse, name)
         report.due_in_s = min(report.due_in_s, due_in_s)
@@ -110,3 +99,21 @@ def maintain_table(
     if errors:
         raise errors[0]
     return report
+
+
+def _rewrite(
+    compaction: Compaction,
+    report: MaintenanceReport,
+    step: Callable[[str], AbstractContextManager[None]],
+    end_s: float,
+) -> None:
+    """Rewrites groups of files until the time is up. A group that fails does not stop the rest."""
+    if not compaction.can_rewrite:
+        report.skipped.append("compaction: only position deletes in Parquet can be applied")
+    for group in compaction.groups():
+        if compaction.removed and time.monotonic() > end_s:
+            report.skipped.append("compaction: the time is up, and more files can be merged")
+            report.due_in_s = 0
+            break
+        with step("compaction"):
+            compaction.rewrite(group)
