@@ -15,6 +15,7 @@ import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.runtime import progress
 from tests.support.patience import PATIENT
+from tests.support.processes import ExecutedDaemon
 
 pytestmark = pytest.mark.process
 
@@ -125,6 +126,34 @@ def test_a_start_that_is_stuck_fails_with_one_line_and_a_remedy(monkeypatch):
     with pytest.raises(holdfast.DeadlineExceeded, match=r"^.*no progress.*data-1.*try again$"):
         running.start(report)
     assert not running.data_nodes[0].running
+
+
+def test_a_process_pauses_although_a_thread_is_in_an_uninterruptible_wait(tmp_path):
+    # `posix_spawn` waits in that state until its child has opened the pipe, which has no writer.
+    program = """
+        import os, sys, threading
+        os.mkfifo(sys.argv[1])
+        actions = {"file_actions": [(os.POSIX_SPAWN_OPEN, 0, sys.argv[1], os.O_RDONLY, 0)]}
+        arguments = ("true", ["true"], {})
+        threading.Thread(target=os.posix_spawnp, args=arguments, kwargs=actions).start()
+    """
+
+    class Waiting(ExecutedDaemon):
+        def command(self, lifeline):
+            return (sys.executable, "-c", textwrap.dedent(program), tmp_path / "pipe")
+
+    def states():
+        threads = Path(f"/proc/{daemon.pid}/task").iterdir()
+        return {(it / "stat").read_text().rpartition(")")[2].split()[0] for it in threads}
+
+    daemon = Waiting("waiting", "", tmp_path, tmp_path / "log")
+    daemon.start()
+    try:
+        wait_for("the thread's wait", lambda: states() == {"S", "D"}, 60)
+        daemon.pause()
+        assert states() - {"D"} == {"T"}
+    finally:
+        daemon.kill()
 
 
 def is_running(pid: int) -> bool:

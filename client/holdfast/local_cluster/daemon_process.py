@@ -172,7 +172,9 @@ class DaemonProcess:
         for thread in Path(f"/proc/{self.pid}/task").iterdir():
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # It has just ended.
                 states.add((thread / "stat").read_bytes().rpartition(b")")[2].split()[0])
-        return states <= {b"T", b"t"}
+        # A thread in an uninterruptible wait stops before it runs again, and the wait may last as
+        # long as the pause. A mount's thread can wait for a request that the mount has to answer.
+        return states != {b"D"} and states <= {b"T", b"t", b"D"}
 
     def _close_lifeline(self) -> None:
         if self._lifeline >= 0:

@@ -48,8 +48,8 @@ def _pause(world: World, mounts: Iterable[Mount], seconds: float, cause: str) ->
         for mount in mounts:
             stack.enter_context(world.interval(f"{mount.name} {cause}"))
             mount.check_running()
-            mount.pause()
             stack.callback(mount.resume)
+            mount.pause()
             world.note(f"pause {mount.name}")
         world.hold(seconds)
         world.note("resume the mounts")
