@@ -44,7 +44,7 @@ def _shared(mounts, mode):
     name = f"test-{next(_numbers)}"
     (points[mode] / name).mkdir()
     first, second = points[mode] / name, points["other"] / name
-    return SimpleNamespace(volume=volume, prefix=f"{name}/", a=first, b=second)
+    return SimpleNamespace(volume=volume, prefix=f"{name}/", a=first, b=second, mode=mode)
 
 
 @pytest.fixture(params=["durable", "write-back"])

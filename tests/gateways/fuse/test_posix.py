@@ -34,6 +34,7 @@ def test_a_large_file_is_readable_while_it_is_written_and_is_an_object_once_clos
 
 def test_attributes_that_are_set_before_close_are_stored_with_the_data(shared):
     require_root("give a file to another user")
+    subprocess.run(["sync", shared.a], check=True, timeout=WAIT_S)  # Its creation may be deferred.
     position = shared.volume.info().position
     with (shared.a / "f").open("wb", buffering=0) as file:
         file.write(b"data")
@@ -44,7 +45,9 @@ def test_attributes_that_are_set_before_close_are_stored_with_the_data(shared):
     assert (found.st_atime_ns, found.st_mtime_ns) == (-5, 1_234_567_891)
     assert (found.st_uid, found.st_gid, found.st_mode) == (12, 34, stat.S_IFREG | 0o4710)
     assert found.st_ino == shared.volume.stat(shared.prefix + "f").inode
-    assert [change.kind for change in shared.volume.changes(position)] == ["put", "write"]
+    kinds = [change.kind for change in shared.volume.changes(position)]
+    # Under a delegation, which depends on the tests before this one, a small file is one change.
+    assert kinds == ["put", "write"] or (shared.mode, kinds) == ("write-back", ["put"])
 
 
 def test_a_write_after_utime_sets_the_time_again(shared):
