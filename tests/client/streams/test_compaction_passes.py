@@ -36,8 +36,8 @@ class Leader(WithTopics):
             clock=clock, config=config, machine=self.rig.machine, proposer=self, node_ca=bytes
         )
         for module in (compactor, merger, segment_data):
-            monkeypatch.setattr(module, "Chunks", lambda *_: self)
             monkeypatch.setattr(module, "spaces_of", lambda _, __, it: range(len(it.spaces)))
+        monkeypatch.setattr(chunks, "Chunks", lambda *_: self)
         monkeypatch.setattr(chunks, "space_access", lambda *arguments: arguments[-1])
         monkeypatch.setattr(segment_data, "_limit_tickets", lambda *_: None)
         self.merger = merger.Merger(self.member, self.counts)
@@ -54,6 +54,9 @@ class Leader(WithTopics):
         return self
 
     def __exit__(self, *_):
+        pass
+
+    def follow(self, cluster_map):
         pass
 
     def get_any(self, spaces, keys):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import suppress
@@ -13,7 +12,7 @@ import structlog
 
 from holdfast_kvstore.errors import Expired, Unavailable
 from holdfast_kvstore.streams.settings import is_compacted
-from holdfast_metanode.cluster.chunks import Chunks
+from holdfast_metanode.cluster.chunks import Chunks, run_with_chunks
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.controller.topics.cleaner import Cleaner
 from holdfast_metanode.controller.topics.segment_data import (
@@ -209,13 +208,12 @@ class _Pass:
         with self._member.machine.view() as view:
             self._current(view)
             sources = sources_of(self._member, view, page)
-            chunks = Chunks(view.map(), self._member.node_ca())
 
-        def run() -> _Result:
+        def run(chunks: Chunks) -> _Result:
             with chunks:
                 return work(page, read_segments(chunks, sources, page))
 
-        return await asyncio.to_thread(run)
+        return await run_with_chunks(self._member, run)
 
     def _current(self, view: StateView) -> pb.TopicRecord:
         """Raises Expired if the topic was deleted, configured or restored since the pass began."""

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 
 import structlog
 
 from holdfast_kvstore.errors import Unavailable
-from holdfast_metanode.cluster.chunks import Chunks
+from holdfast_metanode.cluster.chunks import Chunks, run_with_chunks
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.controller.topics.segment_data import (
     Sources,
@@ -70,10 +70,9 @@ class Merger:
         if not jobs:
             return False
         with self._member.machine.view() as view:
-            chunks = Chunks(view.map(), self._member.node_ca())
             small = (it for job in jobs for it in job.plan.segments if is_small(it))
             sources = sources_of(self._member, view, small)
-        await asyncio.to_thread(_read_all, jobs, chunks, sources)
+        await run_with_chunks(self._member, partial(_read_all, jobs, sources))
         await write_slices(self._member, [job.upload for job in jobs])
         for job in jobs:
             if job.upload.error is not None:
@@ -104,7 +103,7 @@ class Merger:
         return jobs
 
 
-def _read_all(jobs: list[_Job], chunks: Chunks, sources: Sources) -> None:
+def _read_all(jobs: list[_Job], sources: Sources, chunks: Chunks) -> None:
     """Gives each job its runs and their bytes."""
     with chunks:
         for job in jobs:

@@ -5,7 +5,6 @@ The leader does this, because no key that may write to a topic may rewrite its h
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -21,7 +20,13 @@ from holdfast_kvstore.objects.slices import (
     size_class_for,
 )
 from holdfast_kvstore.streams.batches import place
-from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, slice_spaces, space_access
+from holdfast_metanode.cluster.chunks import (
+    Chunks,
+    SpaceAccess,
+    run_with_chunks,
+    slice_spaces,
+    space_access,
+)
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.namespace.catalog import chunk_spaces
 from holdfast_metanode.state.view import StateView
@@ -135,9 +140,7 @@ async def write_slices(member: MemberContext, uploads: Sequence[Upload]) -> None
         # A chunk that is put after its slice was collected would stay for ever.
         return slice_id in leased and member.clock.monotonic_ms() < lease_ends_ms
 
-    with member.machine.view() as view:
-        chunks = Chunks(view.map(), member.node_ca())
-    await asyncio.to_thread(_put_all, uploads, chunks, may_put)
+    await run_with_chunks(member, lambda chunks: _put_all(uploads, chunks, may_put))
 
 
 def _limit_tickets(member: MemberContext, uploads: Sequence[Upload], grace_ms: int) -> None:
