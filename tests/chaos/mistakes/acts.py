@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 from random import Random
 
 import holdfast
@@ -91,9 +92,7 @@ def restore(scene: Scene, random: Random, kind: str) -> None:
     mistake = MISTAKES[kind](scene, random, *random.sample(local.data_nodes, 2))
     mistake.prepare()
     scene.writer.stop()
-    scene.admin.backups.release(scene.admin.backups.create(backup, LIFETIME_S).id)
-    volume = scene.user.volumes[REPLICATED]
-    _change_and_wait(scene, volume)
+    _outdate_backup(scene, backup)
     scene.cut_power()
     for member in local.members:
         empty(state_of(member))
@@ -111,12 +110,24 @@ def restore(scene: Scene, random: Random, kind: str) -> None:
     _finish(scene)
 
 
-def _change_and_wait(scene: Scene, volume: holdfast.Volume) -> None:
-    """The released backup then refers to copies that are deleted."""
-    scene.note("change the redundancy, and wait until the old copies are deleted")
-    volume.update(redundancy="ec:1+2")
-    scene.until("not_healed", lambda: volume.info().reencoding)
-    scene.hold(_DELETION_S / 2)
+def _outdate_backup(scene: Scene, backup: Path) -> None:
+    """Takes and releases a backup, which then refers to copies of files that are deleted.
+
+    A released backup does not keep segments that are merged later, so it must be taken after the
+    merge that follows the last append.
+    """
+    volume, topic = scene.user.volumes[REPLICATED], scene.user.topic
+    for redundancy in ("ec:1+2", "ec:1+3", "ec:1+4"):
+        segments = topic.describe().segments
+        backup.unlink(missing_ok=True)
+        scene.admin.backups.release(scene.admin.backups.create(backup, LIFETIME_S).id)
+        scene.note("change the redundancy, and wait until the old copies are deleted")
+        volume.update(redundancy=redundancy)
+        scene.until("not_healed", lambda: volume.info().reencoding)
+        scene.hold(_DELETION_S / 2)
+        if topic.describe().segments == segments:
+            return
+    require(False, "not_healed", "the leader still merges segments, long after the last append")
 
 
 def lose_majority(scene: Scene, random: Random, _kind: str) -> None:
