@@ -191,9 +191,17 @@ def without_snapshots(metadata: TableMetadata, ids: Collection[int]) -> TableMet
 
 
 def _copy(self: TableMetadataCommonFields, memo: dict[int, Any] | None = None) -> Any:
-    """Shares the immutable items of the history, which one append would copy some twenty times."""
+    """Shares the immutable items of the history, which one append would copy some twenty times.
+
+    Schemas and specs are shared too: another thread may fill their cached properties at any time,
+    and a copy would then fail.
+    """
     history = (self.snapshots, self.snapshot_log, self.metadata_log)
-    return BaseModel.__deepcopy__(self, (memo or {}) | {id(it): [*it] for it in history})
+    shared = (*history, self.schemas, self.partition_specs)
+    memo = (memo or {}) | {id(it): [*it] for it in shared}
+    if (schema := getattr(self, "schema_", None)) is not None:  # Format version 1 repeats one.
+        memo[id(schema)] = schema
+    return BaseModel.__deepcopy__(self, memo)
 
 
 def _list(self: ArrowProjectionVisitor, kind: ListType, array: Any, values: Any) -> Any:

@@ -249,3 +249,12 @@ def test_the_volumes_quota_pays(warehouse):
     with pytest.raises(QuotaExceeded):
         maintain_table(warehouse, NAME)
     assert paths(volume) == before and ids(table.refresh()) == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize("version", ["1", "2"])
+def test_a_commit_does_not_copy_what_other_threads_fill_lazily(warehouse, version):
+    metadata = filled(warehouse, 1, **{"format-version": version}).metadata
+    copied = metadata.model_copy(deep=True)
+    assert copied.schemas is not metadata.schemas and copied.schema() is metadata.schema()
+    assert copied.spec() is metadata.spec()
+    assert getattr(copied, "schema_", None) is getattr(metadata, "schema_", None)
