@@ -42,7 +42,8 @@ def test_blocks_survive_kill_9_and_deleted_ones_stay_away(rig: ProcessRig) -> No
         daemon.start()
         wait_for(lambda: blocks.space.match(blocks.keys[20:]) == COUNT - 20, 120)
         assert rig.ready(daemon)["incarnation"] == before, "its store is the same"
-        assert blocks.found() == COUNT - 20
+        # A node that has joined again is down in the map for a moment, and a cache then misses.
+        wait_for(lambda: blocks.found() == COUNT - 20)
         assert blocks.space.exists(deleted).count == 0
 
 
