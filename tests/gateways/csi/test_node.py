@@ -7,7 +7,7 @@ import subprocess
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -45,14 +45,12 @@ def fails_with(number):
 
 
 @contextmanager
-def paused(*pids):
-    for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
-    try:
+def paused(*daemons):
+    with ExitStack() as stack:
+        for daemon in daemons:
+            stack.callback(daemon.resume)
+            daemon.pause()
         yield
-    finally:
-        for pid in pids:
-            os.kill(pid, signal.SIGCONT)
 
 
 def test_pods_share_a_claim_that_any_user_can_write_and_that_grows(controller, node, volume, path):
@@ -188,7 +186,7 @@ def test_an_unpublish_in_an_outage_keeps_the_deferred_changes(served, node, volu
     node.publish(volume.name, path, "write-back")
     for number in range(20):
         (path / str(number)).write_text("first")
-    with paused(*(it.pid for it in served.data_nodes)):
+    with paused(*served.data_nodes):
         (path / "last").write_bytes(content := os.urandom(50_000))
         node.publish(volume.name, path, "write-back")
         with refused("UNAVAILABLE", "cannot commit yet"):
@@ -204,7 +202,7 @@ def test_changes_that_can_never_be_committed_fail_one_unpublish(
     node.publish(volume.name, path, "write-back")
     for number in range(20):
         (path / str(number)).write_text("first")
-    with paused(*(it.pid for it in served.data_nodes)):
+    with paused(*served.data_nodes):
         (path / "last").write_bytes(os.urandom(50_000))
         library.keys.revoke(*keys())
     with refused("DATA_LOSS", "could not commit all changes"):
@@ -220,7 +218,7 @@ def test_changes_that_a_stopped_mounter_has_lost_are_reported_by_the_next(
     node.publish(volume.name, path, "write-back", "timeout=2m" if is_killed else "timeout=3s")
     for number in range(20):
         (path / str(number)).write_text("first")
-    with paused(*(it.pid for it in served.data_nodes)):
+    with paused(*served.data_nodes):
         (path / "last").write_bytes(os.urandom(50_000))
         if is_killed:
             os.kill(mounter.pid, signal.SIGTERM)
@@ -240,7 +238,7 @@ def test_the_lost_writes_of_a_killed_pod_fail_one_unpublish(served, node, mounte
     command = [sys.executable, "-c", script, path / "log"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as pod:
         pod.stdout.readline()
-        with paused(*(it.pid for it in served.data_nodes)):
+        with paused(*served.data_nodes):
             pod.stdin.write(b"\n")
             assert pod.stdout.readline()
             pod.kill()
@@ -276,7 +274,7 @@ def test_a_pod_can_end_although_its_key_cannot_be_revoked_yet(served, node, volu
     impatient.command.append("--deadline=1s")
     node.stop()
     try:
-        with impatient, paused(*(it.pid for it in served.members)):
+        with impatient, paused(*served.members):
             impatient.unpublish(volume.name, path)
         assert not path.exists()
     finally:
