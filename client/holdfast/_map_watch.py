@@ -12,6 +12,7 @@ from threading import Condition, Thread
 from typing import Protocol
 
 from holdfast._completions import Completions
+from holdfast._connection_limit import ConnectionLimitWarning
 from holdfast._meta.metadata_methods import WATCH_MAP
 from holdfast._meta.space_binding import SpaceBinding
 from holdfast.errors import (
@@ -54,6 +55,7 @@ class WatchedSession(Protocol):
     metadata: MetadataClient
     native: Client
     completions: Completions
+    limit_warning: ConnectionLimitWarning
     last_map: pb.MapReply
 
     def renew_tenant(self) -> float: ...
@@ -89,6 +91,7 @@ class MapWatch:
         self._metadata = session.metadata
         self._native = session.native
         self._completions = session.completions
+        self._limit_warning = session.limit_warning
         self._process = os.getpid()
         self._changed = Condition()
         self._renewals = [_Renewal.of(None, tenant_life_s)]
@@ -194,6 +197,7 @@ class MapWatch:
         pauses = _BACKOFF.pauses()
         while self._is_running():
             try:
+                self._limit_warning.check()  # A replica may have hidden a refusal from the calls.
                 self._renew_due()
                 self._follow()
                 pauses = _BACKOFF.pauses()

@@ -14,6 +14,7 @@ from typing import Literal
 
 import holdfast_native
 from holdfast._completions import Completions
+from holdfast._connection_limit import ConnectionLimitWarning
 from holdfast._limits import Limits, Timeouts
 from holdfast._map_watch import MapWatch
 from holdfast._meta.credentials import TenantCredential
@@ -53,6 +54,7 @@ _DENIED_S = 60.0
 """Stands for the life of a ticket that was denied, so that it is asked for again."""
 _REFUSED = "refused"
 """Reason that stands for a space or ticket that is no longer what this client thinks."""
+_UNREACHABLE = "unreachable"
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +129,7 @@ class Session:
         call_s = min(self.timeouts.get_s, self.timeouts.put_s, 8 * self.timeouts.connect_s)
         self.rdma = RdmaDriver(self.native, verbs, call_s, ports) if verbs and ports else None
         self.completions = Completions(self.native)
+        self.limit_warning = ConnectionLimitWarning(self.native)
         self.watch = MapWatch(self, who.ticket.lifetime_ms / 1000)
         self.watch.start()
         self._finalizer = weakref.finalize(self, self.watch.abandon)
@@ -299,6 +302,8 @@ class Session:
                 self.watch.refresh_map()
         if _REFUSED in reasons:
             self.watch.refresh_tickets()
+        if _UNREACHABLE in reasons:
+            self.limit_warning.check()
 
     def close(self, deadline_s: float) -> None:
         """Ends calls under way, the background thread and every connection."""

@@ -73,10 +73,10 @@ class ServingConfig(_Section):
     and cgroup quota allow, at least 1 and at most 16."""
     spin_us: int = Field(default=0, ge=0, le=10_000)
     """How long a thread busy-polls before it sleeps. This trades CPU time for latency."""
-    connections_max: int = Field(default=1024, ge=1, le=65_536)
-    """Maximum connections. A client opens two by default (`connections_per_node`). One tenant may
-    use half, even if it is the only tenant. An eighth, at least 4, is reserved for other data nodes
-    (a quarter if the maximum is below 16)."""
+    connections_max: int | None = Field(default=None, ge=1, le=262_144)
+    """Maximum connections. By default, what the node's limit of open files and its memory allow,
+    from 1,024 to 65,536. A client opens two (`connections_per_node`). An eighth, at most 1,024, is
+    reserved for other data nodes, and one tenant may use 15/16 of the rest."""
     grant_mib_max: int = Field(default=256, ge=16, le=65_536)
     """Put payload that one connection may have been granted but not yet sent."""
     tenant_mib_in_flight_max: int = Field(default=1024, ge=16, le=1 << 20)
@@ -121,9 +121,10 @@ class RdmaConfig(_Section):
     for ECN."""
     service_level: int = Field(default=0, ge=0, le=15)
     """Service level in both directions. On Ethernet it is the VLAN priority."""
-    pairs_max: int = Field(default=512, ge=1, le=4096)
-    """Maximum queue pairs for each of `serving.reactors`. One tenant may use half of them. Each
-    takes 512 KiB."""
+    pairs_max: int | None = Field(default=None, ge=1, le=65_536)
+    """Maximum queue pairs for each of `serving.reactors`. One tenant may use 15/16 of them. Each
+    takes 512 KiB once it is used. By default, the node has one for each connection, up to 32,768
+    and within half of the memory beside the arena, and each reactor has at least 512."""
 
 
 class WorkersConfig(_Section):

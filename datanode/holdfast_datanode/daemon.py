@@ -9,6 +9,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -29,6 +30,7 @@ from holdfast_datanode.host.machine_limits import (
     check_memory,
     log_rdma_ports,
     raise_descriptor_limit,
+    serving_limits,
 )
 from holdfast_datanode.host.readiness import announce, announce_stop, reserve_address, taking_long
 from holdfast_datanode.identity import DataDirectory, Identity, identity_on_flash
@@ -51,6 +53,7 @@ from holdfast_datanode.workers.lag import LagFile
 from holdfast_datanode.workers.rebuild import rebuild_budget
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Internal, Unavailable
 from holdfast_kvstore.runtime.jobs import Job, Jobs, JobStatus
+from holdfast_kvstore.runtime.memory_room import room_for_memory
 from holdfast_kvstore.runtime.metrics_server import MetricsServer, is_private
 from holdfast_kvstore.security.master_keys import load_master_keys
 from holdfast_kvstore.security.secret import load_secret
@@ -120,7 +123,7 @@ class DataNode:
 
     def _compose(self, parts: ExitStack) -> None:
         config = self._config
-        raise_descriptor_limit(config)
+        self._limits = serving_limits(config, raise_descriptor_limit(), room_for_memory())
         check_memory(config)
         if config.metrics.listen is not None:
             # Found out now, not once blocks are served: the unit starts the node again and again.
@@ -163,7 +166,7 @@ class DataNode:
             "process": os.getpid(),
         }
         announce(directory.ready_file, facts)
-        _log.info("ready", **facts)
+        _log.info("ready", **facts, **asdict(self._limits))
 
     def _take_part(
         self,
@@ -219,6 +222,7 @@ class DataNode:
         def load() -> dict[str, Any]:
             found = load_of(node.stats(), durable_only=flash.durable_only)
             marks.note_corruption(found["corrupt"])
+            found["connections_max"] = self._limits.connections_max
             found["jobs"], found["is_flash_incomplete"] = self._jobs.report(), trust.is_recovering
             return found | {"flash_mark": marks.mark, "had_corruption": marks.had_corruption}
 
@@ -264,6 +268,7 @@ class DataNode:
                     config,
                     identity,
                     incarnation,
+                    limits=self._limits,
                     flash_failed_file=failed,
                     master_keys=self._master_keys,
                 )
@@ -378,6 +383,7 @@ class DataNode:
 
         def membership_values() -> dict[str, float]:
             values: dict[str, float] = {
+                "connections_max": self._limits.connections_max,
                 "map_epoch": view.epoch,
                 "heartbeats_failed": membership.heartbeats_failed,
             }

@@ -133,6 +133,7 @@ METRICS = (
     ),
     # Connections
     Metric("connections", "gauge", "Open connections"),
+    Metric("connections_max", "gauge", "Limit on connections: serving.connections_max in effect"),
     Metric("granted_bytes", "gauge", "Payload that writers may send and have not sent yet"),
     Metric("queued_bytes", "gauge", "Payload held by queued responses and flash reads"),
     Metric("connections_accepted", "counter", "Connections accepted"),

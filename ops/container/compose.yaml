@@ -18,7 +18,7 @@ x-daemon: &daemon
   <<: *container
   restart: unless-stopped
   stop_grace_period: 30s
-  ulimits: {nofile: 65536}
+  ulimits: {nofile: 262144}
 
 x-metanode: &metanode
   <<: *daemon

@@ -80,6 +80,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} found blocks with wrong checksums: its memory or flash goes bad"
+      - alert: HoldfastConnectionsNearLimit
+        # One tenant alone is refused at 82 % of the limit, or later.
+        expr: holdfast_datanode_connections / holdfast_datanode_connections_max >= 0.75
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of serving.connections_max: raise that, or the node's limit of open files"
+      - alert: HoldfastConnectionsRefused
+        expr: increase(holdfast_datanode_connections_refused_total[5m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses clients at serving.connections_max: raise that, or the node's limit of open files"
       - alert: HoldfastHeartbeatsFail
         expr: increase(holdfast_datanode_heartbeats_failed[5m]) > 20
         labels: {severity: warning}

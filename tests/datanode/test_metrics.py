@@ -94,4 +94,5 @@ def test_the_declarations_match_the_statistics_of_the_native_node(tmp_path: Path
     finally:
         node.stop(0)
     declared = {metric.name for metric in METRICS if not metric.labels}
-    assert declared - {"map_epoch", "heartbeats_failed", "certificate_days_left"} == statistics
+    of_daemon = {"connections_max", "map_epoch", "heartbeats_failed", "certificate_days_left"}
+    assert declared - of_daemon == statistics

@@ -32,6 +32,24 @@ tests:
         eval_time: 50m
         exp_samples: [{labels: '{alertname="HoldfastBlocksUnreadable"}', value: 1}]
 
+  - name: a node warns before it refuses connections, and no longer than it does
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_metanode_leader_known', values: 1+0x40}
+      - {series: 'holdfast_datanode_connections_max{instance="a"}', values: 1024+0x40}
+      - {series: 'holdfast_datanode_connections{instance="a"}', values: 800+0x10 840+0x10 100+0x18}
+      - {series: 'holdfast_datanode_connections_refused_total{instance="a"}', values: 0+0x10 5+5x10 55+0x18}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="HoldfastConnectionsNearLimit"}', value: 1}]
+      - expr: count by (alertname) (ALERTS{alertstate="firing",severity="critical"})
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="HoldfastConnectionsRefused"}', value: 1}]
+      - expr: count(ALERTS{alertstate="firing"})
+        eval_time: 35m
+        exp_samples: []
+
   - name: only a volume with a quota can be near it
     interval: 1m
     input_series:

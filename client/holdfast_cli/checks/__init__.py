@@ -1,7 +1,12 @@
 """The checks of `holdfast doctor`: one function for each subject, which returns findings."""
 
 from holdfast_cli.checks.accounts import check_accounts
-from holdfast_cli.checks.cluster import check_durable_capacity, check_problems, check_redundancy
+from holdfast_cli.checks.cluster import (
+    check_connections,
+    check_durable_capacity,
+    check_problems,
+    check_redundancy,
+)
 from holdfast_cli.checks.devices import (
     check_clock,
     check_direct_io,
@@ -20,6 +25,7 @@ __all__ = [
     "Level",
     "check_accounts",
     "check_clock",
+    "check_connections",
     "check_direct_io",
     "check_durable_capacity",
     "check_fuse",

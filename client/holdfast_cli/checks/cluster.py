@@ -9,6 +9,28 @@ from holdfast_cli.output.fault_tolerance import fault_tolerance_lines, is_short
 from holdfast_cli.output.nodes import maintenance_lines
 
 _SUBJECT = "durable capacity"
+_NEARLY_ALL_CONNECTIONS = 0.75
+"""One tenant alone is refused at 82 % of a node's limit, or later."""
+_RAISE_CONNECTIONS = (
+    "raise the node's limit of open files (LimitNOFILE=), from which the default follows, or set a "
+    "higher serving.connections_max; or lower the clients' connections_per_node"
+)
+
+
+def check_connections(admin: AdminClient) -> list[Finding]:
+    """Returns one finding for each data node that is near its limit on connections, or has refused
+    any. Raises the cluster's errors."""
+    findings = []
+    for node in admin.status().nodes:
+        limit, refused = node.load.connections_max, node.load.connections_refused
+        is_near = 0 < _NEARLY_ALL_CONNECTIONS * limit <= node.load.connections
+        found = f"has {node.load.connections} of {limit} connections (serving.connections_max)"
+        if refused:
+            found += f", and has refused {refused} since it started"
+        if is_near or refused:
+            level = problem if is_near and refused else note
+            findings.append(level(f"data node {node.id}", found, _RAISE_CONNECTIONS))
+    return findings
 
 
 def check_durable_capacity(admin: AdminClient) -> list[Finding]:

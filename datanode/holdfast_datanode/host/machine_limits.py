@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import resource
 from collections.abc import Sequence
+from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -11,6 +12,7 @@ import structlog
 
 from holdfast_datanode.config import MIB, DataNodeConfig
 from holdfast_kvstore.errors import ConfigInvalid, FailedPrecondition
+from holdfast_kvstore.runtime.cores import default_reactors, usable_cores
 from holdfast_kvstore.runtime.memory_room import (
     CONTROL_GROUPS,
     MEMINFO,
@@ -22,28 +24,66 @@ from holdfast_native import rdma_ports
 
 _DESCRIPTORS_BESIDE = 256
 """Files, sockets and event descriptors of the daemon itself."""
+_DESCRIPTORS_SPARE = 4096
+"""What the default limit leaves for handshakes, and for this node's connections to other nodes."""
+_REGION_DESCRIPTORS_MAX = 1024
+"""Of the shared-memory regions of all clients."""
+_CONNECTIONS_MIN, _CONNECTIONS_MAX = 1024, 65_536
+_CONNECTION_BYTES = 32 << 10
+"""The memory that is planned for a connection, including its socket and its TLS session."""
+_REACTOR_PAIRS_MIN, _NODE_PAIRS_MAX = 512, 32_768
+"""Completion queues are allocated for the limit, at 10 KiB for each queue pair."""
+_PAIR_BYTES = 512 << 10
 _log = structlog.get_logger(__name__)
 _NO_PORT = "no active port with an address matches rdma.device yet; `holdfast doctor` lists them"
 
 
-def descriptors_needed(config: DataNodeConfig) -> int:
-    """One for each extent, two for each connection (a mapped region each), and the daemon's."""
-    extents = config.arena_mib // config.extent_mib
-    return extents + 2 * config.serving.connections_max + _DESCRIPTORS_BESIDE
+@dataclass(frozen=True, slots=True)
+class ServingLimits:
+    """The settings whose defaults follow from the machine."""
+
+    reactors: int
+    connections_max: int
+    rdma_pairs_max: int
+    """Of each reactor."""
 
 
-def raise_descriptor_limit(config: DataNodeConfig) -> None:
-    """Lets this process open what it needs. Raises ConfigInvalid if the hard limit is lower."""
-    needed = descriptors_needed(config)
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if hard != resource.RLIM_INFINITY and hard < needed:
+def raise_descriptor_limit() -> int:
+    """Lets this process open as many files as its hard limit allows, and returns that limit."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    return hard
+
+
+def serving_limits(
+    config: DataNodeConfig, descriptors: int, available_bytes: int | None
+) -> ServingLimits:
+    """Returns the configured limits, or else those that the machine allows.
+
+    descriptors: the limit of open files. available_bytes: the memory before the arena is allocated,
+    if known. Raises ConfigInvalid if there are too few descriptors.
+    """
+    serving, nodes = config.serving, max(1, len(config.flash.host_drives))
+    spare_bytes = ((available_bytes or 0) - config.arena_bytes) // nodes
+    own = config.arena_mib // config.extent_mib + _DESCRIPTORS_BESIDE
+    fitting = min(
+        descriptors - own - _REGION_DESCRIPTORS_MAX - _DESCRIPTORS_SPARE,
+        _CONNECTIONS_MAX if available_bytes is None else spare_bytes // _CONNECTION_BYTES,
+        _CONNECTIONS_MAX,
+    )
+    connections = serving.connections_max or max(_CONNECTIONS_MIN, fitting)
+    needed = own + connections + min(connections, _REGION_DESCRIPTORS_MAX)
+    if descriptors < needed:
         raise ConfigInvalid(
-            f"this node needs {needed} file descriptors (one per extent, two per connection), but "
-            f"the limit is {hard}: raise it (ulimit -Hn, LimitNOFILE=), enlarge extent_mib, or "
-            "lower serving.connections_max"
+            f"this node needs {needed} file descriptors for its extents and {connections} "
+            f"connections, but the limit is {descriptors}: raise it (ulimit -Hn, LimitNOFILE=), "
+            "enlarge extent_mib, or lower serving.connections_max"
         )
-    if soft != resource.RLIM_INFINITY and soft < needed:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (needed, hard))
+    reactors = serving.reactors or default_reactors(usable_cores())
+    pairs = min(connections, spare_bytes // 2 // _PAIR_BYTES, _NODE_PAIRS_MAX)
+    pairs = min(pairs, 4096 * reactors)
+    pairs_max = config.rdma.pairs_max or max(_REACTOR_PAIRS_MIN, pairs // reactors)
+    return ServingLimits(reactors, connections, pairs_max)
 
 
 def check_memory(

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from holdfast_datanode.config import MIB, DataNodeConfig
+from holdfast_datanode.host.machine_limits import ServingLimits
 from holdfast_datanode.identity import Identity
-from holdfast_kvstore.runtime.cores import default_reactors, usable_cores
 from holdfast_kvstore.settings.addresses import split_address
 from holdfast_native import Node
 
@@ -21,6 +21,7 @@ def native_node(
     identity: Identity,
     incarnation: int,
     *,
+    limits: ServingLimits,
     flash_failed_file: Path,
     master_keys: Sequence[EncryptionKey] = (),
 ) -> Node:
@@ -41,9 +42,9 @@ def native_node(
         prefault=config.prefault,
         huge_pages=config.huge_pages,
         eviction_policy=config.eviction_policy,
-        reactors=serving.reactors or default_reactors(usable_cores()),
+        reactors=limits.reactors,
         spin_us=serving.spin_us,
-        connections_max=serving.connections_max,
+        connections_max=limits.connections_max,
         grant_bytes_max=serving.grant_mib_max * MIB,
         tenant_bytes_in_flight_max=serving.tenant_mib_in_flight_max * MIB,
         pin_bytes_max=serving.pin_mib_max * MIB,
@@ -59,7 +60,7 @@ def native_node(
         rdma_device=config.rdma.device,
         rdma_traffic_class=config.rdma.traffic_class,
         rdma_service_level=config.rdma.service_level,
-        rdma_pairs_max=config.rdma.pairs_max,
+        rdma_pairs_max=limits.rdma_pairs_max,
         rails=[split_address(rail) for rail in config.rails],
         fault_injection=config.fault_injection,
         **encryption,

@@ -5,23 +5,24 @@ from pathlib import Path
 
 import pytest
 
-from holdfast_datanode.config import DataNodeConfig, ServingConfig
+from holdfast_datanode.config import DataNodeConfig, RdmaConfig, ServingConfig
 from holdfast_datanode.host.machine_limits import (
+    ServingLimits,
     check_memory,
-    descriptors_needed,
     raise_descriptor_limit,
+    serving_limits,
 )
 from holdfast_kvstore.errors import ConfigInvalid, FailedPrecondition
 
 
-def config_of(arena_mib: int, extent_mib: int = 16, connections: int = 16) -> DataNodeConfig:
+def config_of(arena_mib: int, extent_mib: int = 16, connections: int | None = 16) -> DataNodeConfig:
     return DataNodeConfig(
         data_directory=Path("state"),
         members=("127.0.0.1:7300",),
         secret="env:SECRET",
         arena_mib=arena_mib,
         extent_mib=extent_mib,
-        serving=ServingConfig(connections_max=connections),
+        serving=ServingConfig(reactors=8, connections_max=connections),
     )
 
 
@@ -46,11 +47,40 @@ def test_an_arena_larger_than_a_container_may_have_is_refused(tmp_path: Path) ->
 
 
 def test_descriptors_that_the_machine_does_not_give_are_asked_for_by_number() -> None:
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    config = config_of(arena_mib=1 << 24, extent_mib=1)
-    assert descriptors_needed(config) > 1 << 24
-    if hard == resource.RLIM_INFINITY or hard > 1 << 24:
-        raise_descriptor_limit(config_of(arena_mib=64))
-        return
-    with pytest.raises(ConfigInvalid, match=f"the limit is {hard}"):
-        raise_descriptor_limit(config)
+    with pytest.raises(ConfigInvalid, match=r"needs 16777504 file descriptors .* limit is 20000"):
+        serving_limits(config_of(arena_mib=1 << 24, extent_mib=1), 20_000, None)
+
+
+def test_the_soft_limit_of_open_files_is_raised_to_the_hard_one() -> None:
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    try:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard - 1, hard))
+        assert raise_descriptor_limit() == hard
+        assert resource.getrlimit(resource.RLIMIT_NOFILE) == (hard, hard)
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+
+
+@pytest.mark.parametrize(
+    ("descriptors", "spare_gib", "connections", "pairs"),
+    [
+        (262_144, 100, 65_536, 4096),
+        (262_144, 20, 65_536, 2560),
+        (262_144, 1, 32_768, 512),
+        (32_768, 100, 23_296, 2912),
+        (8192, 100, 1024, 512),
+        (262_144, 0, 1024, 512),
+    ],
+)
+def test_the_default_limits_follow_from_descriptors_and_memory(
+    descriptors: int, spare_gib: int, connections: int, pairs: int
+) -> None:
+    config = config_of(arena_mib=64 << 10, connections=None)
+    limits = serving_limits(config, descriptors, (64 + spare_gib) << 30)
+    assert (limits.connections_max, limits.rdma_pairs_max) == (connections, pairs)
+
+
+def test_configured_limits_hold_whatever_the_memory() -> None:
+    config = config_of(arena_mib=64, connections=100_000)
+    config = config.model_copy(update={"rdma": RdmaConfig(pairs_max=8)})
+    assert serving_limits(config, 262_144, 64 << 20) == ServingLimits(8, 100_000, 8)

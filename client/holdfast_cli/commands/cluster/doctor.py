@@ -94,6 +94,7 @@ def _ask(connection: ConnectionOptions) -> list[Finding]:
                 *checks.check_redundancy(admin),
                 *checks.check_weak_data(admin),
                 *checks.check_durable_capacity(admin),
+                *checks.check_connections(admin),
                 *checks.check_accounts(admin.list_tenants()),
             ]
     except HoldfastError as error:
