@@ -26,6 +26,7 @@ from holdfast._meta.metadata_methods import (
     LIST_GATEWAYS,
     LIST_SPACES,
     TENANT_ACTIVITY,
+    TENANT_CACHE_REPORT,
 )
 from holdfast._session import Session, Target
 from holdfast._sql import SqlClient
@@ -46,10 +47,10 @@ from holdfast.errors import (
     HoldfastError,
     InvalidArgument,
 )
-from holdfast_kvstore.checks import check_deadline, check_integer, check_lookup_name, check_text
+from holdfast_kvstore.checks import check_deadline, check_integers, check_lookup_name, check_text
 from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.objects.names import split_volume_name
-from holdfast_proto import activity_pb2, gateway_pb2
+from holdfast_proto import activity_pb2, cache_pb2, gateway_pb2
 from holdfast_proto import meta_pb2 as pb
 
 _clusters: weakref.WeakSet[Cluster] = weakref.WeakSet()
@@ -60,12 +61,6 @@ _ABANDONED_S = 5.0
 _CALLS_TO_CONNECT = 3
 """The longest time that connecting can take, as a multiple of the metadata timeout."""
 _CLOSED = "this cluster object is closed: connect again"
-
-
-def _check_integers(most: int, **arguments: int | None) -> None:
-    for what, value in arguments.items():
-        if value is not None:
-            check_integer(what, value, 0, most)
 
 
 def _check_space_texts(**arguments: str | None) -> None:
@@ -146,8 +141,8 @@ class Cluster(SqlClient, VectorIndexes):
         check_lookup_name("name of a space", name)
         if create and block_bytes is None:
             raise InvalidArgument(f"creating space {name!r} needs block_bytes")
-        _check_integers(2**32 - 1, block_bytes=block_bytes, ttl=ttl)
-        _check_integers(255, priority=priority, write_quorum=write_quorum)
+        check_integers(2**32 - 1, block_bytes=block_bytes, ttl=ttl)
+        check_integers(255, priority=priority, write_quorum=write_quorum)
         _check_space_texts(
             redundancy=redundancy, fingerprint=fingerprint, storage_class=storage_class
         )
@@ -342,10 +337,19 @@ class Cluster(SqlClient, VectorIndexes):
 
         history_after_ms: also return the history after this Unix time, up to 15 minutes.
         """
-        _check_integers(2**64 - 1, history_after_ms=history_after_ms)
+        check_integers(2**64 - 1, history_after_ms=history_after_ms)
         session = self._live()
         request = activity_pb2.ActivityRequest(history_after_ms=history_after_ms)
         return session.metadata.call(TENANT_ACTIVITY, request, session.timeouts.metadata_s)
+
+    def cache_report(self) -> cache_pb2.CacheReport:
+        """Returns the hit rates of the tenant's KV cache in about the last hour, and as `curve`
+        their estimate at other sizes. Raises PermissionDenied for an access key.
+
+            hit_rates = {it.size_bytes: it.hit_rate for it in cluster.cache_report().curve}
+        """
+        session, request = self._live(), cache_pb2.CacheReportRequest()
+        return session.metadata.call(TENANT_CACHE_REPORT, request, session.timeouts.metadata_s)
 
     def gateways(self, protocol: str) -> list[GatewayInfo]:
         """Returns the running gateways of a protocol, such as "sql", that have a gateway token.

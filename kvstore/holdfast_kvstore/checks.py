@@ -41,6 +41,13 @@ def check_integer(what: str, value: SupportsIndex, least: int, most: int) -> Non
         raise InvalidArgument(f"{what} is {number}, it must be {least} to {most}")
 
 
+def check_integers(most: int, **arguments: int | None) -> None:
+    """Raises InvalidArgument unless each argument is None or an integer from 0 to `most`."""
+    for what, value in arguments.items():
+        if value is not None:
+            check_integer(what, value, 0, most)
+
+
 def check_lookup_name(what: str, name: str) -> None:
     """Raises InvalidArgument unless `name` is text that is short enough to be a name."""
     check_text(what, name)

@@ -16,9 +16,10 @@ from holdfast_kvstore.runtime.metrics_server import is_private
 from holdfast_kvstore.runtime.request_metrics import RequestMetrics
 from holdfast_kvstore.security.reloading import Reloading
 from holdfast_kvstore.security.tls_files import expiry_s
-from holdfast_metanode import usage_metrics
+from holdfast_metanode import cache_metrics, usage_metrics
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.raft.channels import TlsFiles
+from holdfast_metanode.services.cache_reports import CacheReports
 from holdfast_metanode.services.operators.node_info import member_statuses
 from holdfast_metanode.services.survivals import Survivals
 from holdfast_metanode.state.namespace.slice_copies import find_reencoding, queued_owners
@@ -97,6 +98,7 @@ METRICS = (
     Metric("trigger_events", "counter", "Events that this member has published as the leader"),
     Metric("trigger_failures", "counter", "Steps of triggers that failed, also of stopped ones"),
     *usage_metrics.METRICS,
+    *cache_metrics.METRICS,
 )
 """Every metric of a metadata node."""
 _DAY_MS = 86_400_000
@@ -185,5 +187,8 @@ class MemberCollector(Collector):
         settings = member.config.metrics
         if settings.listen is not None and is_private(settings.listen, settings.token):
             usages = [each.usage for each in heard.values() if each.usage is not None]
-            values |= usage_metrics.usage_values(view, usages, member.share_bytes())
+            usage = usage_metrics.usage_values(view, usages, member.share_bytes())
+            reports = CacheReports(member.cache, usages, member.clock.monotonic_ms())
+            tenants, spaces = usage["tenant_memory_bytes"], usage["space_memory_bytes"]
+            values |= usage | cache_metrics.cache_values(view, reports, tenants, spaces)
         return values

@@ -28,6 +28,7 @@ from holdfast_kvstore.settings.addresses import split_addresses
 from holdfast_proto import (
     accounts_pb2,
     activity_pb2,
+    cache_pb2,
     clock_pb2,
     members_pb2,
     recovery_pb2,
@@ -132,6 +133,17 @@ class AdminClient:
         check_integer("history_after_ms", history_after_ms or 0, 0, _UINT64_MAX)
         request = activity_pb2.ActivityRequest(tenant=tenant, history_after_ms=history_after_ms)
         return self._call(methods.ACTIVITY, request)
+
+    def cache_report(self, tenant: str) -> cache_pb2.CacheReport:
+        """Returns what `Cluster.cache_report` returns to a tenant. Raises NotFound.
+
+            curve = admin.cache_report("team-a").curve
+
+        Args:
+            tenant: The tenant's name.
+        """
+        check_lookup_name("name of a tenant", tenant)
+        return self._call(methods.CACHE_REPORT, cache_pb2.CacheReportRequest(tenant=tenant))
 
     def _from_leader_or_not(self) -> tuple[pb.StatusReply, bool]:
         """Returns a member's status, and False if later calls go to a different leader."""

@@ -6,6 +6,7 @@ from holdfast_kvstore.metadata.calls import Method
 from holdfast_proto import activity_pb2 as activity
 from holdfast_proto import (
     audit_pb2,
+    cache_pb2,
     clock_pb2,
     gateway_pb2,
     identity_pb2,
@@ -28,6 +29,7 @@ DESCRIBE_SPACE = Method(_PREFIX + "Tenancy/DescribeSpace", pb.SpaceInfo)
 DELETE_SPACE = Method(_PREFIX + "Tenancy/DeleteSpace", pb.DeleteSpaceReply)
 DESCRIBE_TENANT = Method(_PREFIX + "Tenancy/DescribeTenant", pb.TenantInfo)
 TENANT_ACTIVITY = Method(_PREFIX + "Tenancy/ReadActivity", activity.ActivityReply)
+TENANT_CACHE_REPORT = Method(_PREFIX + "Tenancy/ReadCacheReport", cache_pb2.CacheReport)
 LIST_GATEWAYS = Method(_PREFIX + "Tenancy/ListGateways", gateway_pb2.GatewayList)
 GET_MAP = Method(_PREFIX + "Tenancy/GetMap", pb.MapReply)
 WATCH_MAP = Method(_PREFIX + "Tenancy/WatchMap", pb.MapReply)
@@ -96,6 +98,7 @@ GET_ACCESS_KEY_SECRET = Method(_PREFIX + "Gateway/GetAccessKeySecret", gateway_p
 
 STATUS = Method(_PREFIX + "Admin/Status", pb.StatusReply)
 ACTIVITY = Method(_PREFIX + "Admin/ReadActivity", activity.ActivityReply)
+CACHE_REPORT = Method(_PREFIX + "Admin/ReadCacheReport", cache_pb2.CacheReport)
 CREATE_TENANT = Method(_PREFIX + "Admin/CreateTenant", pb.CreateTenantReply)
 DELETE_TENANT = Method(_PREFIX + "Admin/DeleteTenant", pb.TenantReply)
 LIST_TENANTS = Method(_PREFIX + "Admin/ListTenants", pb.ListTenantsReply)

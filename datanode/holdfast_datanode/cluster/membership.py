@@ -12,6 +12,7 @@ from typing import Any
 
 import structlog
 
+from holdfast_datanode.cluster.cache_updates import CacheUpdates
 from holdfast_datanode.cluster.knowledge import WitnessFile, load_knowledge
 from holdfast_datanode.cluster.load import USAGE_ROWS_PER_HEARTBEAT, space_loads, tenant_loads
 from holdfast_datanode.cluster.membership_client import MembershipClient
@@ -135,6 +136,7 @@ class Membership:
         self._behind_since_s: float | None = None
         self._heartbeats_failed = 0
         self._traffic = TrafficMeter()
+        self._cache = CacheUpdates(monotonic_s())
         self._epoch_told = 0
         self._usage_skips = 0
         """Heartbeats that may still omit the usage of tenants and spaces."""
@@ -391,10 +393,12 @@ class Membership:
                 witness=self.witness.current,
                 missed_writes=self.missed.of_others(),
                 repaired=self.missed.repaired,
+                cache=self._cache.next(stats, len(view.map.nodes) if view.map else 1, sent_s),
             ),
             self._deadline_ms,
         )
         self._denials.delivered()
+        self._cache.delivered(reply.cache_term, sent_s)
         self.missed.note_reply(reply)
         if reply.witness.cluster_id == self._identity.cluster_id:
             self.witness.current = reply.witness

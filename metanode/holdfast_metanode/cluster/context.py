@@ -14,6 +14,7 @@ from holdfast_kvstore.security.secret import Secret
 from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
 from holdfast_metanode.cluster.activity import ActivityHistory
+from holdfast_metanode.cluster.cache_statistics import CacheStatistics
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.gateway_registry import GatewayRegistry
 from holdfast_metanode.cluster.leadership import Leadership
@@ -112,6 +113,7 @@ class MemberContext:
     appends: AppendNotifier = field(default_factory=AppendNotifier, kw_only=True)
     detector: FailureDetector
     activity: ActivityHistory = field(default_factory=ActivityHistory, kw_only=True)
+    cache: CacheStatistics = field(default_factory=CacheStatistics, kw_only=True)
     gateways: GatewayRegistry = field(default_factory=GatewayRegistry, kw_only=True)
     leadership: Leadership
     reports: NodeReports = field(default_factory=NodeReports, kw_only=True)

@@ -31,7 +31,7 @@ def add_usage(member: MemberContext, cluster_map: ClusterMap, infos: list[meta.T
     usages = {info.number: info.usage for info in infos}
     for usage in usages.values():
         usage.SetInParent()
-    for node in _loads(member, cluster_map):
+    for node in usage_loads(member, cluster_map):
         for load in node.tenants:
             if (found := usages.get(load.tenant_number)) is not None:
                 found.memory_bytes += load.memory_bytes
@@ -48,14 +48,15 @@ def add_space_usage(member: MemberContext, infos: Iterable[meta.SpaceInfo]) -> N
     usages = {info.number: info.usage for info in infos}
     for usage in usages.values():
         usage.SetInParent()
-    for node in _loads(member, cluster_map):
+    for node in usage_loads(member, cluster_map):
         for load in node.spaces:
             if (found := usages.get(load.space_number)) is not None:
                 found.memory_bytes += load.memory_bytes
                 found.flash_bytes += load.flash_bytes
 
 
-def _loads(member: MemberContext, cluster_map: ClusterMap) -> Iterator[meta.NodeLoad]:
+def usage_loads(member: MemberContext, cluster_map: ClusterMap) -> Iterator[meta.NodeLoad]:
+    """Yields the last usage that each serving node has reported."""
     for node in cluster_map.nodes:
         heard = member.detector.heard_from(node.id)
         if heard is not None and heard.usage is not None and node.is_asked:

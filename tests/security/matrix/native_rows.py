@@ -347,6 +347,7 @@ _CALLS = {
     **_query("Tenancy.WatchMap"),
     **_query("Tenancy.DescribeTenant", "tenant"),
     **_query("Tenancy.ReadActivity", "tenant"),
+    **_query("Tenancy.ReadCacheReport", "tenant"),
     **_query("Tenancy.ListGateways", protocol="sql"),
     **_act("Namespace.CreateVolume", _MANAGE_NEW, "volumes", name="lake-new"),
     **_query(

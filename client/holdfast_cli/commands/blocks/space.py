@@ -10,7 +10,17 @@ import typer
 from holdfast.errors import NotFound
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson, Yes
-from holdfast_cli.output.console import fields_of, human_bytes, human_time, print_json, say, table
+from holdfast_cli.output import cache_curve
+from holdfast_cli.output.console import (
+    fields_of,
+    human_bytes,
+    human_time,
+    inform,
+    out,
+    print_json,
+    say,
+    table,
+)
 from holdfast_kvstore.checks import check_lookup_name
 from holdfast_kvstore.settings.option_parsers import size_option, time_option
 from holdfast_kvstore.text import printable
@@ -162,6 +172,30 @@ def describe(context: typer.Context, name: Name, as_json: AsJson = False) -> Non
         *zip(_USAGE_COLUMNS, _usage_cells(info), strict=True),
     ]
     table(("property", "value"), rows)
+
+
+@app.command("curve")
+def curve(context: typer.Context, as_json: AsJson = False) -> None:
+    """Estimate the hit rate of a tenant's KV cache at smaller and larger sizes.
+
+    The estimate covers all its cache spaces, and the traffic of about the last hour. With the
+    cluster secret, the tenant's key is not needed.
+
+    Examples: [bold]holdfast space curve[/], [bold]holdfast space curve --tenant team-a --json[/]
+    """
+    connection = connection_of(context)
+    if connection.acts_as_operator:
+        with connection.admin() as admin:
+            report = admin.cache_report(connection.required("tenant"))
+    else:
+        with connection.cluster() as cluster:
+            report = cluster.cache_report()
+    if as_json:
+        print_json(cache_curve.report_values(report))
+        return
+    if report.curve:
+        table(cache_curve.COLUMNS, cache_curve.curve_rows(report, with_bars=out.is_terminal))
+    inform("\n".join(cache_curve.curve_notes(report)))
 
 
 @app.command("delete")

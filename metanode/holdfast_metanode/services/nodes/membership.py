@@ -154,9 +154,10 @@ class MembershipService(MembershipServicer):
         except NotFound:
             return meta.HeartbeatReply(epoch=cluster_map.epoch, unknown=True)
         known = node.incarnation == request.incarnation and node.state is not NodeState.OUT
+        term, now_ms = member.host.role_status.term, member.clock.monotonic_ms()
+        member.cache.hear(term, node.id, request.cache, now_ms / 1000)
         has_usage = False
         if known:
-            now_ms = member.clock.monotonic_ms()
             heard = member.detector.hear(
                 node.id, node.incarnation, request.load, now_ms, omits_usage=request.omits_usage
             )
@@ -173,6 +174,7 @@ class MembershipService(MembershipServicer):
             demands=self._sum_demand(request, cluster_map),
             witness=witness_of(member),
             missed=self._count_missed(request, cluster_map),
+            cache_term=term,
         )
 
     def _count_missed(

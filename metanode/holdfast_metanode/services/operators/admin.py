@@ -17,6 +17,7 @@ from holdfast_metanode.auth.ticket_issuer import NEWEST_SIGNS_AFTER_S
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.membership import add_member, remove_member, transfer_leader
 from holdfast_metanode.cluster.rollback import report_rollback
+from holdfast_metanode.services.cache_reports import read_cache_report
 from holdfast_metanode.services.capacity_checks import check_rest_fits, reported_loads
 from holdfast_metanode.services.operators.absences import check_enough_remain, check_maintenance
 from holdfast_metanode.services.operators.activity import read_activity
@@ -37,6 +38,7 @@ from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.view import space_info, tenant_info
 from holdfast_proto import accounts_pb2
 from holdfast_proto import activity_pb2 as activity
+from holdfast_proto import cache_pb2 as cache
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import AdminServicer
@@ -108,6 +110,14 @@ class AdminService(AdminServicer):
         with self._member.machine.view() as view:
             number = view.tenant(request.tenant).number if request.tenant else None
         return read_activity(self._member, request, number)
+
+    @not_audited
+    async def ReadCacheReport(
+        self, request: cache.CacheReportRequest, context: Any
+    ) -> cache.CacheReport:
+        with await self._member.confirmed_view() as view:
+            tenant = view.tenant(request.tenant)
+        return read_cache_report(self._member, tenant)
 
     # ------------------------------------------------------------------------ tenants
 

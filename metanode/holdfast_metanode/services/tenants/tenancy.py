@@ -21,6 +21,7 @@ from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.updates import MapUpdates
 from holdfast_metanode.commands.spaces.manage import spec_of
+from holdfast_metanode.services.cache_reports import read_cache_report
 from holdfast_metanode.services.calls.callers import SITE_GATEWAY, authenticate, authenticate_writer
 from holdfast_metanode.services.capacity_checks import check_block_fits, reported_loads
 from holdfast_metanode.services.operators.activity import read_activity
@@ -34,6 +35,7 @@ from holdfast_metanode.state.sites.records import shared_volumes
 from holdfast_metanode.state.view import space_info
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import activity_pb2 as activity
+from holdfast_proto import cache_pb2 as cache
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import gateway_pb2 as gateway
 from holdfast_proto import meta_pb2 as meta
@@ -86,6 +88,14 @@ class TenancyService(TenancyServicer):
         tenant, caller = await authenticate_writer(self._member)
         caller.require_tenant_key("reading the tenant's activity")
         return read_activity(self._member, request, tenant.number)
+
+    @not_audited
+    async def ReadCacheReport(
+        self, request: cache.CacheReportRequest, context: Any
+    ) -> cache.CacheReport:
+        tenant, caller = await authenticate_writer(self._member)
+        caller.require_tenant_key("reading the tenant's cache report")
+        return read_cache_report(self._member, tenant)
 
     @not_audited
     async def ListGateways(

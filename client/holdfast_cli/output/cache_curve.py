@@ -1,0 +1,73 @@
+"""A tenant's hit rate curve, as a table and as JSON values."""
+
+from __future__ import annotations
+
+import math
+
+from holdfast_cli.output.console import fields_of, human_bytes, percent
+from holdfast_proto import cache_pb2 as pb
+
+COLUMNS = ("cache size", "of today", "hit rate", "")
+_BAR_CELLS = 30
+
+
+def curve_rows(report: pb.CacheReport, *, with_bars: bool) -> list[tuple[str, ...]]:
+    """Returns one row for each doubling of the size."""
+    rows: list[tuple[str, ...]] = []
+    for point in (it for it in report.curve if math.log2(it.scale).is_integer()):
+        bar = "█" * round(_BAR_CELLS * point.hit_rate) if with_bars else ""
+        measured = percent(report.traffic.hit_rate, 1)
+        note = f" today, measured {measured}" if point.scale == 1 else ""
+        scale = f"{point.scale:g}x" if point.scale >= 1 else f"1/{1 / point.scale:g}"
+        cells = human_bytes(point.size_bytes), scale, percent(point.hit_rate, 1)
+        rows.append((*cells, (bar + note).lstrip()))
+    return rows
+
+
+def curve_notes(report: pb.CacheReport) -> list[str]:
+    """Returns the sentences that say what the curve rests on, or why there is none."""
+    traffic, size = report.traffic, human_bytes(report.size_bytes)
+    basis = (
+        "what its quota allows" if report.is_size_quota else "what it holds plus the free capacity"
+    )
+    notes = [f"The cache of tenant {report.tenant} has {size} today: {basis}."]
+    if not traffic.HasField("hit_rate"):
+        return [*notes, "There is no curve, because its cache spaces have had no recent traffic."]
+    blocks = traffic.read_blocks + traffic.stored_blocks
+    notes.append(
+        f"It read or stored {blocks:,} blocks in about the last {_duration(report.window_s)}, "
+        f"with a hit rate of {percent(traffic.hit_rate, 1)}."
+    )
+    if report.eviction_ages:
+        age = _duration(report.eviction_age_median_s)
+        notes.append(f"Half of the evicted blocks had been unused for less than {age}.")
+    if not report.curve:
+        return [*notes, "There are too few samples for a curve: try again after more traffic."]
+    sampled = _duration(report.sampled_s)
+    return [*notes, f"Sampling began {sampled} ago. Reuse of older blocks counts as a miss."]
+
+
+def report_values(report: pb.CacheReport) -> dict[str, object]:
+    """Returns the whole report as JSON values."""
+    return {
+        **fields_of(report, "tenant window_s size_bytes is_size_quota sampled_s"),
+        "traffic": _traffic_values(report.traffic),
+        "curve": [fields_of(it, "scale size_bytes hit_rate") for it in report.curve],
+        "eviction_ages": [fields_of(it, "age_s blocks") for it in report.eviction_ages],
+        "eviction_age_median_s": report.eviction_age_median_s if report.eviction_ages else None,
+        "spaces": {name: _traffic_values(it) for name, it in report.spaces.items()},
+    }
+
+
+def _traffic_values(traffic: pb.CacheTraffic) -> dict[str, object]:
+    return {
+        **fields_of(traffic, "read_blocks stored_blocks memory_bytes flash_bytes"),
+        "hit_rate": traffic.hit_rate if traffic.HasField("hit_rate") else None,
+    }
+
+
+def _duration(seconds: float) -> str:
+    for unit_s, unit in ((86_400, "days"), (3600, "h"), (60, "min")):
+        if seconds >= 2 * unit_s:
+            return f"{seconds / unit_s:.0f} {unit}"
+    return f"{max(1, seconds):.0f} s"

@@ -1,0 +1,68 @@
+"""The counts behind a tenant's hit rate curve, which data nodes send and the leader adds up.
+
+The counts of a tenant or a space are one vector. Its layout is part of the protocol:
+
+    0 to 3      blocks read, blocks stored, bytes served, bytes read from flash; a space ends here
+    4, 5        references, and their estimate from the sample
+    6 + i       blocks that were evicted up to 2**i seconds after their last use, for i < 32
+    38 + i      references with a reuse distance of up to 2**(20 + i / 8) bytes, for i < 320
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+
+import numpy as np
+from numpy.typing import NDArray
+
+WINDOW_S = 3600
+"""The mean lifetime of a count, so that a sum is about that of the last hour."""
+_IDLE_S_MAX = 24 * WINDOW_S
+
+TRAFFIC = slice(0, 4)
+REFERENCES, SAMPLED = 4, 5
+AGES = slice(6, 38)
+REUSES = slice(38, 358)
+SPACE_VALUES, TENANT_VALUES = TRAFFIC.stop, REUSES.stop
+AGE_BOUNDS_LOG2 = np.arange(AGES.stop - AGES.start, dtype=np.float64)
+REUSE_BOUNDS_LOG2 = 20 + np.arange(REUSES.stop - REUSES.start) / 8
+
+Counts = NDArray[np.float64]
+Owner = tuple[int, int]
+"""The numbers of a tenant and of its space. Space 0 stands for the whole tenant."""
+
+
+def no_counts(owner: Owner) -> Counts:
+    """Returns the zero vector of a tenant or a space."""
+    return np.zeros(SPACE_VALUES if owner[1] else TENANT_VALUES)
+
+
+class RecentCounts:
+    """Sums that decay exponentially. One thread may change them while others call `get`."""
+
+    def __init__(self) -> None:
+        self._sums: dict[Owner, tuple[float, Counts]] = {}
+        """The time of each owner's last addition, and its sum at that time."""
+        self._swept_s = -math.inf
+
+    def __iter__(self) -> Iterator[Owner]:
+        """Yields the owners in the order in which they were first added."""
+        return iter(list(self._sums))
+
+    def get(self, owner: Owner, now_s: float) -> Counts:
+        """Returns an owner's sum, which is zero for an unknown one."""
+        if (found := self._sums.get(owner)) is None:
+            return no_counts(owner)
+        return found[1] * math.exp((found[0] - now_s) / WINDOW_S)
+
+    def add(self, owner: Owner, counts: Counts, now_s: float) -> None:
+        """Adds to an owner's sum. Owners that have been idle for a day are forgotten."""
+        self._sums[owner] = now_s, self.get(owner, now_s) + counts
+        if now_s - self._swept_s > WINDOW_S:
+            self._swept_s = now_s
+            self._sums = {key: it for key, it in self._sums.items() if now_s - it[0] < _IDLE_S_MAX}
+
+    def remove(self, owner: Owner) -> None:
+        """Forgets an owner."""
+        del self._sums[owner]
