@@ -36,13 +36,23 @@ class SpaceAio:
         self._calls = calls
         self._completions = completions
 
-    async def match(self, keys: Keys, *, deadline: float | None = None) -> int:
+    async def match(
+        self, keys: Keys, *, prefetch: bool = True, deadline: float | None = None
+    ) -> int:
         """See `Space.match`."""
-        return await self._awaited(self._calls.match(keys, deadline))
+        return await self._awaited(self._calls.match(keys, prefetch, deadline))
 
     async def exists(self, keys: Keys, *, deadline: float | None = None) -> ExistsResult:
         """See `Space.exists`."""
         return await self._awaited(self._calls.exists(keys, deadline))
+
+    async def touch(self, keys: Keys, *, deadline: float | None = None) -> ExistsResult:
+        """See `Space.touch`."""
+        return await self._awaited(self._calls.touch(keys, deadline))
+
+    async def prefetch(self, keys: Keys, *, deadline: float | None = None) -> ExistsResult:
+        """See `Space.prefetch`."""
+        return await self._awaited(self._calls.prefetch(keys, deadline))
 
     async def get(
         self, keys: Keys, segments: BlockMemory, *, deadline: float | None = None
@@ -64,6 +74,18 @@ class SpaceAio:
     async def pin(self, keys: Keys, seconds: float, *, deadline: float | None = None) -> PinResult:
         """See `Space.pin`."""
         return await self._awaited(self._calls.pin(keys, seconds, deadline))
+
+    async def retain(
+        self, keys: Keys, seconds: float, holder: str = "", *, deadline: float | None = None
+    ) -> PinResult:
+        """See `Space.retain`."""
+        return await self._awaited(self._calls.retain(keys, seconds, holder, deadline))
+
+    async def release(
+        self, keys: Keys, holder: str = "", *, deadline: float | None = None
+    ) -> PinResult:
+        """See `Space.release`."""
+        return await self._awaited(self._calls.release(keys, holder, deadline))
 
     async def delete(self, keys: Keys, *, deadline: float | None = None) -> DeleteResult:
         """See `Space.delete`."""

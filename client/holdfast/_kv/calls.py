@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
@@ -23,12 +24,15 @@ from holdfast._memory.segments import BlockMemory, DeviceSegments, Segments
 from holdfast._meta.space_binding import SpaceBinding
 from holdfast._session import Session
 from holdfast.errors import InvalidArgument
-from holdfast_kvstore.checks import check_deadline, check_integer
+from holdfast_kvstore.checks import check_deadline, check_integer, checked_ms
 from holdfast_native import OperationKind
 from holdfast_native import Segments as NativeSegments
 
 R = TypeVar("R")
 _UINT32_MAX = 2**32 - 1
+_RETAIN_MS_MAX = 3_600_000
+_TOUCHES, _PREFETCHES, _MATCHES = 1, 2, 3
+"""The arguments of a lookup in the block protocol, which say what a node does besides."""
 
 
 class SpaceCalls:
@@ -46,13 +50,22 @@ class SpaceCalls:
         """Time of reads that state none, milliseconds."""
         self._put_ms = _milliseconds("put_s", session.timeouts.put_s)
 
-    def match(self, keys: Keys, deadline: float | None) -> Call[int]:
+    def match(self, keys: Keys, prefetch: bool, deadline: float | None) -> Call[int]:
         """Counts the stored keys before the first that is not."""
-        return self._read_call(OperationKind.EXISTS, keys, deadline, _prefix)
+        mode = _MATCHES if prefetch else 0
+        return self._read_call(OperationKind.EXISTS, keys, deadline, _prefix, mode)
 
     def exists(self, keys: Keys, deadline: float | None) -> Call[ExistsResult]:
         """Asks which keys are stored."""
         return self._read_call(OperationKind.EXISTS, keys, deadline, ExistsResult)
+
+    def touch(self, keys: Keys, deadline: float | None) -> Call[ExistsResult]:
+        """Records a use of blocks."""
+        return self._read_call(OperationKind.EXISTS, keys, deadline, ExistsResult, _TOUCHES)
+
+    def prefetch(self, keys: Keys, deadline: float | None) -> Call[ExistsResult]:
+        """Records a use of blocks, and starts reading them from flash."""
+        return self._read_call(OperationKind.EXISTS, keys, deadline, ExistsResult, _PREFETCHES)
 
     def get(self, keys: Keys, memory: BlockMemory, deadline: float | None) -> Call[GetResult]:
         """Reads blocks into `memory`."""
@@ -80,10 +93,20 @@ class SpaceCalls:
 
     def pin(self, keys: Keys, seconds: float, deadline: float | None) -> Call[PinResult]:
         """Keeps blocks from eviction for `seconds`."""
-        ready = self._prepared(keys)
-        duration_ms = _milliseconds("seconds", seconds)
-        deadline_ms = _deadline_ms(deadline, self._put_ms)
-        return self._call(OperationKind.PIN, ready, None, duration_ms, deadline_ms, PinResult)
+        return self._pin_call(keys, _milliseconds("seconds", seconds), 0, deadline)
+
+    def retain(
+        self, keys: Keys, seconds: float, holder: str, deadline: float | None
+    ) -> Call[PinResult]:
+        """Keeps blocks in memory for a holder."""
+        duration_ms = max(1, checked_ms("seconds", seconds, _RETAIN_MS_MAX))
+        if not seconds:
+            raise InvalidArgument("seconds is 0, it must be above 0: `release` ends a retention")
+        return self._pin_call(keys, duration_ms, _holder_number(holder), deadline)
+
+    def release(self, keys: Keys, holder: str, deadline: float | None) -> Call[PinResult]:
+        """Ends a holder's retention."""
+        return self._pin_call(keys, 0, _holder_number(holder), deadline)
 
     def delete(self, keys: Keys, deadline: float | None) -> Call[DeleteResult]:
         """Removes blocks."""
@@ -96,11 +119,24 @@ class SpaceCalls:
         return self._read_call(OperationKind.STAT, keys, deadline, _stat_result)
 
     def _read_call(
-        self, kind: int, keys: Keys, deadline: float | None, result_of: Callable[..., R]
+        self,
+        kind: int,
+        keys: Keys,
+        deadline: float | None,
+        result_of: Callable[..., R],
+        argument: int = 0,
     ) -> Call[R]:
         ready = self._prepared(keys)
         deadline_ms = _deadline_ms(deadline, self.get_ms)
-        return self._call(kind, ready, None, 0, deadline_ms, result_of)
+        return self._call(kind, ready, None, argument, deadline_ms, result_of)
+
+    def _pin_call(
+        self, keys: Keys, duration_ms: int, holder: int, deadline: float | None
+    ) -> Call[PinResult]:
+        ready = self._prepared(keys)
+        deadline_ms = _deadline_ms(deadline, self._put_ms)
+        argument = holder << 32 | duration_ms
+        return self._call(OperationKind.PIN, ready, None, argument, deadline_ms, PinResult)
 
     def _call(
         self,
@@ -167,6 +203,14 @@ def _milliseconds(what: str, seconds: float) -> int:
     """At least one: none would be no time at all, and end a pin."""
     check_deadline(what, seconds)
     return max(1, int(seconds * 1000))
+
+
+def _holder_number(holder: str) -> int:
+    """Returns the 32 bits by which nodes know a holder. They are never 0, which is a plain pin."""
+    if not isinstance(holder, str):
+        raise InvalidArgument(f"holder is a {type(holder).__name__}, it must be a str")
+    digest = hashlib.blake2s(holder.encode(errors="surrogatepass"), digest_size=4).digest()
+    return int.from_bytes(digest, "little") or 1
 
 
 def _prefix(raw: bytes, reasons: Mapping[str, int]) -> int:

@@ -30,13 +30,23 @@ class SpaceFutures:
         self._calls = calls
         self._completions = completions
 
-    def match(self, keys: Keys, *, deadline: float | None = None) -> Pending[int]:
+    def match(
+        self, keys: Keys, *, prefetch: bool = True, deadline: float | None = None
+    ) -> Pending[int]:
         """See `Space.match`."""
-        return Pending(self._calls.match(keys, deadline), self._completions)
+        return Pending(self._calls.match(keys, prefetch, deadline), self._completions)
 
     def exists(self, keys: Keys, *, deadline: float | None = None) -> Pending[ExistsResult]:
         """See `Space.exists`."""
         return Pending(self._calls.exists(keys, deadline), self._completions)
+
+    def touch(self, keys: Keys, *, deadline: float | None = None) -> Pending[ExistsResult]:
+        """See `Space.touch`."""
+        return Pending(self._calls.touch(keys, deadline), self._completions)
+
+    def prefetch(self, keys: Keys, *, deadline: float | None = None) -> Pending[ExistsResult]:
+        """See `Space.prefetch`."""
+        return Pending(self._calls.prefetch(keys, deadline), self._completions)
 
     def get(
         self, keys: Keys, segments: BlockMemory, *, deadline: float | None = None
@@ -65,6 +75,18 @@ class SpaceFutures:
     ) -> Pending[PinResult]:
         """See `Space.pin`."""
         return Pending(self._calls.pin(keys, seconds, deadline), self._completions)
+
+    def retain(
+        self, keys: Keys, seconds: float, holder: str = "", *, deadline: float | None = None
+    ) -> Pending[PinResult]:
+        """See `Space.retain`."""
+        return Pending(self._calls.retain(keys, seconds, holder, deadline), self._completions)
+
+    def release(
+        self, keys: Keys, holder: str = "", *, deadline: float | None = None
+    ) -> Pending[PinResult]:
+        """See `Space.release`."""
+        return Pending(self._calls.release(keys, holder, deadline), self._completions)
 
     def delete(self, keys: Keys, *, deadline: float | None = None) -> Pending[DeleteResult]:
         """See `Space.delete`."""

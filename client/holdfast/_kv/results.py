@@ -98,7 +98,7 @@ class KeyResults:
 
 
 class ExistsResult(KeyResults):
-    """The result of `Space.exists`. It is also a sequence with one bool for each key."""
+    """The result of `exists`, `touch` and `prefetch`, and a sequence of one bool for each key."""
 
     __slots__ = ()
 
@@ -208,7 +208,7 @@ class PutResult(KeyResults):
 
 
 class PinResult(KeyResults):
-    """The result of `Space.pin`."""
+    """The result of `Space.pin`, `Space.retain` and `Space.release`."""
 
     __slots__ = ()
 

@@ -177,13 +177,41 @@ class Space:
 
     # ------------------------------------------------------------------------ calls
 
-    def match(self, keys: Keys, *, deadline: float | None = None) -> int:
-        """Returns the length of the longest prefix of `keys` that is stored."""
-        return self._calls.match(keys, deadline).run()
+    def match(self, keys: Keys, *, prefetch: bool = True, deadline: float | None = None) -> int:
+        """Returns the length of the longest prefix of `keys` that is stored.
+
+        Args:
+            keys: The keys of a prompt's blocks, in order.
+            prefetch: Whether the nodes start reading that prefix from flash, for the get that
+                usually follows.
+            deadline: Seconds after which the remaining keys count as missing.
+        """
+        return self._calls.match(keys, prefetch, deadline).run()
 
     def exists(self, keys: Keys, *, deadline: float | None = None) -> ExistsResult:
         """Returns which of `keys` are stored."""
         return self._calls.exists(keys, deadline).run()
+
+    def touch(self, keys: Keys, *, deadline: float | None = None) -> ExistsResult:
+        """Records a use of blocks without reading them, and returns which are stored.
+
+        Touch the start of a prompt that you still have yourself when you store its continuation.
+        Otherwise the start is evicted first, and the rest is of no use without it.
+        """
+        return self._calls.touch(keys, deadline).run()
+
+    def prefetch(self, keys: Keys, *, deadline: float | None = None) -> ExistsResult:
+        """Starts reading blocks from flash into the nodes' memory, and returns which are stored.
+
+            space.prefetch(keys)   # the agent's tool is about to return
+            ...
+            space.get(keys, segments)
+
+        The call does not wait for flash, and counts as a use of the blocks. A node reads ahead at
+        most a quarter of its memory at a time, from the first key on, and leaves the rest to the
+        get.
+        """
+        return self._calls.prefetch(keys, deadline).run()
 
     def get(self, keys: Keys, segments: BlockMemory, *, deadline: float | None = None) -> GetResult:
         """Reads blocks into the caller's memory and verifies their checksums.
@@ -247,6 +275,38 @@ class Space:
             deadline: Seconds after which the remaining keys time out.
         """
         return self._calls.pin(keys, seconds, deadline).run()
+
+    def retain(
+        self, keys: Keys, seconds: float, holder: str = "", *, deadline: float | None = None
+    ) -> PinResult:
+        """Keeps stored blocks in the nodes' memory until `release` or for `seconds`.
+
+            space.retain(keys, 300, "session-17")
+            ...
+            space.release(keys, "session-17")
+
+        Blocks that are only on flash are read first. On each node a tenant may retain half of its
+        memory, and keys past that limit are misses. A retention can end early as a `pin` can, and
+        does not survive a restart of the node.
+
+        Args:
+            keys: The keys to retain.
+            seconds: The duration, above 0 and up to 3,600. It replaces this holder's earlier one.
+            holder: Any text, such as a session id. A block stays while any holder retains it. It
+                tells 16 holders apart, and the retention of further ones ends only with time.
+            deadline: Seconds after which the remaining keys time out.
+        """
+        return self._calls.retain(keys, seconds, holder, deadline).run()
+
+    def release(self, keys: Keys, holder: str = "", *, deadline: float | None = None) -> PinResult:
+        """Ends a holder's retention of blocks, which stay cached until they are evicted.
+
+        Args:
+            keys: The keys to release. Those that are in memory are hits.
+            holder: The text that was given to `retain`.
+            deadline: Seconds after which the remaining keys time out.
+        """
+        return self._calls.release(keys, holder, deadline).run()
 
     def delete(self, keys: Keys, *, deadline: float | None = None) -> DeleteResult:
         """Deletes the blocks of `keys`, even if they are pinned."""

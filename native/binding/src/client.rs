@@ -193,7 +193,8 @@ impl Client {
         py.detach(|| self.native.stale()).map_err(raised)
     }
 
-    /// Starts a call. `argument`: first position of a put, milliseconds of a pin, else 0.
+    /// Starts a call. `argument` is the first position of a put, the mode of a lookup, or the
+    /// milliseconds of a pin with its holder in the upper 32 bits.
     #[allow(clippy::too_many_arguments)]
     fn start(
         &self,
@@ -202,7 +203,7 @@ impl Client {
         space: u32,
         keys: &Bound<'_, PyAny>,
         segments: Option<&Segments>,
-        argument: u32,
+        argument: u64,
         deadline_ms: u64,
         notify: bool,
     ) -> PyResult<Operation> {
@@ -223,7 +224,7 @@ impl Client {
         space: u32,
         keys: &Bound<'py, PyAny>,
         segments: Option<&Segments>,
-        argument: u32,
+        argument: u64,
         deadline_ms: u64,
     ) -> PyResult<Bound<'py, PyTuple>> {
         release_left_behind(py);
@@ -368,7 +369,7 @@ struct Call {
     kind: OperationKind,
     space: u32,
     segments: Option<Arc<holdfast_client::Segments>>,
-    argument: u32,
+    argument: u64,
     deadline_ms: u64,
 }
 
@@ -377,7 +378,7 @@ impl Call {
         kind: u8,
         space: u32,
         segments: Option<&Segments>,
-        argument: u32,
+        argument: u64,
         deadline_ms: u64,
     ) -> PyResult<Self> {
         let kind = operation_kind(kind)?;
@@ -398,13 +399,18 @@ impl Call {
     }
 
     fn request(self, keys: Keys<'_>, notify: bool) -> Request<'_> {
-        let argument_of = |kind| if self.kind == kind { self.argument } else { 0 };
+        let (first_position, argument) = match self.kind {
+            OperationKind::Put => (self.argument as u32, 0),
+            OperationKind::Pin | OperationKind::Exists => (0, self.argument as u32),
+            _ => (0, 0),
+        };
         Request {
             kind: self.kind,
             space: self.space,
             keys,
-            first_position: argument_of(OperationKind::Put),
-            duration_ms: argument_of(OperationKind::Pin),
+            first_position,
+            argument,
+            holder: (self.argument >> 32) as u32,
             segments: self.segments,
             deadline_ms: self.deadline_ms,
             notify,

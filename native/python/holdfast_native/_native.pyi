@@ -881,7 +881,8 @@ class Client:
     ) -> Operation:
         """Starts a call. `kind`: an `OperationKind`; `segments`: of a get and a put; `argument`:
         first position of a put (block i has position argument + i in its prefix), milliseconds of
-        a pin (0: unpin). Raises ValueError for segments or kinds that do not fit."""
+        a pin (0: unpin) with its holder in the upper 32 bits, or the argument of a lookup in the
+        block protocol. Raises ValueError for segments or kinds that do not fit."""
     def run(
         self,
         kind: int,

@@ -44,8 +44,10 @@ pub struct Request<'a> {
     pub segments: Option<Arc<Segments>>,
     /// Put: block i has position `first_position + i` in its prefix.
     pub first_position: u32,
-    /// Pin: how long, milliseconds, 0 to unpin.
-    pub duration_ms: u32,
+    /// Pin: how long, milliseconds, 0 to unpin. Exists: 0 or an `EXISTS_` constant of the protocol.
+    pub argument: u32,
+    /// Pin: who retains or releases the blocks; 0 for a plain pin.
+    pub holder: u32,
     /// Time for everything, milliseconds.
     pub deadline_ms: u64,
     /// Whether its end is told through the event descriptor.
@@ -173,7 +175,8 @@ impl Client {
             checksums,
             stripes,
             durable,
-            argument: request.duration_ms,
+            argument: request.argument,
+            holder: request.holder,
             first_position: request.first_position,
             deadline,
             notify: request.notify,

@@ -9,7 +9,7 @@ use crate::extent::Extent;
 use crate::state::{Cleared, ExtentMove, Found, KeyResult, Put, Relocation, State, Step};
 use crate::{
     BlockId, BlockLocation, BlockStat, ChunkStore, EngineConfig, EngineError, EngineStats,
-    ListedBlock, Millis, PinnedBlock, PutKey, Reservation, SpaceSpec, WriteSlot,
+    ListedBlock, Millis, PinTerms, PinnedBlock, PutKey, Reservation, SpaceSpec, WriteSlot,
 };
 
 /// The arena and its bookkeeping. They live as long as the engine or any handle to one of its
@@ -339,8 +339,25 @@ impl Engine {
     /// # Panics
     /// Panics if `out` and `ids` differ in length.
     pub fn pin(&self, space: u32, ids: &[BlockId], until: Millis, now: Millis, out: &mut [bool]) {
+        self.pin_for(space, ids, PinTerms { holder: 0, until }, now, out);
+    }
+
+    /// Works like [`Engine::pin`] for one of several holders. A block stays pinned until the last
+    /// of them has released it or run out of time. Holders other than 0 retain blocks, which is
+    /// limited to half of the tenant's memory instead of `pin_bytes_max`.
+    ///
+    /// # Panics
+    /// Panics if `out` and `ids` differ in length.
+    pub fn pin_for(
+        &self,
+        space: u32,
+        ids: &[BlockId],
+        terms: PinTerms,
+        now: Millis,
+        out: &mut [bool],
+    ) {
         assert_eq!(ids.len(), out.len(), "one answer for each id");
-        self.state_at(now).pin(space, ids, until, now, out);
+        self.state_at(now).pin(space, ids, terms, now, out);
     }
 
     /// Verifies the checksum of the block that `write_id` wrote. Drops a corrupt block and returns

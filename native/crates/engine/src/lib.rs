@@ -28,6 +28,6 @@ pub use error::EngineError;
 pub use handles::{BlockBuffer, PinnedBlock, WriteSlot};
 pub use store::{BlockSlot, ChunkStore, Reservation, StoredBlock};
 pub use types::{
-    BlockId, BlockLocation, BlockStat, EngineStats, ListedBlock, Millis, PutKey, RefusedReason,
-    SpaceSpec, SpaceUsage, TenantStats,
+    BlockId, BlockLocation, BlockStat, EngineStats, ListedBlock, Millis, PinTerms, PutKey,
+    RefusedReason, SpaceSpec, SpaceUsage, TenantStats,
 };

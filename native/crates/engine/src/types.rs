@@ -190,3 +190,12 @@ pub struct TenantStats {
     /// Bytes under timed pins.
     pub pinned_bytes: u64,
 }
+
+/// For whom and for how long blocks are pinned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PinTerms {
+    /// 0 for a plain pin. Any other number names the holder of a retention.
+    pub holder: u32,
+    /// When this holder's claim ends. A time that has passed releases it.
+    pub until: Millis,
+}

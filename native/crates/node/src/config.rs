@@ -36,8 +36,8 @@ pub struct NodeConfig {
     /// How long a reactor polls without sleeping after its last work, microseconds, at most one
     /// second. Each spinning reactor takes a whole core.
     pub spin_us: u32,
-    /// Greeted connections at a time, 1 to 65,536; a further one is refused as busy. One tenant has
-    /// half of them at most, and an eighth is kept for other nodes.
+    /// Greeted connections at a time, 1 to 262,144; a further one is refused as busy. An eighth, and
+    /// at most 1,024, is kept for other nodes. One tenant may have 15/16 of the rest.
     pub connections_max: u32,
     /// Payload that one connection may have granted and not yet delivered, bytes.
     pub grant_bytes_max: u64,
@@ -89,12 +89,12 @@ impl NodeConfig {
             ("reactors", u64::from(self.reactors), 1, 64),
             ("spin_us", u64::from(self.spin_us), 0, 1_000_000),
             ("rdma.service_level", u64::from(service_level), 0, 15),
-            ("rdma.pairs_max", u64::from(pairs_max), 1, 4096),
+            ("rdma.pairs_max", u64::from(pairs_max), 1, 65_536),
             (
                 "connections_max",
                 u64::from(self.connections_max),
                 1,
-                65_536,
+                262_144,
             ),
             (
                 "grant_bytes_max",

@@ -170,6 +170,14 @@ impl FlashTier {
         }
     }
 
+    /// Notes that blocks will be requested after their next read, so that they stay in memory.
+    pub(crate) fn expect(&self, cold: &[Cold]) {
+        let mut coalescer = self.coalescer.lock();
+        for cold in cold {
+            coalescer.is_second(&name_of(&cold.location));
+        }
+    }
+
     /// Reads blocks from flash into memory. Concurrent requests for a block share one read.
     pub(crate) fn fetch(
         self: &Arc<Self>,

@@ -6,6 +6,7 @@
 #![warn(missing_docs)]
 
 mod arena_read;
+mod chunk_store;
 mod config;
 mod deletes;
 mod durable;

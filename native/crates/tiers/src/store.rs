@@ -4,8 +4,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use holdfast_engine::{
-    BlockId, BlockLocation, BlockStat, ChunkStore, Engine, Millis, PinnedBlock, PutKey,
-    Reservation, SpaceSpec,
+    BlockId, BlockLocation, BlockStat, Engine, Millis, PinTerms, PinnedBlock, PutKey, Reservation,
+    SpaceSpec,
 };
 use holdfast_flash::FlashStore;
 use holdfast_qos::Flow;
@@ -23,8 +23,6 @@ const HELD_PART: u64 = 8;
 const HELD_BYTES_MAX: u64 = 256 << 20;
 /// The time that a dropped store has to finish its write-back.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(10);
-/// The deadline of a blocking read through [`ChunkStore`].
-const READ_DEADLINE: Duration = Duration::from_secs(30);
 
 /// A thread-safe block store over memory and, optionally, flash.
 ///
@@ -81,26 +79,23 @@ impl TieredStore {
         self.tier.as_ref()
     }
 
-    /// Reports for each id whether either tier stores it. This does not count as a use.
+    /// Reports for each id whether either tier stores it, and returns the blocks that are only on
+    /// flash. This does not count as a use.
     ///
     /// # Panics
     /// Panics if `out` and `ids` differ in length.
-    pub fn exists(&self, space: u32, ids: &[BlockId], now: Millis, out: &mut [bool]) {
+    pub fn exists(&self, space: u32, ids: &[BlockId], now: Millis, out: &mut [bool]) -> Vec<Cold> {
         self.memory.exists(space, ids, now, out);
-        for cold in self.below(space, ids, now, false, |key| out[key]) {
-            out[cold.key as usize] = true;
-        }
+        found_too(self.below(space, ids, now, false, |key| out[key]), out)
     }
 
-    /// As [`TieredStore::exists`], and renews recency: the blocks were read elsewhere.
+    /// Works like [`TieredStore::exists`], and records a use of each block.
     ///
     /// # Panics
-    /// When `out` is not as long as `ids`.
-    pub fn touch(&self, space: u32, ids: &[BlockId], now: Millis, out: &mut [bool]) {
+    /// Panics if `out` and `ids` differ in length.
+    pub fn touch(&self, space: u32, ids: &[BlockId], now: Millis, out: &mut [bool]) -> Vec<Cold> {
         self.memory.touch(space, ids, now, out);
-        for cold in self.below(space, ids, now, true, |key| out[key]) {
-            out[cold.key as usize] = true;
-        }
+        found_too(self.below(space, ids, now, true, |key| out[key]), out)
     }
 
     /// Replaces `out` with one entry per id, which holds the pinned block if it is in memory.
@@ -129,8 +124,8 @@ impl TieredStore {
         self.below(space, ids, now, true, |key| out[key].is_some())
     }
 
-    /// Holds blocks of memory against eviction until `until`, as [`Engine::pin`] does. Returns
-    /// those that are on flash only: fetched, they can be pinned as well.
+    /// Pins blocks in memory, as [`Engine::pin_for`] does. Returns those that are only on flash,
+    /// which can be pinned once they are fetched. A release returns none.
     ///
     /// # Panics
     /// When `out` is not as long as `ids`.
@@ -138,11 +133,14 @@ impl TieredStore {
         &self,
         space: u32,
         ids: &[BlockId],
-        until: Millis,
+        terms: PinTerms,
         now: Millis,
         out: &mut [bool],
     ) -> Vec<Cold> {
-        self.memory.pin(space, ids, until, now, out);
+        self.memory.pin_for(space, ids, terms, now, out);
+        if terms.until <= now {
+            return Vec::new();
+        }
         self.below(space, ids, now, true, |key| out[key])
     }
 
@@ -154,6 +152,15 @@ impl TieredStore {
     /// As [`TieredStore::fetch`], within a flow's fair share of the disk.
     pub fn fetch_for(&self, flow: Flow, cold: &[Cold], now: Millis, done: &FetchDone) {
         if let Some(tier) = &self.tier {
+            tier.fetch(flow, cold, now, done);
+        }
+    }
+
+    /// Works like [`TieredStore::fetch_for`] for blocks that will be requested soon. They stay in
+    /// memory although nobody holds them.
+    pub fn prefetch(&self, flow: Flow, cold: &[Cold], now: Millis, done: &FetchDone) {
+        if let Some(tier) = &self.tier {
+            tier.expect(cold);
             tier.fetch(flow, cold, now, done);
         }
     }
@@ -424,34 +431,10 @@ impl Drop for TieredStore {
     }
 }
 
-impl ChunkStore for TieredStore {
-    type Block = PinnedBlock;
-    type Slot = ReservedBlock;
-
-    fn exists(&self, space: u32, ids: &[BlockId], now: Millis, out: &mut [bool]) {
-        self.exists(space, ids, now, out);
+/// Marks blocks on flash as found.
+fn found_too(cold: Vec<Cold>, out: &mut [bool]) -> Vec<Cold> {
+    for cold in &cold {
+        out[cold.key as usize] = true;
     }
-
-    fn get(&self, space: u32, ids: &[BlockId], now: Millis, out: &mut Vec<Option<PinnedBlock>>) {
-        self.read(space, ids, now, READ_DEADLINE, out);
-    }
-
-    fn reserve(
-        &self,
-        spec: &SpaceSpec,
-        writes: &[PutKey],
-        write_id: u32,
-        now: Millis,
-        out: &mut Vec<Reservation<ReservedBlock>>,
-    ) {
-        self.reserve(spec, writes, write_id, now, out);
-    }
-
-    fn delete(&self, space: u32, ids: &[BlockId], out: &mut [bool]) {
-        self.delete(space, ids, 0, out, Box::new(|_| {}));
-    }
-
-    fn drop_space(&self, space: u32) {
-        self.drop_space(space);
-    }
+    cold
 }

@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
-use crate::stream::{Family, Stream};
+use crate::stream::{Family, Stream, check};
 
 /// A nonblocking listening socket.
 #[derive(Debug)]
@@ -24,6 +24,10 @@ impl Listener {
     /// The address is not this machine's, or in use.
     pub fn bind_tcp(address: SocketAddr) -> io::Result<Self> {
         let listener = TcpListener::bind(address)?;
+        // Thousands of clients connect at once after a restart, and the standard library's backlog
+        // is 128. The kernel cuts this one to `net.core.somaxconn`.
+        // SAFETY: a plain call on a descriptor that `listener` owns.
+        check(unsafe { libc::listen(listener.as_raw_fd(), libc::c_int::MAX) })?;
         listener.set_nonblocking(true)?;
         Ok(Self::Tcp(listener))
     }

@@ -6,6 +6,12 @@ use crate::{BlockId, KeyStatus, WireError};
 /// other chunks of them, elsewhere.
 pub const EXISTS_TOUCHES: u32 = 1;
 
+/// Argument of an `Exists` that renews recency, and starts reading the blocks from flash.
+pub const EXISTS_PREFETCHES: u32 = 2;
+
+/// Argument of an `Exists` that starts reading the blocks before the first missing one from flash.
+pub const EXISTS_MATCHES: u32 = 3;
+
 /// Argument of a node's `Get` whose blocks are to be compared with their checksums before they are
 /// sent: they arrived with other bytes.
 pub const GET_CHECKED: u32 = 1;
@@ -16,7 +22,7 @@ pub struct KeysRequest<'a> {
     /// The space, bound before on this connection.
     pub space: u32,
     /// `Pin`: how long, milliseconds, 0 to unpin. `Report`: the write id. `Exists`:
-    /// [`EXISTS_TOUCHES`] or 0. `Get`: [`GET_CHECKED`] or 0. Otherwise 0.
+    /// an `EXISTS_` constant or 0. `Get`: [`GET_CHECKED`] or 0. Otherwise 0.
     pub argument: u32,
     /// The blocks asked for.
     pub ids: &'a [BlockId],
@@ -25,11 +31,39 @@ pub struct KeysRequest<'a> {
 impl<'a> KeysRequest<'a> {
     /// Appends the body.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_with(0, out);
+    }
+
+    fn encode_with(&self, holder: u32, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.space.to_le_bytes());
         out.extend_from_slice(&self.argument.to_le_bytes());
         out.extend_from_slice(&(self.ids.len() as u32).to_le_bytes());
-        out.extend_from_slice(&[0; 4]);
+        out.extend_from_slice(&holder.to_le_bytes());
         out.extend_from_slice(self.ids.as_flattened());
+    }
+
+    /// Reads the body in place.
+    ///
+    /// # Errors
+    /// [`WireError`] when the count is over its limit or does not match the length.
+    pub fn decode(body: &'a [u8]) -> Result<Self, WireError> {
+        PinRequest::decode(body).map(|request| request.keys)
+    }
+}
+
+/// Body of `Pin`: a [`KeysRequest`] whose reserved word names the holder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PinRequest<'a> {
+    /// The blocks and the duration.
+    pub keys: KeysRequest<'a>,
+    /// Who retains or releases the blocks; 0 for a plain pin.
+    pub holder: u32,
+}
+
+impl<'a> PinRequest<'a> {
+    /// Appends the body.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        self.keys.encode_with(self.holder, out);
     }
 
     /// Reads the body in place.
@@ -40,14 +74,15 @@ impl<'a> KeysRequest<'a> {
         let mut reader = Reader::new("keys request", body);
         let (space, argument) = (reader.u32()?, reader.u32()?);
         let count = reader.count("number of keys", KEYS_PER_REQUEST_MAX)?;
-        reader.take(4)?;
+        let holder = reader.u32()?;
         let ids = reader.records::<16>(count)?;
         reader.end()?;
-        Ok(Self {
+        let keys = KeysRequest {
             space,
             argument,
             ids,
-        })
+        };
+        Ok(Self { keys, holder })
     }
 }
 

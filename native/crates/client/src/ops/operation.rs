@@ -129,6 +129,7 @@ pub(crate) struct Call {
     pub stripes: Option<Box<Stripes>>,
     pub durable: Option<Box<DurableCall>>,
     pub argument: u32,
+    pub holder: u32,
     pub first_position: u32,
     pub deadline: Instant,
     pub notify: bool,
@@ -164,8 +165,10 @@ pub(crate) struct Running {
     /// Put whose checksums are known before it is sent: one a key, of striped blocks one a chunk,
     /// all keys of a slot together.
     pub checksums: Vec<u32>,
-    /// Pin: duration, ms. Put: write id.
+    /// Pin: duration, ms. Put: write id. Exists: what the node does besides.
     pub argument: u32,
+    /// Pin: who retains or releases the blocks.
+    pub holder: u32,
     pub first_position: u32,
     pub deadline: Instant,
     /// When a silent node is given up for the next candidate.
@@ -235,6 +238,7 @@ impl Running {
             segments: call.segments,
             checksums: call.checksums,
             argument: call.argument,
+            holder: call.holder,
             first_position: call.first_position,
             deadline: call.deadline,
             map,

@@ -6,8 +6,8 @@ use std::time::Instant;
 use holdfast_wire::limits::BLOCK_CHARGE_BYTES_MIN;
 use holdfast_wire::{
     AnswerStatus, BlockAnswer, BlockId, Content, KeyStatus, KeysRequest, Kind, NodeTrust,
-    OfferedEntry, OfferedGet, OfferedKey, OfferedPut, Piece, ProbeAnswer, ProbeEntry, ProbeRequest,
-    PutEntry, PutRequest, Record, Stamp, StatEntry, SyncState,
+    OfferedEntry, OfferedGet, OfferedKey, OfferedPut, Piece, PinRequest, ProbeAnswer, ProbeEntry,
+    ProbeRequest, PutEntry, PutRequest, Record, Stamp, StatEntry, SyncState,
 };
 
 use crate::stripe::Bounce;
@@ -127,6 +127,8 @@ pub(crate) struct Request {
     pub space: u32,
     /// Pin: duration, ms. Put and report: write id. Offer: the region's number.
     pub argument: u32,
+    /// Pin: who retains or releases the blocks.
+    pub holder: u32,
     /// Places of the keys in the operation.
     pub keys: Vec<u32>,
     /// Block ids, or write keys if the operation has them.
@@ -223,6 +225,7 @@ impl Request {
             kind,
             space,
             argument: 0,
+            holder: 0,
             keys: Vec::new(),
             ids: Vec::new(),
             first_position: 0,
@@ -335,7 +338,11 @@ impl Request {
             RequestKind::Exists | RequestKind::Touch => Kind::Exists,
             RequestKind::Get => Kind::Get,
             RequestKind::Delete => Kind::Delete,
-            RequestKind::Pin => Kind::Pin,
+            RequestKind::Pin => {
+                let holder = self.holder;
+                PinRequest { keys, holder }.encode(out);
+                return Kind::Pin;
+            }
             RequestKind::Confirm if has_stamps => Kind::Confirm,
             RequestKind::Report => Kind::Report,
             _ => Kind::Stat,

@@ -228,6 +228,7 @@ impl Running {
         let mut request = Request {
             operation: self.token(),
             argument: self.argument,
+            holder: self.holder,
             ids: keys.iter().map(|key| names[*key as usize]).collect(),
             checksums: match self.checksums.is_empty() {
                 true => Vec::new(),

@@ -28,6 +28,7 @@ fn waiting() -> (Client, Operation) {
             key_bytes: 32,
         },
         segments: None,
+        holder: 0,
         first_position: 0,
         duration_ms: 0,
         deadline_ms: 60_000,

@@ -317,7 +317,8 @@ fn what_is_in_flight_is_bounded() {
             keys: holdfast_client::Keys::List(&[b"key"]),
             segments: segments.cloned(),
             first_position: 0,
-            duration_ms: 0,
+            argument: 0,
+            holder: 0,
             deadline_ms: 1000,
             notify: false,
         };

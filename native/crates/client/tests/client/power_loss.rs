@@ -280,7 +280,8 @@ fn delete(client: &Client, keys: Keys<'_>) -> Vec<KeyStatus> {
         keys,
         segments: None,
         first_position: 0,
-        duration_ms: 0,
+        argument: 0,
+        holder: 0,
         deadline_ms: DEADLINE_MS,
         notify: false,
     };

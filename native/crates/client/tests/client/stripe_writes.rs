@@ -254,7 +254,8 @@ fn memory_for_parity_counts_as_in_flight() {
         },
         segments: Some(segments),
         first_position: 0,
-        duration_ms: 0,
+        argument: 0,
+        holder: 0,
         deadline_ms: DEADLINE_MS,
         notify: false,
     });

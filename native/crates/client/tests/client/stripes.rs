@@ -353,7 +353,8 @@ fn what_nobody_waits_for_is_computed_at_once_while_another_thread_drives() {
             },
             segments,
             first_position: 0,
-            duration_ms: 0,
+            argument: 0,
+            holder: 0,
             deadline_ms: DEADLINE_MS,
             notify,
         };

@@ -3,6 +3,7 @@
 
 mod class;
 mod drain;
+mod holders;
 mod pins;
 mod place;
 mod read;

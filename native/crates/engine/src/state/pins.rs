@@ -1,5 +1,6 @@
 use std::collections::BTreeSet;
 
+use super::holders::Holders;
 use crate::Millis;
 use crate::record::Slot;
 use holdfast_index::NumberMap;
@@ -38,6 +39,8 @@ pub(crate) enum Released {
 pub(crate) struct Pins {
     by_slot: NumberMap<Slot, Pin>,
     timed: BTreeSet<(Millis, Slot)>,
+    /// The holders of each timed pin.
+    pub(crate) holders: NumberMap<Slot, Holders>,
     readers: u64,
 }
 
@@ -117,6 +120,7 @@ impl Pins {
     }
 
     pub(crate) fn heap_bytes(&self) -> u64 {
-        (self.by_slot.capacity() * (size_of::<Pin>() + 8) + self.timed.len() * 24) as u64
+        let holders = self.holders.capacity() * (size_of::<Holders>() + 24);
+        (self.by_slot.capacity() * (size_of::<Pin>() + 8) + self.timed.len() * 24 + holders) as u64
     }
 }

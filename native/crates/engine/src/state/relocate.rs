@@ -94,7 +94,7 @@ impl State {
         self.extents.owner_mut(to).held -= 1;
         let hashes = RecordHashes(&self.extents, self.hash);
         if record.is_visible() && self.table.insert(hash, to, &hashes) {
-            let (host, until) = (self.class_of(to), self.pins.get(from).until);
+            let (host, holders) = (self.class_of(to), self.pins.holders.get(&from).cloned());
             if host != self.class_of(from) {
                 // Each class has a clock of its own.
                 self.begin_batch(host);
@@ -109,8 +109,8 @@ impl State {
             *self.extents.record_mut(to) = record;
             self.counters.blocks += 1;
             self.unlink(from);
-            if until != 0 {
-                self.set_timed_pin(to, until);
+            if let Some(holders) = holders {
+                self.set_timed_pin(to, holders);
             }
             self.note_relocated(to);
         } else {

@@ -8,8 +8,11 @@ pub(crate) struct Tenant {
     pub(crate) extents: u32,
     /// The tenant's quota, in bytes.
     pub(crate) limit_bytes: Option<u64>,
-    /// The bytes under timed pins.
+    /// The bytes under timed pins, including retentions.
     pub(crate) pinned_bytes: u64,
+    /// The part of them that is retained, and the number of those blocks.
+    pub(crate) retained_bytes: u64,
+    pub(crate) retained_blocks: u64,
 }
 
 #[derive(Debug, Default)]

@@ -1,47 +1,69 @@
+//! Timed pins: plain pins and retentions, each within a limit of its tenant.
+
 use super::State;
+use super::holders::Holders;
 use crate::record::{Slot, SlotState};
-use crate::{BlockId, Millis};
+use crate::{BlockId, Millis, PinTerms};
 
 /// The most expired timed pins that one call removes.
 const ENDED_PER_CALL: usize = 64;
 /// The number of times that expired pins are removed before a new pin is refused.
 const REFUSAL_ROUNDS: usize = 64;
+/// A retained block counts for at least this many bytes, which bounds the heap that tiny blocks take.
+const RETAINED_BYTES_MIN: u64 = 4096;
 
 impl State {
-    /// Pins live blocks until `until`, within the tenant's limit. A past time removes the pin.
+    /// Pins live blocks within the tenant's limit. A past time removes the holder.
     pub(crate) fn pin(
         &mut self,
         space: u32,
         ids: &[BlockId],
-        until: Millis,
+        terms: PinTerms,
         now: Millis,
         out: &mut [bool],
     ) {
         self.expire_pins(now);
-        let until = if until > now { until } else { 0 };
+        let Some(handle) = self.spaces.handle(space) else {
+            return out.fill(false);
+        };
+        let retained_bytes_max = self.retained_bytes_max(self.spaces.get(handle).tenant);
         for (id, done) in ids.iter().zip(out) {
-            *done = self.pin_one(space, id, until, now);
+            let slot = self.find(handle, id);
+            let slot = slot.filter(|&slot| self.is_live(self.extents.record(slot), now));
+            *done = slot.is_some_and(|slot| self.pin_one(slot, terms, retained_bytes_max, now));
         }
     }
 
-    fn pin_one(&mut self, space: u32, id: &BlockId, until: Millis, now: Millis) -> bool {
-        let slot = self
-            .spaces
-            .handle(space)
-            .and_then(|handle| self.find(handle, id))
-            .filter(|&slot| self.is_live(self.extents.record(slot), now));
-        let Some(slot) = slot else {
-            return false;
-        };
-        if until == 0 {
+    /// A tenant may retain half of its memory: of what it holds or of an equal share of the arena,
+    /// whichever is larger, and never more than half of its quota.
+    fn retained_bytes_max(&self, tenant: u32) -> u64 {
+        let account = self.tenants.get(tenant);
+        let tenants = self.tenants.holders().count().max(1) as u64;
+        let share_bytes = u64::from(self.extents.len()) * self.extent_bytes / tenants;
+        let bytes = share_bytes.max(u64::from(account.extents) * self.extent_bytes);
+        bytes.min(account.limit_bytes.unwrap_or(u64::MAX)) / 2
+    }
+
+    fn pin_one(
+        &mut self,
+        slot: Slot,
+        terms: PinTerms,
+        retained_bytes_max: u64,
+        now: Millis,
+    ) -> bool {
+        let known = self.pins.holders.get(&slot).cloned();
+        let is_new = known.is_none();
+        let mut holders = known.unwrap_or_else(|| Holders::new(terms.holder != 0));
+        holders.set(terms.holder, terms.until, now);
+        if holders.until() <= now {
             self.end_timed_pin(slot);
             return true;
         }
-        let (tenant, slot_bytes) = self.pin_charge(slot);
-        if self.pins.get(slot).until == 0 && !self.has_pin_capacity(tenant, slot_bytes, now) {
+        let retention = holders.is_retention.then_some(retained_bytes_max);
+        if is_new && !self.has_pin_capacity(slot, retention, now) {
             return false;
         }
-        self.set_timed_pin(slot, until);
+        self.set_timed_pin(slot, holders);
         true
     }
 
@@ -51,12 +73,18 @@ impl State {
         (space.tenant, self.classes[space.class as usize].slot_bytes)
     }
 
-    pub(super) fn set_timed_pin(&mut self, slot: Slot, until: Millis) {
-        let before = self.pins.set_until(slot, until);
+    pub(super) fn set_timed_pin(&mut self, slot: Slot, holders: Holders) {
+        let before = self.pins.set_until(slot, holders.until());
         if before.until == 0 {
             let (tenant, slot_bytes) = self.pin_charge(slot);
-            self.tenants.account(tenant).pinned_bytes += slot_bytes;
+            let account = self.tenants.account(tenant);
+            account.pinned_bytes += slot_bytes;
+            if holders.is_retention {
+                account.retained_bytes += slot_bytes;
+                account.retained_blocks += 1;
+            }
         }
+        self.pins.holders.insert(slot, holders);
         self.pins.keep(slot);
         if before.readers == 0 && before.until == 0 {
             self.extents.record_mut(slot).set_state(SlotState::Pinned);
@@ -64,30 +92,47 @@ impl State {
         }
     }
 
-    /// Returns whether a tenant may pin `slot_bytes` more. Expired pins are removed first if that
-    /// is needed.
-    fn has_pin_capacity(&mut self, tenant: u32, slot_bytes: u64, now: Millis) -> bool {
+    /// Returns whether a block's tenant may pin it, or retain it within `retained_bytes_max`.
+    /// Expired pins are removed first if that is needed.
+    fn has_pin_capacity(
+        &mut self,
+        slot: Slot,
+        retained_bytes_max: Option<u64>,
+        now: Millis,
+    ) -> bool {
+        let (tenant, slot_bytes) = self.pin_charge(slot);
         for _ in 0..REFUSAL_ROUNDS {
-            if self.tenants.get(tenant).pinned_bytes + slot_bytes <= self.pin_bytes_max {
-                return true;
-            }
-            if self.pins.ended(now).is_none() {
-                return false;
+            let account = self.tenants.get(tenant);
+            let fits = match retained_bytes_max {
+                Some(bytes_max) => {
+                    account.retained_bytes + slot_bytes <= bytes_max
+                        && account.retained_blocks < bytes_max / RETAINED_BYTES_MIN
+                }
+                None => {
+                    account.pinned_bytes - account.retained_bytes + slot_bytes <= self.pin_bytes_max
+                }
+            };
+            if fits || self.pins.ended(now).is_none() {
+                return fits;
             }
             self.expire_pins(now);
         }
         false
     }
 
-    /// Removes a slot's timed pin, if it has one. Readers keep their pins.
+    /// Removes a slot's timed pin with all its holders, if it has one. Readers keep their pins.
     pub(super) fn end_timed_pin(&mut self, slot: Slot) {
-        let pin = self.pins.get(slot);
-        if pin.until == 0 {
+        let Some(holders) = self.pins.holders.remove(&slot) else {
             return;
-        }
-        self.pins.set_until(slot, 0);
+        };
+        let pin = self.pins.set_until(slot, 0);
         let (tenant, slot_bytes) = self.pin_charge(slot);
-        self.tenants.account(tenant).pinned_bytes -= slot_bytes;
+        let account = self.tenants.account(tenant);
+        account.pinned_bytes -= slot_bytes;
+        if holders.is_retention {
+            account.retained_bytes -= slot_bytes;
+            account.retained_blocks -= 1;
+        }
         if pin.readers == 0 {
             let record = self.extents.record_mut(slot);
             record.set_state(SlotState::Committed);

@@ -9,8 +9,12 @@ use crate::connection::session::Caller;
 /// One connection slot in so many is kept for other nodes: what they have to copy from here must
 /// not wait for clients to leave.
 const KEPT_PART: u32 = 8;
-/// Seats that are kept for them at least, as far as these are no more than a quarter of all.
+/// The fewest slots that are kept for them, unless that is more than a quarter of all.
 const KEPT_MIN: u32 = 4;
+/// The most slots that are kept for them.
+const KEPT_MAX: u32 = 1024;
+/// A tenant leaves one in so many of the common slots to other tenants.
+const LEFT_PART: u64 = 16;
 
 /// The places of authenticated connections, over all callers.
 #[derive(Debug)]
@@ -23,7 +27,7 @@ pub(crate) struct ConnectionSlots {
 
 impl ConnectionSlots {
     pub(crate) fn new(connections_max: u32) -> Self {
-        let wanted = (connections_max / KEPT_PART).max(KEPT_MIN);
+        let wanted = (connections_max / KEPT_PART).clamp(KEPT_MIN, KEPT_MAX);
         let kept = wanted.min(connections_max / 4);
         Self {
             common: Budget::new((connections_max - kept).into()),
@@ -31,10 +35,14 @@ impl ConnectionSlots {
         }
     }
 
-    /// What one tenant may have of them, and all other nodes together: half, because others want
-    /// some as well.
-    pub(crate) fn share(connections_max: u32) -> Arc<Budget> {
-        Budget::new(u64::from(connections_max).div_ceil(2))
+    /// Returns a new budget for one tenant, or for all other nodes together.
+    pub(crate) fn share(&self) -> Arc<Budget> {
+        Budget::new(self.tenant_max())
+    }
+
+    fn tenant_max(&self) -> u64 {
+        let common = self.common.limit_bytes();
+        (common - common.div_ceil(LEFT_PART)).max(1)
     }
 
     /// A place for one more connection of a caller with this share, until it is dropped; `None`
@@ -60,9 +68,10 @@ impl ConnectionSlots {
     /// Words for a caller for whom none is left.
     pub(crate) fn refusal(&self) -> String {
         let limit = self.common.limit_bytes() + self.kept.limit_bytes();
+        let tenant_max = self.tenant_max();
         format!(
-            "no connection slot is free: the node accepts {limit}, half of them from one \
-             tenant at most, and keeps some for other nodes"
+            "no connection slot is free: the node accepts {limit} (serving.connections_max), at \
+             most {tenant_max} of them from one tenant, and keeps some for other nodes"
         )
     }
 }
@@ -72,26 +81,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tenant_leaves_seats_to_others_and_all_tenants_leave_some_to_nodes() {
+    fn a_tenant_leaves_slots_to_others_and_all_tenants_leave_some_to_nodes() {
         for connections_max in [4, 5, 8, 16, 33, 1024, 65_536] {
             let connection_slots = ConnectionSlots::new(connections_max);
             let take_all = |caller| {
-                let share = ConnectionSlots::share(connections_max);
+                let share = connection_slots.share();
                 let taken = std::iter::from_fn(|| connection_slots.take(caller, &share));
                 taken.collect::<Vec<_>>()
             };
-            let half = connections_max.div_ceil(2) as usize;
             let first = take_all(Caller::Tenant(1));
-            assert_eq!(first.len(), half);
+            let percent = 100 * first.len() / connections_max as usize;
+            assert!(percent >= if connections_max < 1024 { 50 } else { 82 });
             let second = take_all(Caller::Tenant(2));
             assert!(!second.is_empty() && !connection_slots.are_taken());
             let nodes = take_all(Caller::Node(1));
             let all = first.len() + second.len() + nodes.len();
             assert_eq!(all, connections_max as usize);
             assert!(!nodes.is_empty() && connection_slots.are_taken());
+            let tenant_max = first.len();
             drop((first, second, nodes));
             // More than are kept for them, where there are some.
-            assert_eq!(take_all(Caller::Node(1)).len(), half);
+            assert_eq!(take_all(Caller::Node(1)).len(), tenant_max);
         }
     }
 }

@@ -29,6 +29,8 @@ pub(crate) struct Scratch {
     pub(super) ended: Vec<RequestInfo>,
     pub(super) rdma: Ended,
     pub(super) message: Vec<u8>,
+    /// The receive buffer, which a connection keeps only while it holds part of a frame.
+    pub(super) incoming: Vec<u8>,
 }
 
 /// What a connection's turn works with.

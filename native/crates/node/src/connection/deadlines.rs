@@ -2,6 +2,7 @@ use holdfast_wire::AnswerStatus;
 use holdfast_wire::limits::HELLO_DEADLINE_MS;
 
 use super::{Connection, Context, End, Phase, Turn};
+use crate::NodeConfig;
 use crate::connection::session::{Caller, Denied};
 
 /// How long a request may overrun its deadline before its connection is cut, milliseconds.
@@ -18,6 +19,19 @@ impl Connection {
             Ok(()) => self.next_turn(context),
             Err(end) => self.end(end, context),
         }
+    }
+
+    /// Returns the time of the next deadline, if nothing is in progress that a tick must watch.
+    pub(crate) fn may_rest_until_ms(&self, config: &NodeConfig) -> Option<u64> {
+        let has_work = self.is_queued || self.is_busy() || !self.exchange.outgoing.is_empty();
+        if has_work || self.next_look_ms().is_some() {
+            return None;
+        }
+        let idle_until_ms = self.active_ms + u64::from(config.idle_deadline_ms);
+        Some(match self.exchange.views.is_empty() {
+            true => idle_until_ms,
+            false => idle_until_ms.min(self.views_checked_ms + VIEWS_CHECK_MS),
+        })
     }
 
     fn check_deadlines(&mut self, context: &mut Context<'_>) -> Result<(), End> {

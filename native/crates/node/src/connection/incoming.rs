@@ -83,6 +83,21 @@ impl Incoming {
         self.buffer = buffer;
     }
 
+    /// Takes the reactor's buffer for a turn, unless this connection still has one.
+    pub(crate) fn borrow_buffer(&mut self, spare: &mut Vec<u8>) {
+        if self.buffer.is_empty() {
+            self.buffer = std::mem::take(spare);
+        }
+    }
+
+    /// Gives the buffer to the reactor if nothing is left in it, so idle connections have none.
+    pub(crate) fn return_buffer(&mut self, spare: &mut Vec<u8>) {
+        if !self.has_rest() && !self.buffer.is_empty() {
+            (self.start, self.end) = (0, 0);
+            *spare = std::mem::take(&mut self.buffer);
+        }
+    }
+
     /// From now on descriptors that come along are taken. Before, the kernel drops them: a
     /// stranger's may be one that never closes.
     pub(crate) fn take_descriptors(&mut self) {

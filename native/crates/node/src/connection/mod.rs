@@ -21,13 +21,12 @@ pub(crate) mod incoming;
 mod messages;
 pub(crate) mod outgoing;
 pub(crate) mod parked;
+mod sending;
 pub(crate) mod session;
 pub(crate) mod sync_watch;
 
 pub(crate) use context::{Context, Scratch};
 
-/// Payload offered to the kernel in one call, bytes (measured: docs/decisions/0011).
-const WRITE_BYTES: usize = 1 << 20;
 /// How long the last frame may take to reach the peer, milliseconds.
 const CLOSING_MS: u64 = 1000;
 
@@ -104,6 +103,8 @@ pub(crate) struct Connection {
     has_frames: bool,
     /// Whether a turn is due (kept by the reactor).
     pub(crate) is_queued: bool,
+    /// Until when the reactor does not check its deadlines, unless it gets work.
+    pub(crate) rests_until_ms: Option<u64>,
     incoming: Incoming,
     exchange: Exchange,
     deferred: Deferred,
@@ -125,6 +126,7 @@ impl Connection {
             writable: true,
             has_frames: false,
             is_queued: false,
+            rests_until_ms: None,
             incoming: Incoming::default(),
             exchange: Exchange::default(),
             deferred: Deferred::default(),
@@ -173,10 +175,12 @@ impl Connection {
             context.quantum.link_send_bytes = usize::MAX;
             context.quantum.link_receive_bytes = usize::MAX;
         }
+        self.incoming.borrow_buffer(&mut context.scratch.incoming);
         let turn = match self.work(context) {
             Ok(()) => self.next_turn(context),
             Err(end) => self.end(end, context),
         };
+        self.incoming.return_buffer(&mut context.scratch.incoming);
         if is_local {
             context.work.count_as_local();
         }
@@ -393,36 +397,6 @@ impl Connection {
         if let Phase::Open(session) = &self.phase {
             self.exchange.answer_parked(session, context);
         }
-    }
-
-    fn send(&mut self, context: &mut Context<'_>) -> Result<(), End> {
-        let mut share = context.quantum.bytes.min(context.quantum.link_send_bytes);
-        while share > 0 && self.writable && !self.exchange.outgoing.is_empty() {
-            let scratch = &mut *context.scratch;
-            let written = self.exchange.outgoing.write(
-                &self.stream,
-                share.min(WRITE_BYTES),
-                &mut scratch.pieces,
-                &mut scratch.released,
-                &mut scratch.ended,
-            )?;
-            self.writable = !written.full;
-            share = share.saturating_sub(written.bytes.max(1));
-            context.counters.bytes_sent.add(written.bytes as u64);
-            context.work.sent_bytes += written.bytes as u64;
-            if !scratch.released.is_empty() {
-                let memory = context.shared.engine.memory();
-                memory.release_batch(scratch.released.drain(..));
-            }
-            if written.bytes > 0 {
-                self.active_ms = context.now_us / 1000;
-            }
-            for info in scratch.ended.drain(..) {
-                self.note_answered(&info, context.shared, context.counters);
-            }
-        }
-        self.writable = self.writable && self.stream.flush()?;
-        Ok(())
     }
 
     /// Drops a turn's share of what still arrives.

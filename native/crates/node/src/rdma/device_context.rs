@@ -56,7 +56,10 @@ impl DeviceContext {
         let entries = pairs_max * (work_max + SLOTS);
         Ok(Self {
             leftovers: HashMap::new(),
-            shares: Shares::new(&rdma_device.domain, pairs_max.div_ceil(2)),
+            shares: Shares::new(
+                &rdma_device.domain,
+                (pairs_max - pairs_max.div_ceil(16)).max(1),
+            ),
             completions: CompletionQueue::new(&rdma_device.domain, entries)?,
             rdma_device: Arc::clone(rdma_device),
             owners: HashMap::new(),
@@ -81,7 +84,7 @@ impl DeviceContext {
     pub(super) fn refusal(&self, caller: Caller) -> Option<&'static str> {
         if self.shares.pairs_of(caller) >= self.shares.pairs_max() {
             return Some(
-                "a tenant may use at most half of the node's queue pairs (rdma.pairs_max)",
+                "a tenant may use at most 15/16 of the node's queue pairs (rdma.pairs_max)",
             );
         }
         if self.shares.is_out_of_slots(caller) {

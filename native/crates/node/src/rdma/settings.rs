@@ -9,7 +9,7 @@ pub struct RdmaSettings {
     pub ports: PortChoice,
     /// Of this node's packets, and of its callers'.
     pub priority: Priority,
-    /// Queue pairs of one reactor on one device, 1 to 4,096. Each takes 512 KiB for messages.
+    /// Queue pairs of one reactor on one device, 1 to 65,536. Each takes 512 KiB for messages.
     pub pairs_max: u32,
 }
 

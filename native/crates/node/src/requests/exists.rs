@@ -1,11 +1,17 @@
-use holdfast_wire::{EXISTS_TOUCHES, KeysRequest, Rights, bitmap_set};
+use std::sync::Arc;
 
+use holdfast_tiers::{Cold, FetchDone};
+use holdfast_wire::{
+    EXISTS_MATCHES, EXISTS_PREFETCHES, EXISTS_TOUCHES, KeysRequest, Rights, bitmap_set,
+};
+
+use crate::admission::budget::{Charge, charge_of};
 use crate::connection::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::session::Session;
 
 /// Answers a bitmap of what is stored. Blocks of groups that have moved away are still found.
-/// A caller that has read them elsewhere says so, and they count as read here as well.
+/// The argument says whether the blocks count as used, and whether their reads from flash start.
 pub(crate) fn exists(
     exchange: &mut Exchange,
     session: &Session,
@@ -18,10 +24,20 @@ pub(crate) fn exists(
     found.clear();
     found.resize(keys.ids.len(), false);
     let engine = &context.shared.engine;
-    let touches = keys.argument == EXISTS_TOUCHES;
-    match touches {
+    let touches = matches!(keys.argument, EXISTS_TOUCHES | EXISTS_PREFETCHES);
+    let mut cold = match touches {
         true => engine.touch(keys.space, keys.ids, context.now_ms(), &mut found),
         false => engine.exists(keys.space, keys.ids, context.now_ms(), &mut found),
+    };
+    if keys.argument == EXISTS_MATCHES {
+        // Blocks behind a missing one cannot be used.
+        let prefix = found.iter().take_while(|found| **found).count();
+        cold.retain(|cold| (cold.key as usize) < prefix);
+    }
+    if matches!(keys.argument, EXISTS_MATCHES | EXISTS_PREFETCHES)
+        && !session.is_durable(keys.space)
+    {
+        prefetch(&cold, session, context);
     }
     let mut bitmap = exchange.outgoing.buffer();
     bitmap.resize(found.len().div_ceil(8), 0);
@@ -38,4 +54,23 @@ pub(crate) fn exists(
     exchange.answer(request.info, &bitmap, context);
     exchange.outgoing.recycle(bitmap);
     Ok(())
+}
+
+/// Starts reading the first of these blocks, as many as the tenant's budget for prefetches allows.
+/// The budget is apart from that of gets, so that a prefetch never makes a get busy.
+fn prefetch(cold: &[Cold], session: &Session, context: &Context<'_>) {
+    let Some(first) = cold
+        .first()
+        .filter(|_| !session.backlog.is_flash_overloaded)
+    else {
+        return;
+    };
+    let mut charge = Charge::none(&session.tenant.prefetches, &context.shared.prefetches);
+    let count = charge.take(charge_of(first.block_bytes().into()), cold.len());
+    // The last read that ends drops the callback, and with it the charge.
+    let done: FetchDone = Arc::new(move |_, _| {
+        let _held = &charge;
+    });
+    let engine = &context.shared.engine;
+    engine.prefetch(context.flow, &cold[..count], context.now_ms(), &done);
 }

@@ -1,7 +1,8 @@
 use std::sync::Arc;
 
+use holdfast_engine::PinTerms;
 use holdfast_tiers::Fetched;
-use holdfast_wire::{BlockId, KeyStatus, KeysRequest, Rights};
+use holdfast_wire::{BlockId, KeyStatus, PinRequest, Rights};
 
 use super::blocks::{answer_statuses, done};
 use crate::admission::budget::{Charge, charge_of};
@@ -15,31 +16,29 @@ use crate::connection::session::Session;
 /// Longest pin, milliseconds; what is asked beyond is cut to it.
 const PIN_MS_MAX: u32 = 3_600_000;
 
-/// Keeps blocks in memory for a while; 0 milliseconds ends that. What is on flash only is read
-/// first. `Miss` also where the tenant holds as much as it may.
+/// Keeps blocks in memory for a holder, or releases them if the duration is 0. Blocks that are only
+/// on flash are read first. A block past the tenant's limit is a `Miss`.
 pub(crate) fn pin(
     exchange: &mut Exchange,
     session: &Session,
     request: &Request<'_>,
     context: &mut Context<'_>,
 ) -> Result<(), Failure> {
-    let keys = KeysRequest::decode(request.body)?;
+    let PinRequest { keys, holder } = PinRequest::decode(request.body)?;
     session.space(context.shared, keys.space, Rights::PUT)?;
     let now_ms = context.now_ms();
-    let until_ms = match keys.argument {
+    let until = match keys.argument {
         0 => 0,
         duration_ms => now_ms + u64::from(duration_ms.min(PIN_MS_MAX)),
     };
+    let terms = PinTerms { holder, until };
     let mut found = vec![false; keys.ids.len()];
     let engine = &context.shared.engine;
-    let mut cold = engine.pin(keys.space, keys.ids, until_ms, now_ms, &mut found);
+    let mut cold = engine.pin(keys.space, keys.ids, terms, now_ms, &mut found);
     let mut charge = Charge::none(&session.reads, &session.tenant.reads);
     let charged_bytes = cold
         .first()
         .map_or(0, |cold| charge_of(cold.block_bytes().into()));
-    if until_ms == 0 {
-        cold.clear();
-    }
     cold.truncate(charge.take(charged_bytes, cold.len()));
     if cold.is_empty() {
         let statuses = found.into_iter().map(done);
@@ -50,7 +49,7 @@ pub(crate) fn pin(
         flash_reads: FlashReads::begin(&cold, charge, context),
         space: keys.space,
         ids: keys.ids.to_vec(),
-        until_ms,
+        terms,
         info: request.info,
     }));
     Ok(())
@@ -61,7 +60,7 @@ struct ColdPin {
     flash_reads: Arc<FlashReads>,
     space: u32,
     ids: Vec<BlockId>,
-    until_ms: u64,
+    terms: PinTerms,
     info: RequestInfo,
 }
 
@@ -78,7 +77,7 @@ impl Parked for ColdPin {
         let (arrived, _charge) = self.flash_reads.take(0, 0);
         let mut found = vec![false; self.ids.len()];
         let (now_ms, memory) = (context.now_ms(), context.shared.engine.memory());
-        memory.pin(self.space, &self.ids, self.until_ms, now_ms, &mut found);
+        memory.pin_for(self.space, &self.ids, self.terms, now_ms, &mut found);
         let statuses: Vec<KeyStatus> = found.into_iter().map(done).collect();
         answer_statuses(exchange, self.info, statuses.into_iter(), context.epoch());
         memory.release_batch(

@@ -24,6 +24,9 @@ use crate::{Clock, NodeConfig};
 /// The bodies of one tenant's requests that may wait for its limits, bytes.
 pub(crate) const DEFERRED_BYTES_MAX: u64 = 64 << 20;
 
+/// Prefetches in progress may take 1/N of the arena.
+const PREFETCH_PART: u64 = 4;
+
 /// Bounds of one tenant over all its connections.
 #[derive(Debug)]
 pub(crate) struct TenantBudgets {
@@ -37,6 +40,8 @@ pub(crate) struct TenantBudgets {
     pub(crate) pins: Arc<Budget>,
     /// Blocks that are read from flash, and those that wait with them.
     pub(crate) reads: Arc<Budget>,
+    /// Blocks that are read from flash ahead of their gets.
+    pub(crate) prefetches: Arc<Budget>,
     /// Bodies of requests that wait for the tenant's limits.
     pub(crate) deferred: Arc<Budget>,
     /// Callers' memory that the node may read.
@@ -57,6 +62,8 @@ pub(crate) struct Shared {
     verifier: RwLock<Arc<TicketVerifier>>,
     route: RwLock<Arc<Route>>,
     tenants: Mutex<HashMap<u32, Arc<TenantBudgets>>>,
+    /// Blocks that are read from flash ahead of their gets, over all tenants.
+    pub(crate) prefetches: Arc<Budget>,
     /// Room for callers' memory, over all tenants.
     pub(crate) regions: RegionBudget,
     dropped_spaces: RwLock<HashSet<u32>>,
@@ -84,6 +91,7 @@ impl Shared {
             verifier: RwLock::new(Arc::new(verifier)),
             route: RwLock::default(),
             tenants: Mutex::default(),
+            prefetches: Budget::new(engine.memory().arena_range().1 / PREFETCH_PART),
             regions: RegionBudget::of_node(config.connections_max),
             dropped_spaces: RwLock::default(),
             rebalance_tombstones: RebalanceTombstones::default(),
@@ -135,11 +143,12 @@ impl Shared {
         }
         let budgets = tenants.entry(tenant).or_insert_with(|| {
             Arc::new(TenantBudgets {
-                connection_slots: ConnectionSlots::share(self.config.connections_max),
+                connection_slots: self.connection_slots.share(),
                 searches: Budget::new(SEARCHES_MAX / 2),
                 grants: Budget::new(self.config.tenant_bytes_in_flight_max),
                 pins: Budget::new(self.config.pin_bytes_max),
                 reads: Budget::new(self.config.pin_bytes_max),
+                prefetches: Budget::new(self.config.pin_bytes_max),
                 deferred: Budget::new(DEFERRED_BYTES_MAX),
                 regions: RegionBudget::of_tenant(self.config.connections_max),
             })

@@ -17,6 +17,9 @@ const MAPPED_BYTES_MAX: u64 = 64 << 40;
 /// What a mapping counts for at least, bytes: the kernel allows a process some 65,000 of them.
 const MAPPING_CHARGE_MIN: u64 = 4 << 30;
 
+/// The most regions that keep a descriptor. Only clients on the node's own host offer any.
+const FILES_MAX: u32 = 1024;
+
 /// Room for the regions of a node, or of a tenant, over all connections.
 #[derive(Debug)]
 pub(crate) struct RegionBudget {
@@ -26,11 +29,11 @@ pub(crate) struct RegionBudget {
 }
 
 impl RegionBudget {
-    /// The room of a node that plans a descriptor for a region of each connection.
+    /// The room of a node that plans a descriptor for a region of each connection, up to a limit.
     pub(crate) fn of_node(connections_max: u32) -> Self {
         Self {
             mapped: Budget::new(MAPPED_BYTES_MAX),
-            files: Budget::new(connections_max.into()),
+            files: Budget::new(connections_max.min(FILES_MAX).into()),
         }
     }
 
@@ -38,7 +41,7 @@ impl RegionBudget {
     pub(crate) fn of_tenant(connections_max: u32) -> Self {
         Self {
             mapped: Budget::new(MAPPED_BYTES_MAX / 2),
-            files: Budget::new(u64::from(connections_max).div_ceil(2)),
+            files: Budget::new(u64::from(connections_max.min(FILES_MAX)).div_ceil(2)),
         }
     }
 

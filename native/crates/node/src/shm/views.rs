@@ -44,6 +44,10 @@ impl Views {
         }))
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.announced.is_empty()
+    }
+
     /// Forgets views whose extent is no longer this tenant's, and names them.
     pub(crate) fn retire(&mut self, engine: &Engine, tenant: u32) -> Vec<u32> {
         let mut retired = Vec::new();

@@ -205,7 +205,8 @@ pub fn start(
             },
             segments: segments.cloned(),
             first_position: 0,
-            duration_ms: 1000,
+            argument: if kind == OperationKind::Pin { 1000 } else { 0 },
+            holder: 0,
             deadline_ms,
             notify: false,
         })

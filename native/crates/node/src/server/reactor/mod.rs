@@ -1,6 +1,9 @@
 //! The event loop of one thread: it accepts connections and serves them in turns.
 
-use std::collections::VecDeque;
+mod accepting;
+mod ticks;
+
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -11,9 +14,8 @@ use std::thread;
 use std::time::Duration;
 
 use foldhash::HashMap;
-use holdfast_transport::{Listener, Stream};
+use holdfast_transport::Listener;
 use holdfast_verbs::Completion;
-use holdfast_wire::{AnswerStatus, Header, Kind, Refusal};
 use mio::event::Event;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
@@ -35,15 +37,8 @@ const EVENTS_MAX: usize = 256;
 const LOOK_AT_ENDING: Duration = Duration::from_millis(10);
 /// Between looks at deadlines while something is under way, milliseconds.
 const TICK_BUSY_MS: u64 = 50;
-/// Between looks at deadlines while nothing is, milliseconds.
-const TICK_IDLE_MS: u64 = 1000;
-/// Connections without an accepted hello that a node keeps, over all reactors. The oldest goes when
-/// one more comes: it has had the most time, and who is a stranger for long keeps nobody else out.
-const HANDSHAKES_MAX: usize = 128;
 /// Rounds in a row that end by a bug before the process ends itself.
 const FAULTS_MAX: u32 = 16;
-/// Connections taken in a row before others have their turn.
-const ACCEPTS_PER_TURN: usize = 64;
 
 /// One thread's connections, served in turns.
 pub(crate) struct Reactor {
@@ -64,6 +59,10 @@ pub(crate) struct Reactor {
     rdma_completions: Vec<(Token, Completion)>,
     /// The newest connections, oldest first; every stranger is among them.
     newcomers: VecDeque<Token>,
+    /// The connections whose deadlines every tick checks. It may name closed ones.
+    watched: Vec<Token>,
+    /// The others, by the time of their next check. Idle connections thus cost a tick nothing.
+    resting: BTreeSet<(u64, Token)>,
     next_token: usize,
     /// Connections with something to do, each at most once.
     scheduler: Scheduler,
@@ -102,6 +101,8 @@ impl Reactor {
             poll,
             connections: HashMap::default(),
             newcomers: VecDeque::new(),
+            watched: Vec::new(),
+            resting: BTreeSet::new(),
             next_token: CONNECTIONS,
             scheduler,
             scratch: Scratch::default(),
@@ -236,6 +237,10 @@ impl Reactor {
             && !connection.is_queued
         {
             connection.is_queued = true;
+            if let Some(until_ms) = connection.rests_until_ms.take() {
+                self.resting.remove(&(until_ms, token));
+                self.watched.push(token);
+            }
             let (flow, priority) = connection.class();
             self.scheduler.push(flow, priority, token);
         }
@@ -299,6 +304,9 @@ impl Reactor {
 
     fn close(&mut self, token: Token) {
         if let Some(mut connection) = self.connections.remove(&token) {
+            if let Some(until_ms) = connection.rests_until_ms {
+                self.resting.remove(&(until_ms, token));
+            }
             connection.end_rdma(
                 &mut self.device_contexts,
                 self.shared.clock.monotonic_us() / 1000,
@@ -306,53 +314,6 @@ impl Reactor {
             let descriptor = connection.stream().as_raw_fd();
             // Closing takes it off the poller anyway.
             let _ = self.poll.registry().deregister(&mut SourceFd(&descriptor));
-            self.shared.connections.fetch_sub(1, Ordering::Relaxed);
-        }
-    }
-
-    fn accept(&mut self) {
-        if self.shared.is_stopping() {
-            self.listeners.clear();
-        }
-        let mut accepted = Vec::new();
-        self.accepting = false;
-        for listener in &self.listeners {
-            for count in 0.. {
-                if count == ACCEPTS_PER_TURN {
-                    self.accepting = true;
-                    break;
-                }
-                match listener.accept() {
-                    Ok(Some(stream)) => accepted.push(stream),
-                    Ok(None) => break,
-                    // Out of descriptors or memory: the next tick tries again.
-                    Err(_) => break,
-                }
-            }
-        }
-        for stream in accepted {
-            self.place(stream);
-        }
-    }
-
-    /// Gives an accepted connection to the reactor whose turn it is.
-    fn place(&mut self, stream: Stream) {
-        let Ok(stream) = self.shared.tls.accept(stream) else {
-            return;
-        };
-        // With TLS, a refusal can only be sent after the handshake, in response to the hello.
-        if self.shared.connection_slots.are_taken() && !stream.is_encrypted() {
-            self.inbox.counters.connections_refused.add(1);
-            refuse(&stream, &self.shared.connection_slots.refusal());
-            return;
-        }
-        self.shared.connections.fetch_add(1, Ordering::Relaxed);
-        self.inbox.counters.connections_accepted.add(1);
-        let peer = Arc::clone(&self.peers[self.next_peer % self.peers.len()]);
-        self.next_peer += 1;
-        if Arc::ptr_eq(&peer, &self.inbox) {
-            self.adopt(stream);
-        } else if peer.hand_over(stream).is_err() {
             self.shared.connections.fetch_sub(1, Ordering::Relaxed);
         }
     }
@@ -381,82 +342,6 @@ impl Reactor {
         self.rdma_completions = completions;
     }
 
-    fn take_streams(&mut self) {
-        let streams = std::mem::take(&mut *self.inbox.streams.lock());
-        for stream in streams {
-            self.adopt(stream);
-        }
-    }
-
-    fn adopt(&mut self, stream: Stream) {
-        self.make_room();
-        let token = Token(self.next_token);
-        self.next_token += 1;
-        let descriptor = stream.as_raw_fd();
-        let interest = Interest::READABLE | Interest::WRITABLE;
-        let registry = self.poll.registry();
-        if registry
-            .register(&mut SourceFd(&descriptor), token, interest)
-            .is_err()
-        {
-            self.shared.connections.fetch_sub(1, Ordering::Relaxed);
-            return;
-        }
-        let now_ms = self.shared.clock.monotonic_ms();
-        self.connections
-            .insert(token, Connection::new(stream, now_ms));
-        self.newcomers.push_back(token);
-        self.tick_at_ms = self.tick_at_ms.min(now_ms + TICK_BUSY_MS);
-        self.queue(token);
-    }
-
-    /// Drops the oldest stranger if there is no room for one more.
-    fn make_room(&mut self) {
-        let limit = (HANDSHAKES_MAX / self.peers.len()).max(1);
-        if self.newcomers.len() < limit {
-            return;
-        }
-        let connections = &self.connections;
-        let is_unauthenticated =
-            |token: &Token| connections.get(token).is_some_and(|one| !one.is_open());
-        self.newcomers.retain(is_unauthenticated);
-        if self.newcomers.len() < limit {
-            return;
-        }
-        let Some(oldest) = self.newcomers.pop_front() else {
-            return;
-        };
-        if let Some(connection) = self.connections.get(&oldest)
-            && connection.awaits_hello()
-        {
-            refuse(
-                connection.stream(),
-                "too many connections have not completed the handshake; closing the oldest",
-            );
-        }
-        self.inbox.counters.strangers_dropped.add(1);
-        self.close(oldest);
-    }
-
-    /// Lets every connection look at its deadlines.
-    fn tick(&mut self, now_ms: u64) {
-        let tokens: Vec<Token> = self.connections.keys().copied().collect();
-        for token in tokens {
-            let now_us = self.shared.clock.monotonic_us();
-            let (next, _) = self.turn(token, Quantum::FULL, now_us, Connection::tick);
-            self.end_turn(token, next, now_us);
-        }
-        let busy = self.connections.values().any(Connection::is_busy);
-        let pause_ms = if busy { TICK_BUSY_MS } else { TICK_IDLE_MS };
-        let looks = self
-            .connections
-            .values()
-            .filter_map(Connection::next_look_ms);
-        let next_look_ms = looks.min().unwrap_or(u64::MAX);
-        self.tick_at_ms = next_look_ms.clamp(now_ms + 1, now_ms + pause_ms);
-        self.accepting |= !self.listeners.is_empty();
-    }
-
     /// Whether the node stops and nothing is left here, or its time is over.
     fn is_over(&mut self, now_ms: u64) -> bool {
         if !self.shared.is_stopping() {
@@ -471,17 +356,4 @@ impl Reactor {
         }
         self.connections.is_empty() && self.inbox.streams.lock().is_empty()
     }
-}
-
-/// Tells a connection that there are too many. Nothing was sent to it yet, so the frame fits.
-fn refuse(stream: &Stream, text: &str) {
-    let mut header = Header::new(Kind::Goodbye, 0);
-    header.status = AnswerStatus::Busy;
-    let mut body = Vec::new();
-    Refusal::encode(text, &mut body);
-    let mut frame = Vec::new();
-    header.encode(&body, &mut frame);
-    // If the peer is gone already there is nobody to tell.
-    let _ = stream.write(&frame);
-    stream.shutdown_write();
 }
