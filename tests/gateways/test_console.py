@@ -8,6 +8,8 @@ import sys
 
 import pytest
 
+import holdfast
+from holdfast.engines._identity.fingerprint import Fingerprint
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_gateways.console.api import ROUTES
 from holdfast_gateways.console.api.health import findings
@@ -123,6 +125,32 @@ def test_everyone_sees_only_what_is_theirs(served, operator, tenant, volume):
         operator(route, 403)
     assert {name, served.tenant} <= {it["name"] for it in operator("GET tenants")}
     assert [node["state"] for node in operator("GET cluster")["nodes"]] == ["up"]
+
+
+def test_the_cache_page_groups_a_tenants_own_spaces_by_model(served, operator):
+    name = f"console-{next(_numbers)}"
+    key = operator("POST tenants/create", name=name)["api_key"]
+    spaces = [
+        ("llama.l0-31.h0-3", {"weights": "ab" * 32, "heads": [0, 4, 8]}, "kv-llama (abababababab)"),
+        ("llama.l0-31.h4-7", {"weights": "ab" * 32, "heads": [4, 8, 8]}, "kv-llama (abababababab)"),
+        ("sglang.kv.l0-32", {"weights": "id:tuned-7"}, "tuned-7"),
+        ("4096.Qwen/Qwen3", {"model": "Qwen/Qwen3", "weights": "cd" * 32}, "Qwen/Qwen3"),
+        ("qwen3.tier", {"long": "x" * 2000, "weights": "ef" * 32}, "kv-qwen3"),
+    ]
+    expected = {"plain": "plain"}
+    with holdfast.connect(served.address, tenant=name, key=key, timeouts=PATIENT) as cluster:
+        cluster.space("plain", block_bytes=4096, create=True)
+        for label, fields, model in spaces:
+            fingerprint = Fingerprint(fields)
+            space = fingerprint.space_name("kv", label)
+            cluster.space(space, block_bytes=4096, fingerprint=fingerprint.text, create=True)
+            expected[space] = model
+    own = User(served, key)("GET cache", tenant=served.tenant)
+    assert {it["name"]: it["model"] for it in own["spaces"]} == expected
+    assert own["tenants"] == [own["report"]["tenant"]] == [name]
+    assert operator("GET cache", tenant=name)["spaces"] == own["spaces"]
+    assert name in operator("GET cache")["tenants"]
+    operator("GET cache", 404, tenant="nobody")
 
 
 def test_an_operator_sets_quotas_and_qos_with_units(served, operator):

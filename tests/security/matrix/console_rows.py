@@ -86,6 +86,7 @@ _ROWS["download: the link of the tenant's own key"] = Row(
 _MANAGE, _STAT = "manage volume", "read|list in/file"
 _row("GET session", "")
 _row("GET tenant", "tenant", shows="hidden-space")
+_row("GET cache", "tenant", shows="hidden-space")
 _row("GET audit", "audit", shows="hidden-volume", volume="hidden-volume")
 _row("POST audit/verify", "audit")
 _row("GET audit/settings", "tenant")

@@ -7,7 +7,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from holdfast_gateways.console.api import account, audit, cluster, query, streams, tenants, volumes
+from holdfast_gateways.console.api import (
+    account,
+    audit,
+    cache,
+    cluster,
+    query,
+    streams,
+    tenants,
+    volumes,
+)
 from holdfast_gateways.console.api.call import Call
 from holdfast_gateways.console.sessions import Role
 
@@ -30,6 +39,7 @@ ROUTES: dict[str, tuple[tuple[Role, ...], Callable[[Call], object]]] = {
     "POST tenants/resume": (_OPERATOR, tenants.resume),
     "POST tenants/delete": (_OPERATOR, tenants.delete),
     "GET tenant": (_OPERATOR + _TENANT, tenants.describe),
+    "GET cache": (_OPERATOR + _TENANT, cache.describe),
     "GET audit": (_OPERATOR + _ANY_KEY, audit.page),
     "POST audit/verify": (_OPERATOR + _ANY_KEY, audit.verify),
     "GET audit/settings": (_TENANT, audit.settings),

@@ -7,6 +7,7 @@ import { toast } from "./dialogs.js";
 import { h, patch } from "./dom.js";
 import { clock } from "./format.js";
 import { audit } from "./pages/audit.js";
+import { cache } from "./pages/cache.js";
 import { functions } from "./pages/functions.js";
 import { keys } from "./pages/keys.js";
 import { loginPage } from "./pages/login.js";
@@ -22,9 +23,10 @@ import { button, forgetTables, heading, notice, url } from "./widgets.js";
 const REFRESH_MS = 3000;
 const SLOW_MS = 5000;
 const PAGES = {
-  operator: { overview, nodes, sites, tenants, tenant, audit },
+  operator: { overview, nodes, cache, sites, tenants, tenant, audit },
   tenant: {
     overview: { ...tenant, title: "Overview", parent: null },
+    cache,
     volumes,
     volume,
     topics,

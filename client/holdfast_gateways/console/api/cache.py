@@ -1,0 +1,49 @@
+"""A tenant's KV cache: its spaces by model, their hit rates, and the curve."""
+
+from __future__ import annotations
+
+import re
+
+from holdfast import Cluster
+from holdfast_gateways.console.api.call import Call, plain
+from holdfast_proto import meta_pb2 as pb
+
+_FIELD = r'"{}":"([^"]*)'
+"""A text in the JSON of an engine's fingerprint, which may be cut off."""
+_ENGINE_NAME = re.compile(r"(.+?)(\.l\d+-\d+\..*|\.\d+-layers\..*|\.tier)?-[0-9a-f]{32}")
+"""The name of an engine's space: a prefix with the model's type, the shard, and a digest."""
+
+
+def describe(call: Call) -> object:
+    """Returns the report of a tenant: for an operator, by default the first that has spaces."""
+    client, names = call.client, []
+    if isinstance(client, Cluster):
+        report, spaces = client.cache_report(), client.describe_spaces(usage=True)
+    else:
+        names = [tenant.name for tenant in client.list_tenants() if tenant.spaces]
+        if not (name := call.arguments.text("tenant") or next(iter(names), "")):
+            return {"report": None}
+        report, spaces = client.cache_report(name), client.list_spaces(name)
+    rows = [
+        {"name": it.name, "model": model_of(it), "usage": it.usage}
+        for it in spaces
+        if it.name in report.spaces
+    ]
+    return plain({"report": report, "spaces": rows, "tenants": sorted({report.tenant, *names})})
+
+
+def model_of(space: pb.SpaceInfo) -> str:
+    """Returns a label that the spaces of one model share, such as those of its shards.
+
+    Most engines identify a model by its weights, and have only its type in the space's name.
+    """
+    named = _ENGINE_NAME.fullmatch(space.name)
+    if named is None or not space.fingerprint.startswith("sha256:"):
+        return space.fingerprint or space.name
+    if model := re.search(_FIELD.format("model"), space.fingerprint):
+        return model[1]
+    if (weights := re.search(_FIELD.format("weights"), space.fingerprint)) is None:
+        return named[1]
+    if weights[1].startswith("id:"):
+        return weights[1].removeprefix("id:")
+    return f"{named[1]} ({weights[1][:12]})"
