@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import holdfast
+from tests.support.engines.advice import Advice
 from tests.support.engines.settings import PATIENT, settings_for
 from tests.support.shared_cluster import reset
 
@@ -38,6 +39,12 @@ def one_node(_one_node: holdfast.LocalCluster) -> holdfast.LocalCluster:
 def reach(engine_cluster: holdfast.LocalCluster) -> dict[str, Any]:
     """Settings by which an integration finds that cluster."""
     return settings_for(engine_cluster)
+
+
+@pytest.fixture
+def advice(monkeypatch: pytest.MonkeyPatch) -> Advice:
+    """What the test's integrations touch, prefetch and retain."""
+    return Advice(monkeypatch)
 
 
 @pytest.fixture

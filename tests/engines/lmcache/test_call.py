@@ -41,6 +41,19 @@ def test_views_scattered_over_a_pool_stay_in_one_call(pool: memoryview) -> None:
     assert len(cut([pool[at : at + MIB] for at in places.tolist()])) == 1
 
 
+def test_interleaved_ranks_are_saved_in_runs_of_consecutive_positions(pool: memoryview) -> None:
+    names = [ObjectName.parse(key) for key in keys("model", 12)]
+    batch = Batch(1, Kind.SAVE, names, [pool[: 16 * MIB]] * 12, 0.0, lambda *_: None)
+    shelf = Shelf(cast(Any, None), ObjectSize.of(16 * MIB))
+    calls = Call.cut_save(batch, shelf, range(12), [10 + at // 2 for at in range(12)])
+    assert [(call.first_position, call.indices) for call in calls] == [
+        (10, [0, 2, 4, 6]),
+        (10, [1, 3, 5, 7]),
+        (14, [8, 10]),
+        (14, [9, 11]),
+    ]
+
+
 def test_the_head_of_a_prefix_is_in_the_first_calls(pool: memoryview) -> None:
     size = 16 * MIB
     calls = cut([pool[at * size : (at + 1) * size] for at in reversed(range(12))])

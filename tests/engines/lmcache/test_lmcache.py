@@ -55,6 +55,15 @@ def test_what_one_server_stores_a_fresh_one_finds_and_loads(start: Start, model:
     assert place[: 10 * SIZE] == stored
 
 
+def test_stores_have_the_positions_of_the_lookup_which_touches_its_hits(start, model, advice):
+    server, names = start(), keys(model, 6)
+    save_known(server, names[:2])
+    assert server.found(names[:5]) == [True] * 2 + [False] * 3
+    save_known(server, [names[2], names[4], names[5]])
+    assert advice.keys("touch") == [name.encode() for name in names[:2]]
+    assert advice.positions() == {names[place].encode(): place for place in (0, 1, 2, 4, 5)}
+
+
 def test_a_running_server_finds_what_another_stored_later(start: Start, model: str) -> None:
     one, other = start(), start()
     names = keys(model, 3)

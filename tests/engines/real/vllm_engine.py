@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -64,6 +64,11 @@ class Prompt:
 
     tokens: Sequence[int]
     salt: str | None = None
+    session: str | None = None
+    parameters: Mapping[str, Any] | None = None
+    """Its `kv_transfer_params`."""
+    action: str | None = None
+    """The type of an action in its own `kv_hints`, which only the engine's API takes."""
 
     @property
     def hit_tokens(self) -> int:
@@ -129,7 +134,7 @@ class VllmEngine:
     ) -> str:
         """Starts to compute prompts. tell_after: "decoding" is told after so many tokens."""
         name = next(self._names)
-        asked = [{"tokens": list(prompt.tokens), "salt": prompt.salt} for prompt in prompts]
+        asked = [{**asdict(prompt), "tokens": list(prompt.tokens)} for prompt in prompts]
         self.driven.say(
             {
                 "do": "generate",

@@ -58,6 +58,12 @@ class Pool:
         self.blocks = [Block(number, is_null=number == 0) for number in range(blocks)]
         self._free = deque(range(1, blocks))
         self.free_at_start = self.free
+        self.cached: set[bytes] = set()
+        """The hashes that a test wants the engine's own prefix cache to have."""
+
+    def get_cached_block(self, block_hash: bytes, kv_cache_group_ids: list[int]) -> Any:
+        """None unless the hash is cached."""
+        return kv_cache_group_ids if block_hash in self.cached else None
 
     def take(self) -> int:
         """A free block."""
@@ -95,6 +101,8 @@ class Request:
     lora_request: Any = None
     skip_reading_prefix_cache: bool = False
     kv_transfer_params: Any = None
+    session_id: str | None = None
+    kv_hints: Any = None
     table: list[list[int]] = field(default_factory=list)
 
     @property

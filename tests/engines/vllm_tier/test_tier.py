@@ -180,6 +180,16 @@ def test_what_one_engine_stores_a_fresh_one_loads(start: Start, transport: str) 
     assert second.counted("load_bytes") == 8 * used
 
 
+def test_leading_hits_are_prefetched_and_a_first_save_touches_its_prefix(start, advice):
+    engine, names = start(), keys(7)
+    engine.save([*names[:2], names[3], *keys(2, group=1)], range(5), "earlier")
+    engine.look([*names[:4], *keys(2, group=1)])
+    assert advice.keys("prefetch") == names[:2]
+    for job in (5, 6):
+        engine.tier.save(job, "later", [names[job]], [job], [0], [job], lambda: names[:5])
+    assert advice.keys("touch") == names[:5]
+
+
 def test_groups_do_not_mix(start: Start) -> None:
     scheduler = start()
     data = fill(scheduler, 3)

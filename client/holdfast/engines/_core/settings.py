@@ -15,6 +15,7 @@ from pydantic import (
     field_validator,
 )
 
+from holdfast.engines._core.hints import RETAIN_S_MAX
 from holdfast.errors import ConfigInvalid, InvalidArgument
 from holdfast.rdma import all_ports_of
 from holdfast_kvstore.cluster.redundancy import Redundancy
@@ -22,6 +23,7 @@ from holdfast_kvstore.settings.config_faults import config_faults
 from holdfast_kvstore.settings.config_section import AliasedModel
 
 Milliseconds = Annotated[int, Field(ge=1, le=600_000)]
+RetainSeconds = Annotated[int, Field(ge=0, le=RETAIN_S_MAX)]
 
 
 def _check_ports(rdma_device: str) -> str:

@@ -139,8 +139,8 @@ class SpaceHandle:
         )
 
     def attempt(self, keys: Keys, call: Callable[[Space], Pending[Any]]) -> PendingCall:
-        """Starts a get or a put that may be made once more in another way. It is not counted, and
-        says nothing about the cluster, unless its outcome is given to `note`."""
+        """Starts a call that is optional, or may be made once more in another way. It is not
+        counted, and says nothing about the cluster, unless its outcome is given to `note`."""
         space, pending, why = self._space, None, "outage"
         if space is not None and not self._connection.breaker.failing:
             try:
@@ -148,6 +148,37 @@ class SpaceHandle:
             except HoldfastError as error:
                 why = reason_of(error)
         return PendingCall(pending, len(keys), _FOUND + _KEPT, lambda _outcome: None, why)
+
+    def touch(self, keys: Keys) -> PendingCall:
+        """Starts to mark blocks as used."""
+        return self._advise("touch", keys, lambda it: it.futures.touch(keys, deadline=self.load_s))
+
+    def prefetch(self, keys: Keys) -> PendingCall:
+        """Starts to mark blocks as used, and has the nodes read them from flash."""
+        return self._advise(
+            "prefetch", keys, lambda it: it.futures.prefetch(keys, deadline=self.load_s)
+        )
+
+    def retain(self, keys: Keys, seconds: float, holder: str) -> PendingCall:
+        """Starts to keep blocks in the nodes' memory."""
+        return self._advise(
+            "retain",
+            keys,
+            lambda it: it.futures.retain(keys, seconds, holder, deadline=self.save_s),
+        )
+
+    def release(self, keys: Keys, holder: str) -> PendingCall:
+        """Starts to end a holder's retention."""
+        return self._advise(
+            "release", keys, lambda it: it.futures.release(keys, holder, deadline=self.save_s)
+        )
+
+    def _advise(self, what: str, keys: Keys, call: Callable[[Space], Pending[Any]]) -> PendingCall:
+        """Starts a call that is counted even if nobody reads its outcome. Serving does not depend
+        on it, so it neither opens the circuit breaker nor uses up its trial call."""
+        started = self.attempt(keys, call)
+        started.when_done(lambda: self._count(what, started.outcome()))
+        return started
 
     def delete(self, keys: Keys) -> PendingCall:
         """Starts to remove blocks; good are those that are gone now, also where none was."""

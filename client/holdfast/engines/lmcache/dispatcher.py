@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict, deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from queue import Empty, SimpleQueue
 from threading import Lock, Thread
 
@@ -17,6 +18,7 @@ from holdfast.engines._core.pending_call import Outcome, PendingCall, reason_of
 from holdfast.engines._identity.fingerprint import FieldValue
 from holdfast.engines.lmcache.batch import Batch, Kind
 from holdfast.engines.lmcache.object_name import ObjectName
+from holdfast.engines.lmcache.positions import Positions
 from holdfast.engines.lmcache.spaces import Shelf, Spaces
 from holdfast.engines.lmcache.span import Pool, Span, UnfitMemoryError
 from holdfast.errors import HoldfastError
@@ -37,16 +39,37 @@ class Call:
     shelf: Shelf
     indices: Sequence[int]
     """Which keys of the batch."""
+    first_position: int = 0
+    """The position of the first object in its prefix, for a save; the others follow it."""
 
     @classmethod
-    def cut(cls, batch: Batch, shelf: Shelf, indices: Sequence[int]) -> Iterator[Call]:
+    def cut(
+        cls, batch: Batch, shelf: Shelf, indices: Sequence[int], position: int = 0
+    ) -> Iterator[Call]:
         """As few calls as the bounds on keys and payload of one call allow; the batch's
         first keys are in the first calls."""
         most = _CALL_KEYS // shelf.size.parts
         if batch.kind.moves_bytes:
             most = max(1, min(most, _CALL_BYTES // shelf.size.object_bytes))
         for first in range(0, len(indices), most):
-            yield cls(batch, shelf, indices[first : first + most])
+            yield cls(batch, shelf, indices[first : first + most], position + first)
+
+    @classmethod
+    def cut_save(
+        cls, batch: Batch, shelf: Shelf, indices: Sequence[int], positions: Sequence[int]
+    ) -> list[Call]:
+        """As `cut`, with consecutive positions in each call. positions: of the batch's keys."""
+        runs: list[list[int]] = []
+        continued_by: dict[int, list[list[int]]] = defaultdict(list)
+        for index in indices:
+            if candidates := continued_by[positions[index]]:
+                run = candidates.pop(0)
+            else:
+                runs.append(run := [])
+            run.append(index)
+            continued_by[positions[index] + 1].append(run)
+        calls = [call for run in runs for call in cls.cut(batch, shelf, run, positions[run[0]])]
+        return sorted(calls, key=lambda call: call.first_position)
 
     @property
     def nbytes(self) -> int:
@@ -72,7 +95,15 @@ class Call:
         loads = self.batch.kind is Kind.LOAD
         span = Span([self.batch.views[index] for index in self.indices], writable=loads)
         region, segments = span.locate(pool, size)
-        return region, handle.get(keys, segments) if loads else handle.put(keys, segments)
+        if loads:
+            return region, handle.get(keys, segments)
+        return region, handle.put(keys, segments, self.first_position * size.parts)
+
+    def touch(self, places: Sequence[int]) -> None:
+        """Marks the objects that a lookup found as used. LMCache loads only those that are not in
+        its own memory, and it does so at once, so a prefetch would only add reads."""
+        names, parts = self.names(), self.shelf.size.parts
+        self.shelf.handle.touch([names[at].part(it, parts) for at in places for it in range(parts)])
 
 
 class Dispatcher:
@@ -94,6 +125,7 @@ class Dispatcher:
         self._connection = connection
         self._pool = pool
         self._spaces = Spaces(connection, fields, self.wake)
+        self._positions = Positions()
         self._bytes_max = {
             Kind.LOAD: bytes_in_flight_max,
             # So that a load finds little ahead of it on the wire.
@@ -182,7 +214,12 @@ class Dispatcher:
                 return False
             self._count(batch, "closed" if self._stopping else "deadline", len(batch.names))
             shelves = {}
-        calls = [call for shelf, at in shelves.items() for call in Call.cut(batch, shelf, at)]
+        cut: Callable[[Batch, Shelf, Sequence[int]], Iterable[Call]] = Call.cut
+        if batch.kind is Kind.LOOKUP:
+            self._positions.learn(batch.names)
+        elif batch.kind is Kind.SAVE:
+            cut = partial(Call.cut_save, positions=self._positions.of(batch.names))
+        calls = [call for shelf, at in shelves.items() for call in cut(batch, shelf, at)]
         batch.begun(len(calls))
         self._queues[batch.kind].extend(calls)
         batch.ended()  # its planning
@@ -273,6 +310,8 @@ class Dispatcher:
         good = outcome.good.reshape(-1, call.shelf.size.parts).all(axis=1)
         places = [int(place) for place in np.flatnonzero(good)]
         call.batch.good(call.indices[place] for place in places)
+        if call.batch.kind is Kind.LOOKUP and places:
+            call.touch(places)
         if call.batch.kind is not Kind.DELETE:  # whose objects may have been nowhere
             names = call.names()
             for name in {names[place].family: names[place] for place in places}.values():

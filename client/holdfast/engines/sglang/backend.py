@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -15,9 +16,12 @@ import numpy.typing as npt
 
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
-from holdfast.engines._core.space_handle import CLOSE_S
+from holdfast.engines._core.hints import HintReader
+from holdfast.engines._core.leases import Leases
+from holdfast.engines._core.space_handle import CLOSE_S, SpaceHandle
 from holdfast.engines._identity.lazy_fields import LazyFields, Opening
 from holdfast.engines.sglang.engine import Engine, WeightsInUse, name_of_weights
+from holdfast.engines.sglang.hinted import HintedPrompts
 from holdfast.engines.sglang.identity import check_keys, is_writer, label_of, pool_fields
 from holdfast.engines.sglang.page_layout import Numbers, layout_of_flat_page, layout_of_pool
 from holdfast.engines.sglang.page_store import HostPages, PageStore
@@ -112,6 +116,12 @@ class Backend:
         self._slow = LazyFields(self._connection, lambda: {"weights": weights()})
         self._stores: dict[str, PageStore] = {}
         self._faults = 0
+        self._reader = HintReader(settings.retain_s_max, self.counters, log, time.monotonic)
+        self._leases: Leases[str, str] = Leases(self._connection, self._locate)
+        self._hinted = HintedPrompts(self._leases, time.monotonic)
+        self._last_envelope: object = None
+        self._has_prefixes: bool | None = None
+        """Whether SGLang passes the pages before a call's own. Only a write can tell."""
 
     @property
     def counters(self) -> Counters:
@@ -183,6 +193,29 @@ class Backend:
         save = partial(PageStore.save, slots=slots, first_position=first_position)
         return self._masked(pool, keys, save)
 
+    def follow_hints(self, envelope: object, prefix: Sequence[str], keys: Sequence[str]) -> None:
+        """Applies the `kv_hints` of a lookup of `keys`, which follow the pages `prefix`."""
+        # Where ranks disagree about a hit, SGLang repeats the lookup with only some of its keys.
+        if envelope is None or envelope is self._last_envelope or self._has_prefixes is False:
+            return
+        self._last_envelope = envelope
+        self._guarded(None, [*prefix, *keys], partial(self._follow_hints, envelope, len(prefix)))
+
+    def saved(
+        self, pool: str, prefix: Sequence[str] | None, keys: Sequence[str], policy: str = _ALL_PAGES
+    ) -> None:
+        """Follows each `save`. prefix: the pages before `keys`; None if SGLang did not say."""
+        if prefix is not None:
+            self._has_prefixes = True
+            self._guarded(None, [*prefix, *keys], partial(self._saved, pool, policy, len(prefix)))
+        elif self._has_prefixes is None:
+            self._has_prefixes = False
+            self._log.warning(
+                "SGLang stores pages without their prefix, so KV hints are ignored and a prompt's "
+                "first pages may be evicted before its last: check that the extra config has "
+                '"hicache_storage_pass_prefix_keys": true'
+            )
+
     def load_flat(self, key: str, tensor: Any) -> bool:
         """Whether a page of the main pool was read into a tensor of its size."""
         return self._guarded(False, [key], partial(self._flat, tensor, PageStore.load_into))
@@ -210,6 +243,7 @@ class Backend:
     def close(self) -> None:
         """Ends calls under way and lets the pools' memory go; closing twice does nothing."""
         stores, self._stores = self._stores, {}
+        self._leases.close()
         self._connection.close()
         for store in stores.values():
             store.close()
@@ -249,7 +283,33 @@ class Backend:
             stored = np.zeros(pages, np.bool_) if store is None else store.exist(keys[:pages])
             trailing = max(1, transfer.keys) if transfer.policy == _TRAILING_PAGES else None
             others.append(PoolPages(transfer.pool, stored, trailing))
-        return restorable_prefix(main, others)
+        prefix = restorable_prefix(main, others)
+        usable = keys[: prefix.pages]
+        main_store.prefetch(usable)
+        for other in others:
+            if (store := self._stores.get(other.name)) is not None:
+                store.prefetch(usable[-(other.trailing or 0) :])
+        return prefix
+
+    def _follow_hints(self, envelope: object, cached: int, keys: Sequence[str]) -> None:
+        hints = self._reader.read(envelope)
+        if keys:
+            self._hinted.looked_up(hints, list(self._stores), keys)
+        if hints.prefetch:
+            for store in list(self._stores.values()):
+                store.prefetch(keys[:cached])
+
+    def _saved(self, pool: str, policy: str, first: int, keys: Sequence[str]) -> None:
+        store = self._stores.get(pool)
+        if store is None or first == len(keys):
+            return
+        if policy == _ALL_PAGES:
+            store.touch_prefix(keys[:first], keys[-1])
+        self._hinted.saved(pool, keys[first - 1] if first else None, keys[first:])
+
+    def _locate(self, pool: str, keys: Sequence[str]) -> list[tuple[SpaceHandle, list[bytes]]]:
+        store = self._stores.get(pool)
+        return [] if store is None else store.locate(keys)
 
     def _flat(
         self, tensor: Any, move: Callable[[PageStore, str, HostPages], bool], keys: Sequence[str]

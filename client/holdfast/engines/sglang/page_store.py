@@ -18,6 +18,7 @@ from holdfast.engines._core.space_handle import SpaceHandle
 from holdfast.engines._identity.lazy_fields import Opening
 from holdfast.engines.sglang.page_layout import Numbers, PageLayout
 from holdfast.errors import HoldfastError
+from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_kvstore.segments import Plane
 
 _HASH_CHARACTERS = 64
@@ -25,6 +26,8 @@ _TEXT = b"text:"
 KEPT_MAX = 1_024
 """Transfers that are kept until somebody takes them; older ones are dropped."""
 _GIB = 1 << 30
+_TOUCH_EVERY_S = 5.0
+_TOUCHED_MAX = 4_096
 Mask = npt.NDArray[np.bool_]
 
 
@@ -132,6 +135,8 @@ class PageStore:
         self._writes = writes
         self._clock = clock
         self._waits_until = clock() + start_wait_s
+        self._touched: LruCache[str, float] = LruCache(_TOUCHED_MAX)
+        """By the last page of a write, when the pages before it were touched."""
 
     @property
     def page_bytes(self) -> int:
@@ -144,6 +149,29 @@ class PageStore:
         return self._all(
             "lookup", len(keys), lambda handle: [handle.exists(part) for part in names]
         )
+
+    def locate(self, keys: Sequence[str]) -> list[tuple[SpaceHandle, list[bytes]]]:
+        """Returns the pool's space, if it is known, and the pages' blocks in prefix order."""
+        handle, suffixes = self._opening.handle(), part_suffixes(self.pages.parts)
+        if handle is None or not keys:
+            return []
+        return [(handle, [raw + suffix for raw in map(_raw, keys) for suffix in suffixes])]
+
+    def prefetch(self, keys: Sequence[str]) -> None:
+        """Has the nodes read pages from flash. Does not wait."""
+        for handle, names in self.locate(keys):
+            handle.prefetch(names)
+
+    def touch_prefix(self, prefix: Sequence[str], last: str) -> None:
+        """Marks the pages before a write as used, or they would be evicted before it. Does not
+        wait. last: the write's last page, which the next write of a long prompt continues."""
+        now = self._clock()
+        touched_at = self._touched.peek(prefix[-1]) if prefix else now
+        if touched_at is None or now - touched_at > _TOUCH_EVERY_S:
+            touched_at = now
+            for handle, names in self.locate(prefix):
+                handle.touch(names)
+        self._touched.put(last, touched_at)
 
     def load(self, keys: Sequence[str], slots: Numbers) -> Mask:
         """bool[keys]: which pages were read into `slots`. The others' bytes are undefined."""

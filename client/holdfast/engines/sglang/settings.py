@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Literal
 
-from holdfast.engines._core.settings import HostCacheSettings
+from holdfast.engines._core.hints import RETAIN_S_MAX
+from holdfast.engines._core.settings import HostCacheSettings, RetainSeconds
 
 _ENGINE_OWN = frozenset(
     {
@@ -22,6 +23,8 @@ class SglangSettings(HostCacheSettings):
 
     interface_v1: Literal[1, True]
     """Makes SGLang pass locations in its host memory instead of copies of the pages."""
+    retain_s_max: RetainSeconds = RETAIN_S_MAX
+    """The longest retention that a request gets, in seconds; 0 retains nothing."""
 
     @classmethod
     def of_extra_config(cls, extra_config: Mapping[str, Any] | None) -> SglangSettings:

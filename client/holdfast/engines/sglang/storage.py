@@ -18,7 +18,7 @@ from sglang.srt.mem_cache.hicache_storage import (
 from sglang.srt.observability.metrics_collector import StorageMetrics
 
 from holdfast.engines.sglang.arguments import is_known_pool, unproven_settings
-from holdfast.engines.sglang.backend import Backend, Transfer
+from holdfast.engines.sglang.backend import Backend, RestorablePrefix, Transfer
 from holdfast.engines.sglang.page_layout import Numbers
 from holdfast.engines.sglang.running import changed_fields, running_engine, weights_in_use
 from holdfast.engines.sglang.settings import SglangSettings
@@ -56,6 +56,10 @@ class HoldfastStorage(HiCacheStorage):
             self.backend.disable("; ".join(reasons))
         self._metrics_wanted = bool(storage_config.enable_storage_metrics)
 
+    def consumes_kv_hints(self) -> bool:
+        """Makes SGLang pass a request's `kv_hints` with its lookup."""
+        return True
+
     # ------------------------------------------------------------------------ pools
 
     def register_mem_pool_host(self, mem_pool_host: Any) -> None:
@@ -81,7 +85,7 @@ class HoldfastStorage(HiCacheStorage):
         self, keys: list[str], extra_info: HiCacheStorageExtraInfo | None = None
     ) -> int:
         """See HiCacheStorage."""
-        return self.backend.match_prefix(keys, []).pages
+        return self._look_up(keys, [], extra_info).pages
 
     def batch_get_v1(
         self,
@@ -99,7 +103,21 @@ class HoldfastStorage(HiCacheStorage):
         extra_info: HiCacheStorageExtraInfo | None = None,
     ) -> list[bool]:
         """See HiCacheStorage."""
-        return self.backend.save(_KV, keys, _numbers(host_indices), _position(extra_info))
+        prefix = _prefix(extra_info)
+        stored = self.backend.save(_KV, keys, _numbers(host_indices), len(prefix or ()))
+        self.backend.saved(_KV, prefix, keys)
+        return stored
+
+    def _look_up(
+        self,
+        keys: list[str],
+        transfers: list[PoolTransfer],
+        extra_info: HiCacheStorageExtraInfo | None,
+    ) -> RestorablePrefix:
+        found = self.backend.match_prefix(keys, [_transfer(each) for each in transfers])
+        extra = getattr(extra_info, "extra_info", None) or {}
+        self.backend.follow_hints(extra.get("kv_hints"), _prefix(extra_info) or (), keys)
+        return found
 
     # ------------------------------------------------------------------------ several pools
 
@@ -110,7 +128,7 @@ class HoldfastStorage(HiCacheStorage):
         extra_info: HiCacheStorageExtraInfo | None = None,
     ) -> PoolTransferResult:
         """See HiCacheStorage."""
-        prefix = self.backend.match_prefix(keys, [_transfer(each) for each in pool_transfers or []])
+        prefix = self._look_up(keys, pool_transfers or [], extra_info)
         return PoolTransferResult(prefix.pages, prefix.by_pool, prefix.restorable)
 
     def batch_get_v2(
@@ -132,13 +150,12 @@ class HoldfastStorage(HiCacheStorage):
         extra_info: HiCacheStorageExtraInfo | None = None,
     ) -> dict[Any, list[bool]]:
         """See HiCacheStorage."""
-        first = _position(extra_info)
-        return {
-            each.name: self.backend.save(
-                str(each.name), each.keys or [], _numbers(each.host_indices), first
-            )
-            for each in transfers
-        }
+        prefix, stored = _prefix(extra_info), {}
+        for each in transfers:
+            pool, keys, slots = str(each.name), each.keys or [], _numbers(each.host_indices)
+            stored[each.name] = self.backend.save(pool, keys, slots, len(prefix or ()))
+            self.backend.saved(pool, prefix, keys, each.hit_policy.value)
+        return stored
 
     # ------------------------------------------------------------------------ single flat pages
 
@@ -205,8 +222,8 @@ def _numbers(indices: torch.Tensor | None) -> Numbers:
     return numbers
 
 
-def _position(extra_info: HiCacheStorageExtraInfo | None) -> int:
-    return len(extra_info.prefix_keys or ()) if extra_info is not None else 0
+def _prefix(extra_info: HiCacheStorageExtraInfo | None) -> list[str] | None:
+    return None if extra_info is None else extra_info.prefix_keys
 
 
 def _transfer(reported: PoolTransfer) -> Transfer:

@@ -6,7 +6,8 @@ from typing import Annotated, Literal
 
 from pydantic import AliasChoices, Field
 
-from holdfast.engines._core.settings import CheckpointSettings
+from holdfast.engines._core.hints import RETAIN_S_MAX
+from holdfast.engines._core.settings import CheckpointSettings, RetainSeconds
 
 
 class VllmSettings(CheckpointSettings):
@@ -23,6 +24,12 @@ class VllmSettings(CheckpointSettings):
     """Whether a hit is loaded always, or only if that is expected to be faster than computing."""
     save: bool = True
     """Whether blocks are stored. False makes the cache read-only."""
+    session_retain_s: RetainSeconds = 300
+    """Seconds for which the blocks of a request with a session id stay in the nodes' memory, unless
+    its KV hints say otherwise; 0 turns that off.
+    """
+    retain_s_max: RetainSeconds = RETAIN_S_MAX
+    """The longest retention that a request gets, in seconds; 0 retains nothing."""
     store_tp_size: Annotated[int, Field(ge=1, le=1024)] | None = None
     """Blocks are stored as an engine of this tensor-parallel size stores them, so that both share
     them. It must be a multiple of this engine's size, which is the default.

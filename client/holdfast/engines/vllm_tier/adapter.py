@@ -142,9 +142,9 @@ class HoldfastTier(SecondaryTierManager):
         positions = [
             self._position(context, key, group) for key, group in zip(keys, groups, strict=True)
         ]
-        self.tier.save(
-            job_metadata.job_id, context.req_id, keys, job_metadata.chunk_ids, groups, positions
-        )
+        job, rows = job_metadata.job_id, job_metadata.chunk_ids
+        preceding = partial(_preceding, context, keys)
+        self.tier.save(job, context.req_id, keys, rows, groups, positions, preceding)
 
     def _position(self, req_context: Any, key: bytes, group: int) -> int:
         end_token = req_context.get_offload_key_position(key) or 1
@@ -205,6 +205,13 @@ class HoldfastTier(SecondaryTierManager):
             elif outcome != "blocks_bad":  # told by reason
                 stats.increase_counter(_EVENTS, amount, (name,))
         return None if stats.is_empty() else stats
+
+
+def _preceding(req_context: Any, keys: list[bytes]) -> list[bytes]:
+    """Returns the request's keys before `keys`. vLLM has a method for that only from 0.36 on."""
+    ends: dict[bytes, int] = getattr(req_context, "_offload_key_positions", {})
+    first_end = min((ends.get(key, 0) for key in keys), default=0)
+    return [key for key, end in ends.items() if end < first_end]
 
 
 def engine_of(extra_config: Any) -> Any:

@@ -48,6 +48,11 @@ class LookupCache:
             return LookupState.LATER if self._ask(key) else None
         return LookupState.HIT if known.found else LookupState.MISS
 
+    def is_hit(self, key: bytes) -> bool:
+        """Whether the last answer was that `key` is stored."""
+        known = self._known.get(key)
+        return known is not None and bool(known.found)
+
     def take_unasked(self) -> list[bytes]:
         """Keys to ask the cluster for; from now on they are under way."""
         unasked, self._unasked = self._unasked, []

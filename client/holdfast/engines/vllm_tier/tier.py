@@ -11,6 +11,7 @@ import os
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 
 import numpy as np
 import numpy.typing as npt
@@ -26,6 +27,8 @@ from holdfast.engines.vllm_tier.transfers import NO_HOLE, JobEnd, Piece, Transfe
 from holdfast_kvstore.policies import LIMITS
 
 GENERATION_BYTES = 16
+_GROUP_BYTES = 4
+"""The engine's keys end with the number of their KV group."""
 _LOOKED_UP = frozenset({"absent"})
 """Why a key was not found although the cluster looked for it."""
 
@@ -70,6 +73,8 @@ class Tier:
         weights. The digest waits for a request, because a sleeping engine has no weights."""
         self._lookup_cache = self._empty_lookup_cache()
         self._asked: list[tuple[list[bytes], list[PendingCall]]] = []
+        self._awaited: dict[str, list[bytes]] = {}
+        """By request, the keys for which it was told to wait in this step."""
         self._keys_per_call = LIMITS.keys_per_batch_max
         row = rows.shape.used_bytes
         self._saves = Transfers(
@@ -114,12 +119,15 @@ class Tier:
         if answer is None:
             self._counters.bad("lookup", 1, "no_room")
             return LookupState.MISS
+        if answer is LookupState.LATER:
+            self._awaited.setdefault(request, []).append(key)
         return answer
 
     def end_step(self) -> None:
         """Asks for every key that this step wanted to know, and takes what was answered."""
         self._empty = self._empty and not self._since
         self._collect_lookups()
+        self._prefetch_hits()
         unasked = self._lookup_cache.take_unasked()
         handle = self._open_handle()
         for first in range(0, len(unasked), self._keys_per_call):
@@ -142,6 +150,22 @@ class Tier:
             self._lookup_cache.settle(keys, found, firm)
         self._asked = still
 
+    def _prefetch_hits(self) -> None:
+        """Starts reading the leading hits that requests will learn of in the next step. The engine
+        asks for full attention first, and needs only some blocks of its other groups."""
+        awaited, self._awaited = self._awaited, {}
+        for keys in awaited.values():
+            group = keys[0][-_GROUP_BYTES:]
+            hits = takewhile(self._lookup_cache.is_hit, (it for it in keys if it.endswith(group)))
+            self._advise(SpaceHandle.prefetch, list(hits))
+
+    def _advise(
+        self, call: Callable[[SpaceHandle, PackedKeys], object], keys: Sequence[bytes]
+    ) -> None:
+        if keys and (handle := self._open_handle()) is not None:
+            for part in self._rows.names(keys[: self._keys_per_call], self._generation):
+                call(handle, part)
+
     def _open_handle(self) -> SpaceHandle | None:
         handle = self._find_handle()
         return handle if handle is not None and handle.ready else None
@@ -162,14 +186,18 @@ class Tier:
         rows: npt.ArrayLike,
         groups: Sequence[int],
         positions: Sequence[int],
+        preceding: Callable[[], Sequence[bytes]] = tuple,
     ) -> None:
         """Starts to store rows, which stay as they are until the job has ended.
 
         groups, positions: of each key, its group of layers and the place of its block in the
         prefix. What does not fit is left out from the tail of the prefix, and so is what the
-        request saves later behind a block that was not stored.
+        request saves later behind a block that was not stored. preceding: returns the keys before
+        these. The request's first save touches them, or they would be evicted before it.
         """
         self._use()
+        if request not in self._prefixes:
+            self._advise(SpaceHandle.touch, preceding())
         prefix = self._prefixes.setdefault(request, Prefix())
         order = sorted(range(len(keys)), key=lambda place: (positions[place], groups[place]))
         useful = sum(position < prefix.end for position in positions)

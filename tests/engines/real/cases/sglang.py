@@ -90,6 +90,7 @@ def run(bed: Bed) -> Iterator[Row]:
     storing, loading = Side(bed, str(model)), Side(bed, str(model))
     yield _store_fresh_load(storing, loading)
     yield _several_pools(storing, loading)
+    yield _hints(storing)
     yield _latents_once(storing, loading)
     yield _drafter_heads(storing, loading)
     yield _settings(storing, loading)
@@ -132,6 +133,29 @@ def _several_pools(storing: Side, loading: Side) -> Row:
     verdict.equal("pages of the window", found["window_hits"], WINDOW_PAGES)
     shorter = loading.ask("fetch", "hybrid", prompt=200, pages=PAGES - 1)
     verdict.equal("hits where the window is not stored", shorter["hit"], 0)
+    return verdict.row()
+
+
+def _hints(side: Side) -> Row:
+    """The hints arrive with the lookup, before any page of the prompt is stored."""
+    verdict = Verdict("sglang_retains_and_releases_by_kv_hints")
+
+    def fetch(action: str) -> None:
+        named = {"action_id": "a", "action_type": action, "action_version": "1"}
+        actions = [{**named, "payload": {"lease_id": "agent"}}]
+        envelope = {"protocol_version": "0.1", "message_id": "m", "actions": actions}
+        side.ask("fetch", "hybrid", prompt=210, pages=PAGES, hints=envelope)
+
+    def reaches(counter: str, blocks: int) -> None:
+        wait_for(counter, lambda: side.ask("counters", "hybrid").get(counter) == blocks, NODES_S)
+        verdict.saw(f"{counter} {blocks}")
+
+    fetch("holdfast.retain")
+    reaches("retain_blocks_bad", 2 * PAGES)
+    side.ask("store", "hybrid", prompt=210, pages=PAGES + 1, seed="with a generated page")
+    reaches("retain_blocks_good", PAGES + 1 + WINDOW_PAGES)
+    fetch("holdfast.release")
+    reaches("release_blocks_good", PAGES + 1 + WINDOW_PAGES)
     return verdict.row()
 
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
 from holdfast.local_cluster.waiting import wait_for
 from tests.engines.real.bed import Bed
 from tests.engines.real.row import Case, Row
 from tests.engines.real.tiny_model import prompt
 from tests.engines.real.verdict import Verdict
-from tests.engines.real.vllm_engine import Counted, Prompt
+from tests.engines.real.vllm_engine import Counted, Prompt, VllmEngine
+from tests.support.engines.advice import hints
 
 COUNTED_S = 30.0
 
@@ -45,6 +47,24 @@ def over_http(bed: Bed) -> Iterator[Row]:
     store.outputs(fleet.load.generate([mine]), references[1:])
     store.hits_of(counted, mine.hit_tokens)
     yield store.row()
+    yield _retains(server)
+
+
+def _retains(server: VllmEngine) -> Row:
+    verdict = Verdict("vllm serve: retains by header, and releases by kv_transfer_params")
+    server.generate([Prompt(prompt(502, 100), session="agent")], 1)
+    parameters = {"session_id": "agent", "kv_hints": hints("release")}
+    server.generate([Prompt(prompt(503, 8), parameters=parameters)], 1)
+    malformed = Prompt(prompt(504, 8), parameters={"kv_hints": hints("retain", ttl_s="long")})
+
+    def counted(event: str) -> float:
+        server.generate([malformed], 1)  # Only a step reports the counters.
+        return server.counters().get(event, 0)
+
+    for event in ("retain_blocks_good", "release_blocks_good"):
+        verdict.equal(event, wait_for(event, partial(counted, event), COUNTED_S), 3)
+    verdict.holds("malformed hints are counted", counted("hints_malformed") > 0)
+    return verdict.row()
 
 
 CASES = [Case("vllm-serve", "vllm", over_http)]

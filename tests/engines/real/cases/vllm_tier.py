@@ -76,6 +76,11 @@ def fresh_process(bed: Bed) -> list[Row]:
     same = len(stored_pages & load.pages())
     verdict.saw(f"{same} blocks of both engines' caches are equal byte by byte")
     verdict.holds(f"{wanted} of them", same >= wanted)
+    verdict.holds("they were prefetched", grown.get("prefetch_blocks_good", 0) >= wanted)
+    counted = Counted(load)
+    load.generate([Prompt([*prompts[2].tokens, *prompt(73, 100)])], 1)
+    touched = wait_for("a touch", lambda: counted.grown().get("touch_blocks_good"), NODES_S)
+    verdict.equal("blocks touched when a prompt is extended", touched, prompts[2].blocks)
     return [verdict.row()]
 
 

@@ -21,6 +21,7 @@ from typing import Any
 from unittest import mock
 
 import torch
+from sglang.srt.managers.kv_hints import decode_kv_hints_envelope
 from sglang.srt.mem_cache.allocator import PagedTokenToKVPoolAllocator
 from sglang.srt.mem_cache.base_prefix_cache import CacheRequestHandle
 from sglang.srt.mem_cache.hicache_storage import PoolHitPolicy, PoolName, PoolTransfer
@@ -219,14 +220,22 @@ def store(cache: Cache, prompt: int, pages: int, seed: str) -> dict[str, Any]:
     return told
 
 
-def fetch(cache: Cache, prompt: int, pages: int) -> dict[str, Any]:
+def fetch(cache: Cache, prompt: int, pages: int, hints: Any = None) -> dict[str, Any]:
     """Lets SGLang's prefetch threads look a prompt up and load what there is of it."""
     tokens = tokens_of(prompt, pages)
     keys = get_storage_hash_str(tokens, None, page_size=PAGE)
     extra = [window_transfer(cache, keys)] if cache.window is not None else []
     handle = CacheRequestHandle(f"prompt-{prompt}", 0)
     began = time.monotonic()
-    cache.controller.prefetch(handle, tokens, None, prefix_keys=[], extra_pools=extra or None)
+    metadata = hints and {"kv_hints": decode_kv_hints_envelope(hints)}
+    cache.controller.prefetch(
+        handle,
+        tokens,
+        None,
+        prefix_keys=[],
+        extra_pools=extra or None,
+        storage_read_metadata=metadata,
+    )
     operation = cache.controller.prefetch_hit_queue.get(timeout=ANSWER_S)
     told: dict[str, Any] = {"hit": operation.storage_hit_count, "loaded": 0, "pages": []}
     slots = cache.kv.alloc(operation.storage_hit_count)

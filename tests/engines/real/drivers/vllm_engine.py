@@ -122,6 +122,7 @@ class Engine:
     def generate(self, request: dict[str, Any]) -> None:
         """Starts to compute prompts; answered once all have ended."""
         from vllm import SamplingParams, TokensPrompt
+        from vllm.v1.kv_hints import KvHintAction, KvHintsEnvelope
 
         name = request["id"]
         wanted = Wanted(name, [], request.get("tell_after"))
@@ -135,9 +136,15 @@ class Engine:
                 ignore_eos=True,
                 logprobs=1,
                 detokenize=False,
+                extra_args={"kv_transfer_params": asked.get("parameters")},
             )
+            hints = None
+            if asked.get("action"):
+                hints = KvHintsEnvelope("0.1", name, [KvHintAction("a", asked["action"], "1", {})])
             wanted.requests.append(f"{name}-{number}")
-            self._llm.llm_engine.add_request(wanted.requests[-1], prompt, params)
+            self._llm.llm_engine.add_request(
+                wanted.requests[-1], prompt, params, session_id=asked.get("session"), kv_hints=hints
+            )
         wanted.left = set(wanted.requests)
         self._wanted[name] = wanted
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -60,11 +61,13 @@ class Server:
             "return_token_ids": True,
             "return_tokens_as_token_ids": True,
             **({"cache_salt": prompt["salt"]} if prompt.get("salt") else {}),
+            "kv_transfer_params": prompt.get("parameters"),
         }
+        session = {"X-Session-ID": prompt["session"]} if prompt.get("session") else {}
         request = urllib.request.Request(
             f"{self._url}/v1/completions",
             json.dumps(body).encode(),
-            {"Content-Type": "application/json"},
+            {"Content-Type": "application/json", **session},
         )
         began = time.monotonic()
         with urllib.request.urlopen(request, timeout=ANSWER_S) as answer:
@@ -82,6 +85,8 @@ class Server:
         for line in self._get("/metrics").splitlines():
             if line and not line.startswith("#"):
                 name, _, value = line.rpartition(" ")
+                if event := re.match(r'vllm:holdfast_total{.*event="([^"]+)"', name):
+                    sums[event[1]] = float(value)
                 name = name.partition("{")[0]
                 sums[name] = sums.get(name, 0.0) + float(value)
         return sums

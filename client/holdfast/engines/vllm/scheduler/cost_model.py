@@ -52,12 +52,16 @@ class CostModel:
         self._last_ended = 0
         self._ended_at = 0.0
 
-    def offers(self, tokens: int) -> bool:
-        """Whether a hit of `tokens` should be taken."""
+    def is_faster(self, tokens: int) -> bool:
+        """Whether loading `tokens` counts as faster than computing them."""
         if self._always:
             return True
         load_s, compute_s = self._loading.expects(tokens), self._computing.expects(tokens)
-        if load_s is None or compute_s is None or load_s < compute_s:
+        return load_s is None or compute_s is None or load_s < compute_s
+
+    def offers(self, tokens: int) -> bool:
+        """Whether a hit of `tokens` should be taken."""
+        if self.is_faster(tokens):
             self._declined = 0
             return True
         self._declined += 1

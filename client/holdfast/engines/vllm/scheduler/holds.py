@@ -66,6 +66,9 @@ class BlockPool(Protocol):
     def free_blocks(self, ordered_blocks: Iterable[Any]) -> None:
         """Counts one less."""
 
+    def get_cached_block(self, block_hash: bytes, kv_cache_group_ids: list[int]) -> Any:
+        """Returns the blocks with that hash in the engine's prefix cache, or None."""
+
 
 @dataclass(slots=True)
 class _Held:
@@ -107,6 +110,16 @@ class Holds:
         """Whether any save is under way or waits to be sent."""
         return bool(self._held)
 
+    @property
+    def planned(self) -> int:
+        """The number of saves that were planned so far."""
+        return self._next
+
+    @property
+    def ended(self) -> int:
+        """The number of saves, from the first one on, that have all ended."""
+        return next(iter(self._held), self._next)
+
     def frees_soon(self) -> bool:
         """Whether saves are the only users of some blocks, and none of them is slow."""
         pool, slow_at = self._pool, self._clock() - _SLOW_SAVE_S
@@ -131,6 +144,11 @@ class Holds:
         """Whether the engine dropped the block that stood here: out of its window."""
         assert self._pool is not None
         return bool(self._pool.blocks[block].is_null)
+
+    def is_cached(self, block_hash: bytes, group: int) -> bool:
+        """Whether the engine's own prefix cache has the block."""
+        assert self._pool is not None
+        return self._pool.get_cached_block(block_hash, [group]) is not None
 
     def hold(self, record: Record, parts: Sequence[tuple[Blocks, int]]) -> None:
         """Holds blocks of a request and queues them as saves of which several can be under way.

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
+from holdfast.engines._core.hints import Hints
 from holdfast.engines.vllm.scheduler.block_lookup import Lookup
 from holdfast.engines.vllm.step import Adapter
 
@@ -105,6 +106,7 @@ class Record:
     """Whether no more of its blocks are stored: behind a hole they would be of no use."""
     stores: bool = True
     """False if the request opted out of storing."""
+    hints: Hints = field(default_factory=Hints)
     salt: bytes | None = None
     """Digest of the adapter's weights that its keys stand on; None without an adapter, and while
     it is not known yet."""

@@ -26,7 +26,9 @@ from holdfast.engines.vllm.scheduler.record import (
     skips_reading,
 )
 from holdfast.engines.vllm.scheduler.save_planner import SavePlanner
+from holdfast.engines.vllm.scheduler.sessions import Sessions
 from holdfast.engines.vllm.scheduler.spaces import Spaces
+from holdfast.engines.vllm.scheduler.warmer import Warmer
 from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.step import Blocks, Load, Report, Step
 
@@ -99,6 +101,10 @@ class SchedulerSide:
         self._lookup_s = settings.lookup_deadline_ms / 1000
         self._adapters = Adapters(connection.counters, connection.log)
         self._cost_model = CostModel(settings.load_policy == "always", connection.counters, clock)
+        self._sessions = Sessions(settings, connection, self.spaces, self._holds, clock)
+        self._warmer = Warmer(
+            self._groups, align, hashing.tokens, self.spaces, self._holds, self._cost_model
+        )
         self._loads: list[Load] = []
         self._newly_stored: deque[tuple[EngineRequest, Blocks]] = deque(maxlen=_EVENTS_MAX)
         self._step = 0
@@ -122,6 +128,7 @@ class SchedulerSide:
         parameters = getattr(request, "kv_transfer_params", None)
         if isinstance(parameters, Mapping):
             record.stores = parameters.get(SAVE_PARAMETER, True) is True
+        record.hints = self._sessions.hints_of(record)
         self._records[request.request_id] = record
         self._ask(record)
 
@@ -152,6 +159,7 @@ class SchedulerSide:
         if not record.lookup.done():
             return None, False
         record.asked_again = False
+        self._warmer.warm(record, computed)
         tokens = self._hit(record, record.lookup, computed) - computed
         if tokens <= 0 or not self._cost_model.offers(tokens):
             return 0, False
@@ -195,10 +203,15 @@ class SchedulerSide:
             return
         if record.lookup is not None:
             record.lookup.cancel()
+            record.lookup = None
         if record.scheduled and not record.loading and self._may_save(record):
             self._saves.plan(record, request.num_computed_tokens, lambda: table, last=True)
         if record.stopped:
             self._saves.count_rest(record, request.num_computed_tokens)
+        if record.hints.leases:
+            named = self._groups if self._salted(record) else ()
+            blocks = {group.number: self._saves.keys(group, record) for group in named}
+            self._sessions.finished(record.hints, blocks)
         self._adapters.forget(request.request_id)
 
     # ------------------------------------------------------------------------ a step's life
@@ -223,6 +236,7 @@ class SchedulerSide:
             record = self._records.get(name)
             if record is not None and self._may_save(record):
                 self._saves.plan_states(record, self._final(record, offered))
+        self._warmer.poll()
         self._step += 1
         if scheduled:
             self._keys.used(self._step)
@@ -264,6 +278,7 @@ class SchedulerSide:
             if reported is not None:
                 request = reported[0].request
                 self._newly_stored.extend((request, part) for part in self._saves.ended(*reported))
+        self._sessions.advance()
 
     def take_stored(self) -> list[tuple[EngineRequest, Blocks]]:
         """Returns the blocks that were stored since the last call, with their requests."""
@@ -289,10 +304,12 @@ class SchedulerSide:
         """The engine wants all its blocks back, now: saves under way are given up."""
         blocks = self._holds.release_all()
         self._counters.add("save_blocks_dropped/engine_reset", blocks)
+        self._sessions.advance()
 
     def close(self) -> None:
         """Ends what runs in the background."""
         self._adapters.close()
+        self._sessions.close()
 
     def emptied(self) -> None:
         """The engine emptied its own prefix cache."""
@@ -356,6 +373,7 @@ class SchedulerSide:
                 for it in self._groups
             }
             record.lookup = Lookup(handles, keys, places, self._clock())
+            self._warmer.asked(record)
 
     def _ends_at(self, record: Record, computed: int) -> bool:
         """Whether no lookup can find more than `computed` tokens: the next block would not load."""

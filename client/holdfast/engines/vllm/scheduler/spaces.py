@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from threading import Lock
 
 from holdfast.engines._core.connection import Connection
+from holdfast.engines._core.parts import part_suffixes
 from holdfast.engines._core.space_handle import SpaceHandle
 from holdfast.engines._identity.fingerprint import Fields, Fingerprint
 from holdfast.engines._identity.lazy_fields import LazyFields
@@ -48,6 +49,14 @@ class Spaces:
         """By KV group, a handle of each shard; empty while nothing can be looked up or stored."""
         with self._lock:
             return self._handles
+
+    def locate(
+        self, group: int, keys: Sequence[bytes]
+    ) -> Iterator[tuple[SpaceHandle, list[bytes]]]:
+        """Yields each shard of a group with the keys of the blocks' parts, in prefix order."""
+        for handle in self.handles().get(group, ()):
+            suffixes = part_suffixes(handle.parts)
+            yield handle, [key + suffix for key in keys for suffix in suffixes]
 
     @property
     def opening(self) -> bool:

@@ -1,0 +1,54 @@
+"""Applies the KV hints that SGLang passes with a lookup, also to pages that it stores later."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from itertools import takewhile
+
+from holdfast.engines._core.hints import Hints
+from holdfast.engines._core.leases import KEYS_MAX, ORDERS_MAX, Leases
+from holdfast_kvstore.runtime.lru import LruCache
+
+
+@dataclass(slots=True)
+class _Prompt:
+    pages: set[str]
+    last: str
+    until: float
+    """When its lease ends, in monotonic seconds."""
+
+
+class HintedPrompts:
+    """SGLang's writes do not name their request. A write belongs to a lease if it stores pages of
+    the lease's prompt, or continues the prompt's last page, as generated tokens do."""
+
+    def __init__(self, leases: Leases[str, str], clock: Callable[[], float]) -> None:
+        self._leases = leases
+        self._clock = clock
+        self._prompts: LruCache[str, _Prompt] = LruCache(KEYS_MAX)
+
+    def looked_up(self, hints: Hints, pools: Iterable[str], keys: Sequence[str]) -> None:
+        """A request with `hints` has arrived. keys: its pages, from the first one on."""
+        blocks = dict.fromkeys(pools, keys)
+        for lease, seconds in hints.leases.items():
+            self._prompts.pop(lease)
+            if seconds:
+                prompt = _Prompt(set(keys), keys[-1], self._clock() + seconds)
+                # The least size bounds the number of prompts, all of which each write visits.
+                self._prompts.put(lease, prompt, max(len(keys), KEYS_MAX // ORDERS_MAX))
+            self._leases.replace(lease, seconds, blocks)
+
+    def saved(self, pool: str, parent: str | None, keys: Sequence[str]) -> None:
+        """Consecutive pages were stored. parent: the page before the first one."""
+        for lease in self._prompts.keys():  # noqa: SIM118 - a copy, and not a dict
+            prompt = self._prompts.peek(lease)
+            if prompt is None or (keys[0] not in prompt.pages and parent != prompt.last):
+                continue
+            if (left_s := prompt.until - self._clock()) < 1:
+                continue
+            own = list(takewhile(prompt.pages.__contains__, keys))
+            if (own[-1] if own else parent) == prompt.last:
+                own, prompt.last = list(keys), keys[-1]
+                prompt.pages.update(keys)
+            self._leases.extend(lease, left_s, {pool: own})
