@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_node::{Denial, NodeStats, TierStats};
+use holdfast_node::{Denial, NodeStats, SpaceTraffic, TierStats};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
@@ -71,6 +71,8 @@ pub(crate) fn stats_dict<'py>(py: Python<'py>, stats: &NodeStats) -> PyResult<Bo
     }
     dict.set_item("tenants", tenants)?;
     dict.set_item("tenant_traffic", tenant_traffic(py, stats)?)?;
+    dict.set_item("tenant_reuse", tenant_reuse(py, stats)?)?;
+    dict.set_item("space_traffic", space_traffic(stats))?;
     dict.set_item("spaces", space_usage(stats))?;
     if let Some(flash) = &stats.flash {
         set_flash_items(&dict, flash)?;
@@ -90,6 +92,34 @@ fn tenant_traffic<'py>(py: Python<'py>, stats: &NodeStats) -> PyResult<Bound<'py
         tenants.set_item(tenant, values)?;
     }
     Ok(tenants)
+}
+
+fn tenant_reuse<'py>(py: Python<'py>, stats: &NodeStats) -> PyResult<Bound<'py, PyDict>> {
+    let tenants = PyDict::new(py);
+    for (tenant, reuse) in &stats.tenant_reuse {
+        let values = PyDict::new(py);
+        values.set_item("references", reuse.references)?;
+        values.set_item("sampled", reuse.sampled)?;
+        values.set_item("reuses", &reuse.reuses)?;
+        values.set_item("horizon_bytes", reuse.horizon_bytes)?;
+        values.set_item("eviction_ages", &reuse.eviction_ages)?;
+        tenants.set_item(tenant, values)?;
+    }
+    Ok(tenants)
+}
+
+fn space_traffic(stats: &NodeStats) -> BTreeMap<u32, BTreeMap<&'static str, u64>> {
+    let counters = |traffic: &SpaceTraffic| {
+        BTreeMap::from([
+            ("tenant", traffic.tenant.into()),
+            ("read_blocks", traffic.read_blocks),
+            ("stored_blocks", traffic.stored_blocks),
+            ("served_bytes", traffic.served_bytes),
+            ("flash_bytes", traffic.flash_bytes),
+        ])
+    };
+    let spaces = stats.space_traffic.iter();
+    spaces.map(|it| (*it.0, counters(it.1))).collect()
 }
 
 /// The tenant, memory bytes and flash bytes of each space that holds blocks.

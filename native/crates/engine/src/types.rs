@@ -80,6 +80,8 @@ pub struct ListedBlock {
     pub write_id: u32,
     /// Its place in its prefix, rounded down to the class that is stored.
     pub position: u32,
+    /// The time since its last use in milliseconds. Memory does not know it, and says 0.
+    pub idle_ms: u64,
     /// Time to live left, milliseconds; `None` when it has none.
     pub ttl_left_ms: Option<u64>,
 }

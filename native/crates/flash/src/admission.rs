@@ -2,12 +2,16 @@ use holdfast_engine::Millis;
 
 use crate::AdmissionConfig;
 
-/// Limits the cache blocks written to flash with a token bucket, and prefers blocks that were seen
-/// before.
+/// The deepest admitted position halves this many times while one half of the bucket drains.
+const DEPTH_DOUBLINGS: f64 = 16.0;
+
+/// Limits the cache blocks written to flash with a token bucket. It prefers prefixes that were seen
+/// before, and the heads of prompts to their tails.
 ///
-/// While the bucket is more than half full, every block is admitted. Below that, a block is
-/// admitted only if an earlier put or miss had its id, so a one-time scan does not wear out the
-/// device. An empty bucket admits nothing.
+/// New blocks may use the upper half of the bucket, so a one-time scan does not wear out the device.
+/// Blocks that an earlier put or miss named may use the lower half too. Within each half, the depth
+/// to which prompts are admitted falls with the level, until the writes match the budget. Nodes
+/// under the same load settle at the same depth, so what they write forms whole prefixes.
 #[derive(Debug)]
 pub(crate) struct Admission {
     rate: f64,
@@ -16,6 +20,9 @@ pub(crate) struct Admission {
     at: Millis,
     /// A table of recently seen ids. Each hash maps to one cell, which a later id overwrites.
     ghost: Box<[u32]>,
+    /// The positions below which blocks of the current put are admitted, as new and as known ones.
+    new_depth: f64,
+    known_depth: f64,
 }
 
 impl Admission {
@@ -33,6 +40,8 @@ impl Admission {
             saved: saved_max,
             at: 0,
             ghost: vec![0; cells].into_boxed_slice(),
+            new_depth: 0.0,
+            known_depth: 0.0,
         }
     }
 
@@ -49,18 +58,26 @@ impl Admission {
         (cell as usize, hash as u32 | 1)
     }
 
-    /// Returns whether to write a block of `bytes` bytes, and charges the budget if so.
-    pub(crate) fn admit(&mut self, hash: u64, bytes: u64, now: Millis) -> bool {
+    /// Fixes the depths for a put of blocks with these hashes and positions. The blocks before a
+    /// known one count as known, because it is of no use without them.
+    pub(crate) fn begin_put(&mut self, keys: impl Iterator<Item = (u64, u32)>, now: Millis) {
         if !self.is_limited() {
-            return true;
+            return;
         }
         self.refill(now);
-        let known = self.saw(hash);
-        let admitted = self.saved > self.saved_max / 2.0 || (known && self.saved > 0.0);
-        if admitted {
-            self.saved -= bytes as f64;
-        }
-        admitted
+        let known = keys.filter(|key| self.saw(key.0)).map(|key| key.1).max();
+        let level = 2.0 * self.saved / self.saved_max;
+        let depth = |half: f64| (DEPTH_DOUBLINGS * half).exp2();
+        self.new_depth = depth(level - 1.0);
+        self.known_depth = depth(level).min(known.map_or(0.0, |it| f64::from(it) + 1.0));
+    }
+
+    /// Returns whether to write the current put's block at a position.
+    pub(crate) fn admits(&self, position: u32) -> bool {
+        let position = f64::from(position);
+        !self.is_limited()
+            || (self.saved > self.saved_max / 2.0 && position < self.new_depth)
+            || (self.saved > 0.0 && position < self.known_depth)
     }
 
     /// Records an id, and returns whether it was already recorded.
@@ -72,7 +89,7 @@ impl Admission {
         std::mem::replace(&mut self.ghost[cell], tag) == tag
     }
 
-    /// Charges the budget for bytes that are written regardless of it.
+    /// Charges the budget for bytes that are written.
     pub(crate) fn charge(&mut self, bytes: u64) {
         if self.is_limited() {
             self.saved = (self.saved - bytes as f64).max(-self.saved_max);
@@ -97,6 +114,16 @@ mod tests {
             burst_s: 10,
             ghost_ids: 1024,
         })
+    }
+
+    impl Admission {
+        /// A put of one block at position 0.
+        fn admit(&mut self, hash: u64, bytes: u64, now: Millis) -> bool {
+            self.begin_put([(hash, 0)].into_iter(), now);
+            let admitted = self.admits(0);
+            self.charge(if admitted { bytes } else { 0 });
+            admitted
+        }
     }
 
     fn hash(number: u64) -> u64 {

@@ -59,9 +59,9 @@ impl BlockingStore {
         let durability = self.inner.durability;
         let mut state = self.inner.store.shared().state.lock();
         let capacity = state.has_capacity(spec.block_bytes, durability);
-        let now = state.now;
+        let times = (state.now, state.use_now().1);
         let reserved = match capacity {
-            Ok(()) => state.reserve(spec, durability, key.id, now),
+            Ok(()) => state.reserve(spec, durability, key, times),
             Err(reason) => Reserved::Refused(reason),
         };
         drop(state);

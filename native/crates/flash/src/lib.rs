@@ -44,6 +44,6 @@ pub use stats::{Counters, FlashStats, KindStats};
 pub use store::FlashStore;
 pub use types::{
     Append, AppendDone, Appended, DELETIONS_MAX, DeleteDone, Deletion, Durability, Location,
-    ReadBuffer, ReadDone, ReadEnd, ReadInto, RecordChange,
+    PutFacts, ReadBuffer, ReadDone, ReadEnd, ReadInto, RecordChange,
 };
 pub use verify::{BadBlock, Verified};

@@ -15,8 +15,8 @@ use crate::restart::{OpenReport, open_state};
 use crate::state::{Health, QueuedRead};
 use crate::stats::FlashStats;
 use crate::types::{
-    Append, AppendDone, Appended, DeleteDone, Deletion, Durability, Location, ReadDone, ReadEnd,
-    ReadInto,
+    Append, AppendDone, Appended, DeleteDone, Deletion, Durability, Location, PutFacts, ReadDone,
+    ReadEnd, ReadInto,
 };
 use crate::{FlashConfig, FlashError};
 
@@ -29,6 +29,9 @@ const WORKERS_MAX: usize = 8;
 
 /// Callers should stop deleting once this many tombstones are queued. Each takes about 150 bytes.
 const WAITING_FOR_DELETES_MAX: usize = 1 << 18;
+
+/// The most uses that wait for the store's lock.
+const LATE_USES_MAX: usize = 1 << 14;
 
 /// The time that a closing store has to write its queue.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(10);
@@ -43,6 +46,8 @@ pub struct FlashStore {
     waker: Waker,
     thread: Mutex<Option<JoinHandle<()>>>,
     ended: Arc<Ended>,
+    /// The spaces and ids of uses that are not recorded yet.
+    late_uses: Mutex<Vec<(u32, BlockId)>>,
 }
 
 /// Whether the store's thread has ended.
@@ -98,6 +103,7 @@ impl FlashStore {
             waker,
             thread: Mutex::new(None),
             ended: Arc::default(),
+            late_uses: Mutex::default(),
         };
         Ok((store, log, report))
     }
@@ -132,14 +138,34 @@ impl FlashStore {
             let (bytes, now) = (blocks.len() as u64 * u64::from(spec.block_bytes), state.now);
             state.write_contention.note(first.flow, bytes, now);
         }
-        let deepest = blocks.iter().map(|block| block.key.position).max();
-        for block in blocks {
-            let is_deepest = Some(block.key.position) == deepest;
-            let appended = state.append(spec, durability, block, is_deepest, done);
-            out.push(appended);
-        }
+        state.append_all((spec, durability), blocks, None, done, out);
         drop(state);
         self.wake();
+    }
+
+    /// Works like [`FlashStore::append`] for cache blocks that have waited in memory, and returns
+    /// the result for each. Nobody is told when they are written.
+    pub fn write_back(
+        &self,
+        spec: &SpaceSpec,
+        blocks: Vec<Append>,
+        facts: PutFacts,
+        now: Millis,
+    ) -> Vec<Appended> {
+        let done: AppendDone = Arc::new(|_, _| {});
+        let mut out = Vec::with_capacity(blocks.len());
+        let mut state = self.shared.state.lock();
+        state.note(now);
+        state.append_all(
+            (spec, Durability::Cache),
+            blocks,
+            Some(facts),
+            &done,
+            &mut out,
+        );
+        drop(state);
+        self.wake();
+        out
     }
 
     /// Replaces `out` by where each block lies; `None` for those that cannot be read. `touch`
@@ -168,12 +194,18 @@ impl FlashStore {
         self.shared.state.lock().holds_durably(space, id)
     }
 
-    /// Records a use of blocks that were read from memory. It does nothing if the lock is busy,
-    /// because one missed use does not matter.
-    pub fn note_use(&self, space: u32, ids: &[BlockId]) {
-        if let Some(mut state) = self.shared.state.try_lock() {
-            state.note_use(space, ids);
+    /// Records a use of blocks that were read from memory. If the lock is busy, a later call
+    /// records it. A use that is lost would let this node evict a prompt that the others keep.
+    pub fn note_use(&self, space: u32, ids: &[BlockId], now: Millis) {
+        let Some(mut state) = self.shared.state.try_lock() else {
+            let mut late = self.late_uses.lock();
+            let room = LATE_USES_MAX.saturating_sub(late.len());
+            return late.extend(ids.iter().take(room).map(|id| (space, *id)));
+        };
+        for (space, id) in std::mem::take(&mut *self.late_uses.lock()) {
+            state.note_use(space, &[id], now);
         }
+        state.note_use(space, ids, now);
     }
 
     /// Starts reading blocks into the caller's buffers. `done` is called once for each read.

@@ -1,7 +1,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use holdfast_engine::{BlockId, PutKey, SpaceSpec, StoredBlock};
+use holdfast_engine::{BlockId, Millis, PutKey, SpaceSpec, StoredBlock};
 use holdfast_index::Slot;
 use holdfast_qos::Flow;
 use holdfast_wire::{Record, Stamp};
@@ -28,11 +28,21 @@ pub struct Append {
     /// The stamp of a durable block, whose write id is its digest. A newer tombstone refuses it.
     pub stamp: Stamp,
     /// Whether the block is a copy that repair or rebalancing makes, and not a caller's put.
+    /// The admission rules do not apply to copies of cache blocks.
     pub is_repair: bool,
     /// Whose share of the disk a durable block takes. Cache blocks are written in arrival order.
     pub flow: Flow,
     /// Payload, checksum and write id. Whole pages at a page's boundary are not copied.
     pub block: Box<dyn StoredBlock>,
+}
+
+/// What is known of a put whose blocks reach the store late, and perhaps in several appends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PutFacts {
+    /// When the blocks were last used. Of a caller's put, this is when it arrived.
+    pub used: Millis,
+    /// The largest position in the whole put.
+    pub deepest: u32,
 }
 
 /// The immediate result of appending one block.
@@ -98,6 +108,8 @@ pub struct Location {
     pub crc: u32,
     /// The put that wrote it.
     pub write_id: u32,
+    /// Its position in its prefix, up to 65,535.
+    pub position: u32,
     /// Its first page, counted over all segments.
     pub(crate) page: u64,
     /// The segment's sequence at the lookup. A different sequence means that the segment was

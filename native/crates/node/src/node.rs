@@ -239,6 +239,7 @@ impl Node {
             chunks_to_rebuild: self.rebuild.missing() + self.repair.missing() + damaged,
             ..NodeStats::default()
         };
+        self.shared.add_cache_use(&mut stats);
         if let Some(running) = &*self.running.lock() {
             for inbox in &running.inboxes {
                 stats.add(&inbox.counters);

@@ -39,13 +39,16 @@ pub type FetchDone = Arc<dyn Fn(u32, Fetched) + Send + Sync>;
 pub(crate) struct Waiter {
     key: u32,
     done: Option<FetchDone>,
+    /// Whether the block is read ahead of its get, and must stay in memory for it.
+    pub(crate) is_prefetch: bool,
 }
 
 impl Waiter {
-    pub(crate) fn new(key: u32, done: &FetchDone) -> Self {
+    pub(crate) fn new(key: u32, done: &FetchDone, is_prefetch: bool) -> Self {
         Self {
             key,
             done: Some(Arc::clone(done)),
+            is_prefetch,
         }
     }
 

@@ -10,8 +10,7 @@ use holdfast_engine::{
     SpaceSpec,
 };
 use holdfast_flash::{
-    Append, AppendDone, AppendRefused, Appended, Durability, FlashStore, Location, ReadDone,
-    ReadEnd, ReadFailure, ReadInto,
+    Append, AppendRefused, Appended, FlashStore, Location, ReadDone, ReadEnd, ReadFailure, ReadInto,
 };
 use holdfast_qos::Flow;
 use parking_lot::Mutex;
@@ -21,7 +20,8 @@ use crate::fetch::{Cold, FetchDone, Fetched, Waiter};
 use crate::overflow::{Overflow, OverflowRead};
 use crate::read_coalescing::{BlockName, ReadCoalescer, name_of};
 use crate::reserved_block::PendingWrite;
-use crate::write_back::{Put, WriteBackQueue};
+use crate::write_back::WriteBackQueue;
+use crate::write_order::Put;
 
 /// The pause before a retry while the flash store's queue is full or its disk is unresponsive.
 const REFUSED_PAUSE: Duration = Duration::from_millis(5);
@@ -107,14 +107,13 @@ impl FlashTier {
 
     /// Writes queued blocks until the store is closed.
     pub(crate) fn write_all(&self) {
-        let done: AppendDone = Arc::new(|_, _| {});
         while let Some(put) = self.write_back.next() {
-            self.write(put, &done);
+            self.write(put);
         }
     }
 
     /// Passes the blocks of one put to the flash store, except those that memory has evicted.
-    fn write(&self, put: Put, done: &AppendDone) {
+    fn write(&self, put: Put) {
         let ids: Vec<BlockId> = put.keys.iter().map(|key| key.id).collect();
         let mut held = Vec::new();
         let order = self.order.lock();
@@ -131,15 +130,13 @@ impl FlashTier {
                 key: *key,
                 age_ms: now.saturating_sub(put.born),
                 stamp: Default::default(),
-                is_repair: false,
+                is_repair: put.is_copy,
                 flow: Flow::REPAIR,
                 block: Box::new(self.write_back.hold(block)),
             });
         }
-        let mut results = Vec::new();
         let at = now + self.ahead_ms;
-        let flash = &self.flash;
-        flash.append(&put.spec, Durability::Cache, blocks, at, done, &mut results);
+        let results = self.flash.write_back(&put.spec, blocks, put.facts, at);
         drop(order);
         self.settle(put, &keys, &results);
     }
@@ -170,18 +167,17 @@ impl FlashTier {
         }
     }
 
-    /// Notes that blocks will be requested after their next read, so that they stay in memory.
-    pub(crate) fn expect(&self, cold: &[Cold]) {
-        let mut coalescer = self.coalescer.lock();
-        for cold in cold {
-            coalescer.is_second(&name_of(&cold.location));
-        }
+    /// Returns how many of these blocks are not being read already.
+    pub(crate) fn count_unread(&self, cold: &[Cold]) -> usize {
+        let coalescer = self.coalescer.lock();
+        let is_unread = |cold: &&Cold| coalescer.waiting(&name_of(&cold.location)).is_empty();
+        cold.iter().filter(is_unread).count()
     }
 
     /// Reads blocks from flash into memory. Concurrent requests for a block share one read.
     pub(crate) fn fetch(
         self: &Arc<Self>,
-        flow: Flow,
+        (flow, is_prefetch): (Flow, bool),
         cold: &[Cold],
         now: Millis,
         done: &FetchDone,
@@ -189,7 +185,7 @@ impl FlashTier {
         let mut begun: BTreeMap<(u32, u64), Vec<&Cold>> = BTreeMap::new();
         let mut coalescer = self.coalescer.lock();
         for cold in cold {
-            if coalescer.join(cold, done) {
+            if coalescer.join(cold, Waiter::new(cold.key, done, is_prefetch)) {
                 let write = (cold.location.write_id, cold.location.age_ms);
                 begun.entry(write).or_default().push(cold);
             }
@@ -217,7 +213,7 @@ impl FlashTier {
     ) {
         let key = |cold: &&Cold| PutKey {
             id: cold.location.id,
-            position: cold.key,
+            position: cold.location.position,
         };
         let keys: Vec<PutKey> = cold.iter().map(key).collect();
         let mut out = Vec::new();
@@ -288,6 +284,12 @@ impl FlashTier {
         self.hits.load(Ordering::Relaxed)
     }
 
+    /// A prefetch is no hit, because the get that follows it is one.
+    fn count_hits(&self, served: &[Waiter]) {
+        let hits = served.iter().filter(|it| !it.is_prefetch).count();
+        self.hits.fetch_add(hits as u64, Ordering::Relaxed);
+    }
+
     /// Handles a completed flash read.
     fn land(&self, end: ReadEnd) {
         let (location, result) = (end.location, end.result);
@@ -314,7 +316,7 @@ impl FlashTier {
         match result {
             // A block that left flash while it was read was deleted, or its group or space dropped.
             Ok(()) if self.flash.holds(name.0, &name.1, name.2) => {
-                self.hits.fetch_add(waiters.len() as u64, Ordering::Relaxed);
+                self.count_hits(&waiters);
                 let buffer: BlockBuffer = Arc::new(buffer);
                 let block = || PinnedBlock::from_buffer(Arc::clone(&buffer), location.crc, name.2);
                 tell_all(waiters, &|| Fetched::Block(block()));
@@ -346,13 +348,14 @@ impl FlashTier {
             return;
         };
         let mut coalescer = self.coalescer.lock();
-        let readers = coalescer.waiting(&name);
+        let waiting = coalescer.waiting(&name);
+        let (readers, is_prefetch) = (waiting.len(), waiting.iter().any(|it| it.is_prefetch));
         let again = coalescer.is_second(&name);
-        let stays = again || readers > 1 || self.memory.has_free_extents();
+        let stays = again || is_prefetch || readers > 1 || self.memory.has_free_extents();
         let blocks = self.memory.commit_read(slot, location.crc, readers, stays);
         let waiters = coalescer.end(&name);
         drop(coalescer);
-        self.hits.fetch_add(blocks.len() as u64, Ordering::Relaxed);
+        self.count_hits(&waiters[..blocks.len()]);
         for (waiter, block) in waiters.into_iter().zip(blocks) {
             waiter.tell(Fetched::Block(block));
         }

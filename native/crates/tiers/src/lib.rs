@@ -21,6 +21,7 @@ mod stats;
 mod store;
 mod walk;
 mod write_back;
+mod write_order;
 
 pub use config::FlashSettings;
 pub use durable::{DurableDone, NotDurable};

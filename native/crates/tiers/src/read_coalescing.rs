@@ -7,7 +7,7 @@ use holdfast_engine::BlockId;
 use holdfast_flash::Location;
 
 use crate::Cold;
-use crate::fetch::{FetchDone, Waiter};
+use crate::fetch::Waiter;
 
 /// The number of recently read ids that are remembered.
 const SEEN_IDS: usize = 1 << 18;
@@ -33,8 +33,7 @@ impl Default for ReadCoalescer {
 
 impl ReadCoalescer {
     /// Adds a waiter for a block, and returns true if the caller must start the read.
-    pub(crate) fn join(&mut self, cold: &Cold, done: &FetchDone) -> bool {
-        let waiter = Waiter::new(cold.key, done);
+    pub(crate) fn join(&mut self, cold: &Cold, waiter: Waiter) -> bool {
         match self.waiting.entry(name_of(&cold.location)) {
             Entry::Occupied(mut reading) => {
                 reading.get_mut().push(waiter);
@@ -52,8 +51,8 @@ impl ReadCoalescer {
         self.waiting.remove(name).unwrap_or_default()
     }
 
-    pub(crate) fn waiting(&self, name: &BlockName) -> usize {
-        self.waiting.get(name).map_or(0, Vec::len)
+    pub(crate) fn waiting(&self, name: &BlockName) -> &[Waiter] {
+        self.waiting.get(name).map_or(&[], Vec::as_slice)
     }
 
     pub(crate) fn len(&self) -> usize {

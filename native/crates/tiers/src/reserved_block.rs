@@ -16,6 +16,10 @@ pub(crate) struct PendingWrite {
     pub(crate) write_id: u32,
     /// The time at which the block was first written, on any node.
     pub(crate) born: Millis,
+    /// The time of its last use, on any node, by the flash store's clock.
+    pub(crate) used: Millis,
+    /// Whether repair or rebalancing copies the block, which is then no caller's put.
+    pub(crate) is_copy: bool,
 }
 
 /// Reserved memory for one block. Readers see it only after the commit. Dropping it uncommitted
@@ -39,6 +43,13 @@ impl ReservedBlock {
             is_repair,
             ..self
         }
+    }
+
+    /// Makes a copy as old for eviction as its original, which was last used `idle_ms` ago.
+    #[must_use]
+    pub fn idle_for(mut self, idle_ms: u64) -> Self {
+        self.name.used = self.name.used.saturating_sub(idle_ms);
+        self
     }
 
     /// Returns the memory for the block. Its contents are unspecified until the caller writes them.

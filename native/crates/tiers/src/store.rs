@@ -152,7 +152,7 @@ impl TieredStore {
     /// As [`TieredStore::fetch`], within a flow's fair share of the disk.
     pub fn fetch_for(&self, flow: Flow, cold: &[Cold], now: Millis, done: &FetchDone) {
         if let Some(tier) = &self.tier {
-            tier.fetch(flow, cold, now, done);
+            tier.fetch((flow, false), cold, now, done);
         }
     }
 
@@ -160,9 +160,14 @@ impl TieredStore {
     /// memory although nobody holds them.
     pub fn prefetch(&self, flow: Flow, cold: &[Cold], now: Millis, done: &FetchDone) {
         if let Some(tier) = &self.tier {
-            tier.expect(cold);
-            tier.fetch(flow, cold, now, done);
+            tier.fetch((flow, true), cold, now, done);
         }
+    }
+
+    /// Returns how many reads a fetch of these blocks would start now.
+    #[must_use]
+    pub fn count_unread(&self, cold: &[Cold]) -> usize {
+        self.tier.as_ref().map_or(0, |tier| tier.count_unread(cold))
     }
 
     /// Works like [`TieredStore::get`], but waits up to `deadline` for blocks on flash. A late
@@ -213,7 +218,7 @@ impl TieredStore {
             .collect();
         if touch && missing.len() < ids.len() {
             // Tell flash about hits in memory, so that it does not evict blocks that are in use.
-            tier.flash.note_use(space, ids);
+            tier.flash.note_use(space, ids, tier.time(now));
         }
         if missing.is_empty() {
             return Vec::new();
@@ -238,9 +243,16 @@ impl TieredStore {
         now: Millis,
         out: &mut Vec<Reservation<ReservedBlock>>,
     ) {
-        self.reserve_all(spec, writes, (write_id, now), now, out, |writes, out| {
-            self.memory.reserve(spec, writes, write_id, now, out);
-        });
+        self.reserve_all(
+            spec,
+            writes,
+            (write_id, now, false),
+            now,
+            out,
+            |writes, out| {
+                self.memory.reserve(spec, writes, write_id, now, out);
+            },
+        );
     }
 
     /// As [`TieredStore::reserve`], for blocks that were written elsewhere `age_ms` ago; see
@@ -254,7 +266,7 @@ impl TieredStore {
         now: Millis,
         out: &mut Vec<Reservation<ReservedBlock>>,
     ) {
-        let write = (write_id, now.saturating_sub(age_ms));
+        let write = (write_id, now.saturating_sub(age_ms), true);
         self.reserve_all(spec, writes, write, now, out, |writes, out| {
             let memory = &self.memory;
             memory.reserve_copies(spec, writes, write_id, age_ms, now, out);
@@ -266,7 +278,7 @@ impl TieredStore {
         &self,
         spec: &SpaceSpec,
         writes: &[PutKey],
-        (write_id, born): (u32, Millis),
+        (write_id, born, is_copy): (u32, Millis, bool),
         now: Millis,
         out: &mut Vec<Reservation<ReservedBlock>>,
         reserve: impl Fn(&[PutKey], &mut Vec<Reservation>),
@@ -276,8 +288,14 @@ impl TieredStore {
             None => Vec::new(),
         };
         let mut stored = vec![false; writes.len()];
-        for cold in self.below(spec.space, &ids, now, true, |_| false) {
-            stored[cold.key as usize] = true;
+        // A lookup that counts as a use would make the write limit take every put for a repeated one.
+        let cold = found_too(
+            self.below(spec.space, &ids, now, false, |_| false),
+            &mut stored,
+        );
+        let used = self.tier.as_ref().map_or(now, |tier| tier.time(now));
+        if let Some(tier) = self.tier.as_ref().filter(|_| !cold.is_empty() && !is_copy) {
+            tier.flash.note_use(spec.space, &ids, used);
         }
         let lacking = writes.iter().zip(&stored).filter(|(_, stored)| !**stored);
         let lacking: Vec<PutKey> = lacking.map(|(write, _)| *write).collect();
@@ -296,6 +314,8 @@ impl TieredStore {
                     key: *key,
                     write_id,
                     born,
+                    used,
+                    is_copy,
                 },
                 tier: self.tier.clone(),
                 stamp: Stamp::ZERO,
@@ -332,6 +352,14 @@ impl TieredStore {
             tier.queue_write_back(&names);
         }
         visible
+    }
+
+    /// Waits up to `timeout` until flash has taken the copies that were committed. Whoever copies
+    /// faster than the disk writes would lose blocks of any age.
+    pub fn wait_for_copies(&self, timeout: Duration) {
+        if let Some(tier) = &self.tier {
+            tier.write_back.wait_for_copies(Instant::now() + timeout);
+        }
     }
 
     /// Drops every block of the space for good.

@@ -63,6 +63,10 @@ impl TieredStore {
             let memory = self.memory();
             return memory.retain_groups(cursor, budget, group_count, keep);
         };
+        if part == 1 && !tier.flash.takes_deletes() {
+            // Each dropped block queues a tombstone, and the walk is faster than the disk.
+            return cursor;
+        }
         let next = if part == 1 {
             let _order = tier.order.lock();
             let budget = u32::try_from(budget).unwrap_or(u32::MAX);

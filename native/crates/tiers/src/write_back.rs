@@ -1,33 +1,20 @@
 //! The queue of blocks to write to flash. It holds ids, and pins a block only while it is written.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use holdfast_engine::{Millis, PinnedBlock, PutKey, SpaceSpec, StoredBlock};
+use holdfast_engine::{PinnedBlock, StoredBlock};
 use parking_lot::{Condvar, Mutex};
 
 use crate::reserved_block::PendingWrite;
+use crate::write_order::{Put, WriteOrder};
 
-/// The most ids that may wait; beyond it the oldest are dropped. The newest are written first,
-/// because memory evicts the older blocks first when puts outrun the disk.
+/// The most ids that may wait; beyond it the deepest are dropped.
 const NAMES_MAX: usize = 1 << 20;
+/// Blocks are passed to flash in runs of at least 1/N of the budget, which keeps small ones cheap.
+const RUN_PART: u64 = 256;
 /// The longest time for which the write-back thread sleeps.
 const LOOK: Duration = Duration::from_secs(1);
-
-/// Blocks of one put that wait to be written.
-pub(crate) struct Put {
-    pub(crate) spec: SpaceSpec,
-    pub(crate) write_id: u32,
-    pub(crate) born: Millis,
-    pub(crate) keys: Vec<PutKey>,
-}
-
-impl Put {
-    fn is_of(&self, name: &PendingWrite) -> bool {
-        (self.spec, self.write_id, self.born) == (name.spec, name.write_id, name.born)
-    }
-}
 
 /// The write-back queue, and its budget of pinned memory.
 pub(crate) struct WriteBackQueue {
@@ -39,8 +26,7 @@ pub(crate) struct WriteBackQueue {
 
 #[derive(Default)]
 struct State {
-    puts: VecDeque<Put>,
-    names: usize,
+    order: WriteOrder,
     /// The number of ids that have left the queue and are being passed to the flash store.
     submitting: usize,
     held_bytes: u64,
@@ -63,27 +49,10 @@ impl WriteBackQueue {
         if state.stopping {
             return;
         }
-        let was_empty = state.puts.is_empty();
-        let mut rest = names;
-        while let Some(first) = rest.first() {
-            let mut put = Put {
-                spec: first.spec,
-                write_id: first.write_id,
-                born: first.born,
-                keys: Vec::new(),
-            };
-            let same = rest.iter().take_while(|name| put.is_of(name)).count();
-            put.keys.extend(rest[..same].iter().map(|name| name.key));
-            state.names += same;
-            state.puts.push_back(put);
-            rest = &rest[same..];
-        }
-        while state.names > NAMES_MAX {
-            let Some(oldest) = state.puts.pop_front() else {
-                break;
-            };
-            state.names -= oldest.keys.len();
-            state.dropped += oldest.keys.len() as u64;
+        let was_empty = state.order.blocks() == 0;
+        state.order.push(names);
+        while state.order.blocks() > NAMES_MAX {
+            state.dropped += state.order.drop_deepest() as u64;
         }
         drop(state);
         if was_empty {
@@ -91,8 +60,8 @@ impl WriteBackQueue {
         }
     }
 
-    /// Waits until a put is queued and the budget can pin its blocks, and returns it. A put that
-    /// exceeds the whole budget is split. Returns `None` once the store is closed.
+    /// Waits until blocks are queued and the budget can pin some of them, and returns those that are
+    /// next. Returns `None` once the store is closed.
     pub(crate) fn next(&self) -> Option<Put> {
         let mut state = self.state.lock();
         state.submitting = 0;
@@ -109,28 +78,13 @@ impl WriteBackQueue {
     }
 
     fn take(&self, state: &mut State) -> Option<Put> {
-        let first = state.puts.back_mut()?;
-        let block_bytes = u64::from(first.spec.block_bytes);
-        let most = (self.held_bytes_max / block_bytes).max(1) as usize;
-        let count = first.keys.len().min(most);
-        let held_bytes = state.held_bytes;
-        if held_bytes > 0 && held_bytes + count as u64 * block_bytes > self.held_bytes_max {
-            return None;
-        }
-        state.names -= count;
-        state.submitting = count;
-        if count == first.keys.len() {
-            return state.puts.pop_back();
-        }
-        let rest = first.keys.split_off(count);
-        let keys = std::mem::replace(&mut first.keys, rest);
-        let (spec, write_id, born) = (first.spec, first.write_id, first.born);
-        Some(Put {
-            spec,
-            write_id,
-            born,
-            keys,
-        })
+        let free_bytes = self.held_bytes_max.saturating_sub(state.held_bytes);
+        let run_bytes = self.held_bytes_max / RUN_PART;
+        let put = state
+            .order
+            .take(run_bytes, free_bytes, state.held_bytes == 0)?;
+        state.submitting = put.keys.len();
+        Some(put)
     }
 
     /// Holds a block's memory until it is written.
@@ -146,12 +100,11 @@ impl WriteBackQueue {
         }
     }
 
-    /// Requeues blocks that flash could not take yet, as the next to be written.
+    /// Requeues blocks that flash could not take yet.
     pub(crate) fn put_back(&self, put: Put) {
         let mut state = self.state.lock();
         if !state.stopping {
-            state.names += put.keys.len();
-            state.puts.push_back(put);
+            state.order.insert(put);
         }
     }
 
@@ -167,17 +120,21 @@ impl WriteBackQueue {
         }
     }
 
+    /// Waits until no copy is queued or `until` passes.
+    pub(crate) fn wait_for_copies(&self, until: Instant) {
+        let mut state = self.state.lock();
+        while state.order.copies() > 0 && !self.changed.wait_until(&mut state, until).timed_out() {}
+    }
+
     /// Waits until the queue is empty or `until` passes, then stops the queue and drops what
     /// remains.
     pub(crate) fn finish(&self, until: Instant) {
         let mut state = self.state.lock();
-        while state.names + state.submitting > 0
+        while state.order.blocks() + state.submitting > 0
             && !self.changed.wait_until(&mut state, until).timed_out()
         {}
         state.stopping = true;
-        state.dropped += state.names as u64;
-        state.names = 0;
-        state.puts.clear();
+        state.dropped += std::mem::take(&mut state.order).blocks() as u64;
         drop(state);
         self.changed.notify_all();
     }
@@ -185,7 +142,7 @@ impl WriteBackQueue {
     /// Returns the queued ids, the pinned bytes and the number of dropped blocks.
     pub(crate) fn gauges(&self) -> (u64, u64, u64) {
         let state = self.state.lock();
-        let names = state.names + state.submitting;
+        let names = state.order.blocks() + state.submitting;
         (names as u64, state.held_bytes, state.dropped)
     }
 }
@@ -224,7 +181,7 @@ impl Drop for HeldCharge {
         state.held_bytes -= self.bytes;
         let (after, half) = (state.held_bytes, self.write_back.held_bytes_max / 2);
         drop(state);
-        // Wake the writer only at these two thresholds, because it needs room for a whole put.
+        // Wake the writer only at these two thresholds, so that it passes on many blocks at once.
         if after == 0 || (before > half && after <= half) {
             self.write_back.changed.notify_all();
         }

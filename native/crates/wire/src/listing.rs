@@ -65,8 +65,10 @@ pub struct ListedBlock {
     pub crc: u32,
     /// The write that stored it.
     pub write_id: u32,
-    /// Its place in its prefix, as far as the engine kept it.
+    /// Its place in its prefix, as far as the node kept it. At most 65,535 is sent.
     pub position: u32,
+    /// The time since its last use in milliseconds, of which the 11 leading bits are sent.
+    pub idle_ms: u64,
     /// Time to live left, milliseconds; 0 when it has none.
     pub ttl_left_ms: u64,
 }
@@ -83,6 +85,7 @@ impl ListedBlock {
             crc: 0,
             write_id,
             position: 0,
+            idle_ms: 0,
             ttl_left_ms: 0,
         }
     }
@@ -110,7 +113,8 @@ impl ListAnswer {
             out.extend_from_slice(&block.block_bytes.to_le_bytes());
             out.extend_from_slice(&block.crc.to_le_bytes());
             out.extend_from_slice(&block.write_id.to_le_bytes());
-            out.extend_from_slice(&block.position.to_le_bytes());
+            out.extend_from_slice(&(block.position.min(0xFFFF) as u16).to_le_bytes());
+            out.extend_from_slice(&encode_idle(block.idle_ms).to_le_bytes());
             out.extend_from_slice(&block.ttl_left_ms.to_le_bytes());
         }
     }
@@ -134,11 +138,25 @@ impl ListAnswer {
                 block_bytes: block.u32()?,
                 crc: block.u32()?,
                 write_id: block.u32()?,
-                position: block.u32()?,
+                position: block.u16()?.into(),
+                idle_ms: decode_idle(block.u16()?),
                 ttl_left_ms: block.u64()?,
             });
         }
         reader.end()?;
         Ok(Self { next, blocks })
     }
+}
+
+/// An idle time is sent as this many bits of mantissa below five bits of binary exponent.
+const MANTISSA_BITS: u32 = 11;
+
+fn encode_idle(idle_ms: u64) -> u16 {
+    let idle_ms = idle_ms.min((1 << (31 + MANTISSA_BITS)) - 1);
+    let exponent = (u64::BITS - idle_ms.leading_zeros()).saturating_sub(MANTISSA_BITS);
+    (exponent << MANTISSA_BITS) as u16 | (idle_ms >> exponent) as u16
+}
+
+fn decode_idle(code: u16) -> u64 {
+    u64::from(code % (1 << MANTISSA_BITS)) << (code >> MANTISSA_BITS)
 }

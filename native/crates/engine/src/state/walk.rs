@@ -136,6 +136,7 @@ impl State {
                     crc: record.crc,
                     write_id: record.write_id,
                     position: position_of_class(record.metadata.position_class()),
+                    idle_ms: 0,
                     ttl_left_ms: space.ttl_left_ms(record.birth, now),
                 });
             }

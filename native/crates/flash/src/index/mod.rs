@@ -1,6 +1,7 @@
-//! The index from block ids to slots. A block takes 32 bytes for its record and about 5 in the hash
-//! table.
+//! The index from block ids to slots. A block takes 32 bytes for its record, 8 for its last use and
+//! about 5 in the hash table. A cache block takes 12 more in its tenant's eviction order.
 
+mod last_use;
 mod place;
 mod reuse;
 mod slots;
@@ -9,9 +10,11 @@ mod spaces;
 use std::io;
 
 use holdfast_engine::{BlockId, Millis, SpaceSpec};
-use holdfast_index::{IdHash, Slot, Table};
+use holdfast_index::{IdHash, NumberMap, Slot, Table};
 
 use crate::layout::SegmentKind;
+use last_use::EvictionOrder;
+pub(crate) use last_use::{LastUses, Rank, UseTime};
 pub(crate) use place::{Place, SpaceHandle, TOUCHES_MAX};
 use slots::RecordHashes;
 pub(crate) use slots::{Record, Slots};
@@ -19,6 +22,9 @@ pub(crate) use spaces::{AGE_UNIT_MS, Space, SpaceConflict, Spaces};
 
 /// Ids looked up together, so that their cache misses overlap.
 const LOOKUP_KEYS: usize = 64;
+
+/// The most outdated entries that one search for a tenant's lowest block corrects.
+const SEARCH_STEPS_MAX: u32 = 8192;
 
 /// The index counts as nearly full from this percentage of `blocks_max`.
 const SHORT_PERCENT: u64 = 95;
@@ -29,18 +35,23 @@ pub(crate) struct Index {
     table: Table,
     hash: IdHash,
     spaces: Spaces,
+    pub(crate) uses: LastUses,
+    /// The readable cache blocks of each tenant that has any.
+    orders: NumberMap<u32, EvictionOrder>,
     /// The number of readable blocks.
     blocks: u64,
     blocks_max: u64,
 }
 
 impl Index {
-    pub(crate) fn new(blocks_max: u64) -> io::Result<Self> {
+    pub(crate) fn new(blocks_max: u64, now: Millis) -> io::Result<Self> {
         Ok(Self {
             slots: Slots::new(blocks_max)?,
             table: Table::new(blocks_max, 0, false)?,
             hash: IdHash::random(),
             spaces: Spaces::default(),
+            uses: LastUses::new(blocks_max, now)?,
+            orders: NumberMap::default(),
             blocks: 0,
             blocks_max,
         })
@@ -69,7 +80,9 @@ impl Index {
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.slots.bytes() + self.table.bytes() + self.spaces.heap_bytes()
+        let uses = u64::from(self.slots.used()) * size_of::<Rank>() as u64;
+        let orders: u64 = self.orders.values().map(EvictionOrder::bytes).sum();
+        self.slots.bytes() + self.table.bytes() + self.spaces.heap_bytes() + uses + orders
     }
 
     pub(crate) fn slots_used(&self) -> u32 {
@@ -158,7 +171,7 @@ impl Index {
         id: BlockId,
         born: Millis,
         now: Millis,
-        tick: u8,
+        (tick, rank): (u8, Rank),
     ) -> Option<Slot> {
         let birth = self.spaces.get(space).birth(born, now);
         let slot = self.slots.take(Record {
@@ -173,6 +186,7 @@ impl Index {
             return None;
         }
         self.spaces.get_mut(space).records += 1;
+        self.uses.set(slot, rank);
         Some(slot)
     }
 
@@ -193,7 +207,21 @@ impl Index {
         }
         self.slots.get_mut(slot).place = place.at(page);
         self.blocks += 1;
+        let space = self.spaces.get(place.space());
+        if space.kind == SegmentKind::Cache {
+            let is_own = cache_blocks_of(space.tenant, &self.slots, &self.spaces);
+            let order = self.orders.entry(space.tenant).or_default();
+            order.insert(slot, &mut self.uses, &is_own);
+        }
         true
+    }
+
+    /// Returns the readable cache block that a tenant loses first. Returns `None` if it has none, or
+    /// if a bounded search does not find it.
+    pub(crate) fn lowest_ranked(&mut self, tenant: u32) -> Option<Slot> {
+        let is_own = cache_blocks_of(tenant, &self.slots, &self.spaces);
+        let order = self.orders.get_mut(&tenant)?;
+        order.lowest(SEARCH_STEPS_MAX, &mut self.uses, &is_own)
     }
 
     /// Removes the record of a block whose write failed or was cancelled.
@@ -220,6 +248,12 @@ impl Index {
         let record = *self.slots.get(slot);
         debug_assert!(record.place.page().is_some());
         self.table.remove(self.hash.of(&record.id), slot);
+        let space = self.spaces.get(record.place.space());
+        if space.kind == SegmentKind::Cache
+            && (self.orders.get_mut(&space.tenant)).is_some_and(EvictionOrder::note_removed)
+        {
+            self.orders.remove(&space.tenant);
+        }
         self.release(slot, record.place.space());
         self.blocks -= 1;
     }
@@ -236,9 +270,21 @@ impl Index {
         record.place = record.place.at(page);
     }
 
-    /// Records a use of the block at `tick`.
-    pub(crate) fn touch(&mut self, slot: Slot, tick: u8) {
+    /// Records a use of the block, by the clock of reclaim and by that of quotas.
+    pub(crate) fn touch(&mut self, slot: Slot, (tick, time): (u8, UseTime)) {
+        self.uses.touch(slot, time);
         let record = self.slots.get_mut(slot);
         record.place = record.place.touched(tick);
+    }
+}
+
+/// Returns a test for whether a slot holds a readable cache block of a tenant.
+fn cache_blocks_of(tenant: u32, slots: &Slots, spaces: &Spaces) -> impl Fn(Slot) -> bool {
+    move |slot| {
+        let place = slots.get(slot).place;
+        place.space() != 0 && place.page().is_some() && {
+            let space = spaces.get(place.space());
+            space.tenant == tenant && space.kind == SegmentKind::Cache
+        }
     }
 }

@@ -1,7 +1,7 @@
 use holdfast_engine::SpaceSpec;
 
 use super::OpenReport;
-use crate::index::SpaceHandle;
+use crate::index::{Rank, SpaceHandle};
 use crate::layout::{Entry, SegmentKind};
 use crate::state::State;
 
@@ -60,9 +60,15 @@ impl State {
             report.expired += 1;
             return;
         }
+        // Uses are not stored, so the order of the log stands for them. Reclaim rewrites a block that
+        // is in use with its old birth.
+        if kind == SegmentKind::Cache {
+            self.replayed_birth = self.replayed_birth.max(born.min(self.now));
+        }
+        let rank = Rank::new(self.index.uses.time_at(self.replayed_birth), entry.position);
         let begun = self.replay_space(kind, entry).and_then(|space| {
-            self.index
-                .begin(space, entry.id, born, self.now, self.tick())
+            let clocks = (self.tick(), rank);
+            self.index.begin(space, entry.id, born, self.now, clocks)
         });
         let Some(slot) = begun else {
             report.index_full += 1;

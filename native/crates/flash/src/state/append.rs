@@ -5,9 +5,9 @@ use holdfast_wire::{RecordKey, Stamp};
 
 use super::{End, Health, Payload, Pending, State, Target, of_kind};
 use crate::failures::AppendRefused;
-use crate::index::SpaceConflict;
+use crate::index::{Rank, SpaceConflict, UseTime};
 use crate::layout::{Entry, FLAG_DEEPEST, FLAG_DURABLE, FLAG_ENCRYPTED, SegmentKind};
-use crate::types::{Append, AppendDone, Appended, Durability};
+use crate::types::{Append, AppendDone, Appended, Durability, PutFacts};
 
 /// The result of reserving a record for a block.
 pub(crate) enum Reserved {
@@ -40,14 +40,42 @@ pub(crate) fn kind_of(durability: Durability) -> SegmentKind {
 }
 
 impl State {
-    /// Queues a block, or returns why it was not queued. `deepest` marks the largest position of
-    /// the put.
-    pub(crate) fn append(
+    /// Queues the blocks of one put, and appends the immediate result for each to `out`. Without
+    /// `facts`, the blocks are a whole put that arrives now.
+    pub(crate) fn append_all(
+        &mut self,
+        (spec, durability): (&SpaceSpec, Durability),
+        blocks: Vec<Append>,
+        facts: Option<PutFacts>,
+        done: &AppendDone,
+        out: &mut Vec<Appended>,
+    ) {
+        let (time, deepest) = match facts {
+            Some(facts) => (self.index.uses.time_at(facts.used), Some(facts.deepest)),
+            None => (
+                self.use_now().1,
+                blocks.iter().map(|it| it.key.position).max(),
+            ),
+        };
+        if durability == Durability::Cache {
+            let keys = blocks.iter().filter(|it| !it.is_repair);
+            let keys = keys.map(|it| (self.index.hash_of(&it.key.id), it.key.position));
+            self.admission.begin_put(keys, self.now);
+        }
+        for block in blocks {
+            let is_deepest = !block.is_repair && Some(block.key.position) == deepest;
+            out.push(self.append(spec, durability, block, (time, is_deepest), done));
+        }
+    }
+
+    /// Queues a block that was last used at `time`, or returns why it was not queued. `deepest`
+    /// marks the largest position of the put.
+    fn append(
         &mut self,
         spec: &SpaceSpec,
         durability: Durability,
         append: Append,
-        deepest: bool,
+        (time, deepest): (UseTime, bool),
         done: &AppendDone,
     ) -> Appended {
         let found = append.block.as_slice().len() as u64;
@@ -59,8 +87,7 @@ impl State {
             return self.refused(reason);
         }
         if durability == Durability::Cache
-            && let Err(reason) =
-                (self.has_cache_capacity(spec.block_bytes)).and_then(|()| self.obey_limit(spec))
+            && let Err(reason) = self.has_cache_capacity(spec.block_bytes)
         {
             return self.refused(reason);
         }
@@ -71,14 +98,14 @@ impl State {
             }
         }
         let born = self.now.saturating_sub(append.age_ms);
-        let slot = match self.reserve(spec, durability, append.key.id, born) {
+        let slot = match self.reserve(spec, durability, append.key, (born, time)) {
             Reserved::Slot(slot) => slot,
             Reserved::Present => return Appended::Present,
             Reserved::Busy => return Appended::Busy,
             Reserved::Refused(reason) => return self.refused(reason),
         };
         let admitted = match durability {
-            Durability::Cache => self.is_worth_writing(slot, deepest),
+            Durability::Cache => self.admit_cache_block(spec, slot, deepest, append.is_repair),
             Durability::Durable => (self.has_durable_capacity(spec.block_bytes, append.is_repair))
                 .and_then(|()| self.obey_durable_limit(spec, append.is_repair)),
         };
@@ -100,17 +127,26 @@ impl State {
         Appended::Queued
     }
 
-    /// Applies the admission rules to a cache block whose record is already reserved.
-    fn is_worth_writing(&mut self, slot: Slot, deepest: bool) -> Result<(), AppendRefused> {
-        let record = *self.index.record(slot);
+    /// Applies the admission rules and the quota to a cache block whose record is already reserved.
+    /// A copy was admitted by the node that it comes from, so only the quota applies to it.
+    fn admit_cache_block(
+        &mut self,
+        spec: &SpaceSpec,
+        slot: Slot,
+        deepest: bool,
+        is_copy: bool,
+    ) -> Result<(), AppendRefused> {
+        let (record, rank) = (*self.index.record(slot), self.index.uses.rank(slot));
         let hash = self.index.hash_of(&record.id);
-        let space = self.index.space_of(&record);
-        let bytes = u64::from(space.block_bytes);
-        if deepest && !space.reuse.wants_deepest(hash) {
+        if deepest && !self.index.space_of(&record).reuse.wants_deepest(hash) {
             return Err(AppendRefused::NeverUsed);
         }
-        if !self.admission.admit(hash, bytes, self.now) {
+        if !is_copy && !self.admission.admits(rank.position()) {
             return Err(AppendRefused::NotAdmitted);
+        }
+        self.obey_limit(spec, Some(rank))?;
+        if !is_copy {
+            self.admission.charge(spec.block_bytes.into());
         }
         Ok(())
     }
@@ -181,9 +217,10 @@ impl State {
         &mut self,
         spec: &SpaceSpec,
         durability: Durability,
-        id: [u8; 16],
-        born: Millis,
+        key: PutKey,
+        (born, time): (Millis, UseTime),
     ) -> Reserved {
+        let (id, tick) = (key.id, self.tick());
         let space = match self.index.admit_space(spec, kind_of(durability)) {
             Ok(space) => space,
             Err(conflict) => return Reserved::Refused(refusal(conflict)),
@@ -198,15 +235,14 @@ impl State {
             }
             if !self.is_over(&record) {
                 // A repeated put counts as a use of the block.
-                let tick = self.tick();
-                self.index.touch(slot, tick);
+                self.index.touch(slot, (tick, time));
                 return Reserved::Present;
             }
             self.counters.expired += 1;
             self.forget(slot);
         }
-        let tick = self.tick();
-        let begun = self.index.begin(space, id, born, self.now, tick);
+        let rank = Rank::new(time, key.position);
+        let begun = self.index.begin(space, id, born, self.now, (tick, rank));
         begun.map_or_else(
             || {
                 Reserved::Refused(AppendRefused::IndexFull {

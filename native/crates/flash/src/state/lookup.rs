@@ -31,9 +31,9 @@ impl State {
         if !touch {
             return;
         }
-        let tick = self.tick();
+        let used = self.use_now();
         for location in out.iter().flatten() {
-            self.index.touch(location.slot, tick);
+            self.index.touch(location.slot, used);
         }
         if self.admission.is_limited() {
             for (id, _) in ids.iter().zip(out).filter(|(_, found)| found.is_none()) {
@@ -64,6 +64,7 @@ impl State {
                 payload_bytes: known.block_bytes,
                 crc: record.crc,
                 write_id: record.write_id,
+                position: index.uses.rank(slot).position(),
                 page,
                 sequence: segments.get(geometry.split(page).0).sequence,
                 slot,
@@ -97,14 +98,15 @@ impl State {
         (same && self.lies_at(&moved)).then_some(moved)
     }
 
-    pub(crate) fn note_use(&mut self, space: u32, ids: &[BlockId]) {
+    pub(crate) fn note_use(&mut self, space: u32, ids: &[BlockId], now: Millis) {
+        self.note(now);
         let Some(handle) = self.index.spaces().handle(space) else {
             return;
         };
-        let tick = self.tick();
+        let used = self.use_now();
         self.index.find_all(handle, ids, |index, _, slot| {
             if let Some(slot) = slot {
-                index.touch(slot, tick);
+                index.touch(slot, used);
             }
         });
     }
@@ -259,6 +261,7 @@ impl State {
                 payload_bytes: space.block_bytes,
                 crc: record.crc,
                 write_id: record.write_id,
+                position: self.index.uses.rank(slot).position(),
                 page,
                 sequence: self.segments.get(self.geometry.split(page).0).sequence,
                 slot,

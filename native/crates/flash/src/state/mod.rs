@@ -27,7 +27,7 @@ use holdfast_wire::RecordKey;
 use crate::FlashConfig;
 use crate::admission::Admission;
 use crate::encryption::Encryption;
-use crate::index::{Index, Record};
+use crate::index::{Index, Record, UseTime};
 use crate::layout::{Geometry, PAGE_BYTES, SegmentKind, StoreId};
 use crate::stats::{Counters, FlashStats, KindStats};
 use crate::types::{ReadDone, ReadInto};
@@ -107,6 +107,8 @@ pub(crate) struct State {
     pub(crate) deletions: Deletions,
     /// The latest time that was passed in.
     pub(crate) now: Millis,
+    /// The latest birth among the cache blocks that the restart has replayed.
+    pub(crate) replayed_birth: Millis,
     /// The reuse clock in ticks. It advances as cache segments are written.
     clock: f64,
 }
@@ -130,7 +132,7 @@ impl State {
             geometry,
             store,
             encryption: Encryption::default(),
-            index: Index::new(config.blocks_max)?,
+            index: Index::new(config.blocks_max, now)?,
             records: Records::default(),
             segments: Segments::new(
                 geometry,
@@ -154,6 +156,7 @@ impl State {
             tenants: Tenants::default(),
             deletions: Deletions::default(),
             now,
+            replayed_birth: 0,
             clock: 0.0,
             config: config.clone(),
         })
@@ -183,6 +186,11 @@ impl State {
 
     pub(crate) fn tick(&self) -> u8 {
         (self.clock as u64 % 64) as u8
+    }
+
+    /// Returns the readings of both clocks for a use that happens now.
+    pub(crate) fn use_now(&mut self) -> (u8, UseTime) {
+        (self.tick(), self.index.uses.advance(self.now))
     }
 
     /// Advances the reuse clock for `pages` pages written to cache segments.

@@ -106,6 +106,9 @@ impl End {
     }
 }
 
+/// The capacity that an empty queue keeps.
+const ITEMS_KEPT: usize = 8192;
+
 /// What waits to be written to segments of one kind.
 ///
 /// The records of one key must reach the log in the order of their calls. A tombstone is ordered at
@@ -180,6 +183,10 @@ impl Queue {
     pub(crate) fn pop_front(&mut self) -> Option<Pending> {
         let pending = self.items.pop_front()?;
         self.item_pages -= u64::from(pending.entry.payload_pages());
+        if self.items.is_empty() {
+            // A burst of tombstones must not keep its memory.
+            self.items.shrink_to(ITEMS_KEPT);
+        }
         Some(pending)
     }
 

@@ -1,12 +1,13 @@
 use holdfast_engine::SpaceSpec;
-use holdfast_index::{NumberMap, Slot};
+use holdfast_index::NumberMap;
 
 use super::{State, of_kind};
 use crate::failures::AppendRefused;
+use crate::index::Rank;
 use crate::layout::{Entry, PAGE_BYTES, SegmentKind};
 
-/// The most records that one append examines to find evictable blocks of a tenant at its quota.
-const LOOK_SLOTS: u32 = 8192;
+/// The most blocks that one append evicts from a tenant that is over its quota.
+const EVICTIONS_MAX: u32 = 8192;
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Account {
@@ -18,8 +19,6 @@ struct Account {
 #[derive(Debug, Default)]
 pub(crate) struct Tenants {
     by_number: NumberMap<u32, Account>,
-    /// The slot at which the next search for evictable blocks starts.
-    hand: Slot,
 }
 
 impl Tenants {
@@ -92,18 +91,21 @@ impl State {
             return Err(reason);
         }
         // Cache blocks that this bounded search does not find are evicted by later appends.
-        let _ = self.obey_limit(spec);
+        let _ = self.obey_limit(spec, None);
         Ok(())
     }
 
-    /// Evicts the tenant's cache blocks until one more block of this space fits its quota. The
-    /// search goes round the slots, which approximates oldest first.
-    pub(crate) fn obey_limit(&mut self, spec: &SpaceSpec) -> Result<(), AppendRefused> {
-        let tenant = spec.tenant;
+    /// Evicts the tenant's cache blocks, lowest rank first, until one more block of this space fits
+    /// its quota. A cache block of `rank` is refused rather than evict one that ranks higher.
+    pub(crate) fn obey_limit(
+        &mut self,
+        spec: &SpaceSpec,
+        rank: Option<Rank>,
+    ) -> Result<(), AppendRefused> {
         let needed = u64::from(self.config.stored_pages(spec.block_bytes));
-        let mut looked = 0;
+        let mut evicted = 0;
         loop {
-            let account = self.tenants.by_number.get(&tenant);
+            let account = self.tenants.by_number.get(&spec.tenant);
             let account = account.copied().unwrap_or_default();
             let Some(pages_max) = account.pages_max else {
                 return Ok(());
@@ -111,26 +113,14 @@ impl State {
             if account.pages.iter().sum::<u64>() + needed <= pages_max {
                 return Ok(());
             }
-            let used = self.index.slots_used();
-            let has_cache = account.pages[of_kind(SegmentKind::Cache)] > 0;
-            if needed > pages_max || !has_cache || looked == LOOK_SLOTS.min(used) {
+            let may_evict = needed <= pages_max && evicted < EVICTIONS_MAX;
+            let victim = may_evict.then(|| self.index.lowest_ranked(spec.tenant));
+            let is_lower = |slot: &_| rank.is_none_or(|rank| self.index.uses.rank(*slot) <= rank);
+            let Some(slot) = victim.flatten().filter(is_lower) else {
                 let limit_bytes = pages_max * PAGE_BYTES as u64;
                 return Err(AppendRefused::TenantFull { limit_bytes });
-            }
-            looked += 1;
-            let slot = self.tenants.hand % used;
-            self.tenants.hand = slot + 1;
-            self.evict_if_of(tenant, slot);
-        }
-    }
-
-    fn evict_if_of(&mut self, tenant: u32, slot: Slot) {
-        let record = *self.index.record(slot);
-        if record.place.space() == 0 || record.place.page().is_none() {
-            return;
-        }
-        let space = self.index.space_of(&record);
-        if space.tenant == tenant && space.kind == SegmentKind::Cache {
+            };
+            evicted += 1;
             self.counters.evicted += 1;
             self.forget(slot);
         }

@@ -79,7 +79,8 @@ impl State {
                 block_bytes: location.payload_bytes,
                 crc: location.crc,
                 write_id: location.write_id,
-                position: 0,
+                position: location.position,
+                idle_ms: self.index.uses.idle_ms(slot, self.now),
                 ttl_left_ms: (ttl_ms != 0).then(|| ttl_ms.saturating_sub(location.age_ms)),
             });
         }

@@ -74,6 +74,10 @@ impl Qos {
         Arc::clone(tenants.entry(tenant).or_insert_with(new))
     }
 
+    pub(crate) fn tenants(&self) -> Vec<Arc<TenantQos>> {
+        self.tenants.lock().values().cloned().collect()
+    }
+
     pub(crate) fn traffic(&self) -> BTreeMap<u32, TenantTraffic> {
         let tenants = self.tenants.lock();
         let tenants = tenants.iter().filter(|it| *it.0 != Flow::REPAIR.id);

@@ -6,6 +6,7 @@ use holdfast_qos::{Flow, Position, TokenBucket};
 use parking_lot::Mutex;
 
 use super::cost::Cost;
+use crate::metrics::cache_use::CacheUse;
 use crate::metrics::traffic::TrafficCounters;
 
 /// A tenant may save up this much time of its rate.
@@ -48,6 +49,7 @@ pub(crate) struct TenantQos {
     is_limited: AtomicBool,
     limits: Mutex<[Limit; 2]>,
     pub(crate) counters: TrafficCounters,
+    pub(crate) cache_use: Mutex<CacheUse>,
 }
 
 impl TenantQos {
@@ -62,6 +64,7 @@ impl TenantQos {
             is_limited: AtomicBool::new(false),
             limits: Mutex::new(std::array::from_fn(limit)),
             counters: TrafficCounters::default(),
+            cache_use: Mutex::default(),
         }
     }
 

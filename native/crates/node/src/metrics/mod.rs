@@ -1,5 +1,7 @@
 //! Counters of the request path, and their snapshot.
 
+pub(crate) mod cache_use;
 pub(crate) mod counters;
+pub(crate) mod reuse_sampler;
 pub(crate) mod stats;
 pub(crate) mod traffic;

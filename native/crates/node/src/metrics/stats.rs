@@ -8,6 +8,7 @@ use holdfast_wire::Kind;
 
 use crate::metrics::counters::{BUCKETS, Counters};
 use crate::metrics::traffic::TenantTraffic;
+use crate::{SpaceTraffic, TenantReuse};
 
 /// Buckets of a latency histogram: bucket i counts times from 2^i to 2^(i+1) microseconds.
 pub const LATENCY_BUCKETS: usize = BUCKETS;
@@ -50,6 +51,10 @@ pub struct NodeStats {
     pub latency: BTreeMap<&'static str, [u64; LATENCY_BUCKETS]>,
     /// What each tenant has asked for, by its number.
     pub tenant_traffic: BTreeMap<u32, TenantTraffic>,
+    /// Each tenant's reuse distances in its cache spaces.
+    pub tenant_reuse: BTreeMap<u32, TenantReuse>,
+    /// What was read and stored in each cache space.
+    pub space_traffic: BTreeMap<u32, SpaceTraffic>,
     /// Connections now.
     pub connections: u32,
     /// Epoch of the newest map that the node was told of.

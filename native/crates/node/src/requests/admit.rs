@@ -9,6 +9,7 @@ use crate::connection::Context;
 use crate::connection::outgoing::RequestInfo;
 use crate::connection::session::Session;
 use crate::durable;
+use crate::metrics::cache_use::BlockUse;
 
 /// Looks at every key of a put: refuses what this node does not own, finds what is stored, and
 /// takes room for the rest as far as the connection's and the tenant's bounds allow. Returns one
@@ -55,6 +56,8 @@ pub(super) fn admit(
         admission.find_stored(spec.space, context);
     }
     context.payload_bytes = admission.wanted.len() as u64 * u64::from(spec.block_bytes);
+    let stored = admission.wanted.iter().map(|wanted| &wanted.id);
+    session.note_use(spec.space, (BlockUse::Stored, stored), context);
     let duplicates = admission.find_duplicates(context);
     let declined = admission.verdicts.contains(&Verdict::NotOwner);
     let statuses = admission.verdicts.iter().map(status_of).collect();

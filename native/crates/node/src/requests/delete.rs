@@ -8,6 +8,7 @@ use crate::connection::parked::Parked;
 use crate::connection::session::{Denied, Session};
 use crate::connection::sync_watch::SyncWatch;
 use crate::durable::{Change, change_records};
+use crate::metrics::cache_use::BlockUse;
 
 /// Removes blocks. Those being read stay where they are until they are read.
 ///
@@ -29,6 +30,7 @@ pub(crate) fn delete(
     if session.is_durable(keys.space) {
         return change_records(exchange, session, (request, &keys), Change::Delete, context);
     }
+    session.note_use(keys.space, (BlockUse::Deleted, keys.ids.iter()), context);
     let (until_ms, now_ms) = (request.info.expires_ms, context.now_ms());
     shared
         .rebalance_tombstones

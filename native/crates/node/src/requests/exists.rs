@@ -9,6 +9,7 @@ use crate::admission::budget::{Charge, charge_of};
 use crate::connection::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::session::Session;
+use crate::metrics::cache_use::BlockUse;
 
 /// Answers a bitmap of what is stored. Blocks of groups that have moved away are still found.
 /// The argument says whether the blocks count as used, and whether their reads from flash start.
@@ -29,6 +30,14 @@ pub(crate) fn exists(
         true => engine.touch(keys.space, keys.ids, context.now_ms(), &mut found),
         false => engine.exists(keys.space, keys.ids, context.now_ms(), &mut found),
     };
+    if touches {
+        let hits = keys.ids.iter().zip(&found).filter(|it| *it.1);
+        session.note_use(
+            keys.space,
+            (BlockUse::Touched, hits.map(|it| it.0)),
+            context,
+        );
+    }
     if keys.argument == EXISTS_MATCHES {
         // Blocks behind a missing one cannot be used.
         let prefix = found.iter().take_while(|found| **found).count();
@@ -37,7 +46,7 @@ pub(crate) fn exists(
     if matches!(keys.argument, EXISTS_MATCHES | EXISTS_PREFETCHES)
         && !session.is_durable(keys.space)
     {
-        prefetch(&cold, session, context);
+        prefetch(keys.space, &cold, session, context);
     }
     let mut bitmap = exchange.outgoing.buffer();
     bitmap.resize(found.len().div_ceil(8), 0);
@@ -58,7 +67,7 @@ pub(crate) fn exists(
 
 /// Starts reading the first of these blocks, as many as the tenant's budget for prefetches allows.
 /// The budget is apart from that of gets, so that a prefetch never makes a get busy.
-fn prefetch(cold: &[Cold], session: &Session, context: &Context<'_>) {
+fn prefetch(space: u32, cold: &[Cold], session: &Session, context: &Context<'_>) {
     let Some(first) = cold
         .first()
         .filter(|_| !session.backlog.is_flash_overloaded)
@@ -67,6 +76,7 @@ fn prefetch(cold: &[Cold], session: &Session, context: &Context<'_>) {
     };
     let mut charge = Charge::none(&session.tenant.prefetches, &context.shared.prefetches);
     let count = charge.take(charge_of(first.block_bytes().into()), cold.len());
+    session.note_flash_reads(space, &cold[..count], context);
     // The last read that ends drops the callback, and with it the charge.
     let done: FetchDone = Arc::new(move |_, _| {
         let _held = &charge;

@@ -12,6 +12,7 @@ use crate::connection::flash_reads::FlashReads;
 use crate::connection::outgoing::RequestInfo;
 use crate::connection::parked::Parked;
 use crate::connection::session::Session;
+use crate::metrics::cache_use::BlockUse;
 
 /// What a get has of one key.
 pub(super) enum Entry {
@@ -82,6 +83,12 @@ pub(super) fn gather(
         });
     }
     context.scratch.blocks = found;
+    let hits = keys.ids.iter().zip(&entries);
+    let hits = hits
+        .filter(|it| !matches!(it.1, Entry::None(_)))
+        .map(|it| it.0);
+    session.note_use(keys.space, (BlockUse::Read, hits), context);
+    session.note_flash_reads(keys.space, &awaited, context);
     if !excess.is_empty() {
         engine.memory().release_batch(excess);
     }

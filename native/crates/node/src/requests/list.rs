@@ -103,6 +103,7 @@ pub(crate) fn listed(block: &holdfast_engine::ListedBlock) -> ListedBlock {
         crc: block.crc,
         write_id: block.write_id,
         position: block.position,
+        idle_ms: block.idle_ms,
         ttl_left_ms: block.ttl_left_ms.map_or(0, |left_ms| left_ms.max(1)),
     }
 }

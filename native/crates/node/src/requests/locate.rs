@@ -9,6 +9,7 @@ use crate::connection::Context;
 use crate::connection::exchange::{Exchange, Request};
 use crate::connection::outgoing::RequestInfo;
 use crate::connection::session::{Caller, Session};
+use crate::metrics::cache_use::BlockUse;
 
 /// Answers where blocks lie in memory that the caller may map, telling it of that memory first.
 pub(super) fn locate(
@@ -33,7 +34,11 @@ pub(super) fn locate(
             },
         );
     } else {
-        if !cold.is_empty() {
+        if cold.is_empty() {
+            // Otherwise `gather` has counted them.
+            let hits = keys.ids.iter().zip(&locations).filter(|it| it.1.is_some());
+            session.note_use(keys.space, (BlockUse::Read, hits.map(|it| it.0)), context);
+        } else {
             // No read has room, or all have come meanwhile. What is in memory needs none.
             cold = engine.locate(keys.space, keys.ids, context.now_ms(), &mut locations);
         }

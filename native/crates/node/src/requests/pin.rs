@@ -45,6 +45,7 @@ pub(crate) fn pin(
         answer_statuses(exchange, request.info, statuses, context.epoch());
         return Ok(());
     }
+    session.note_flash_reads(keys.space, &cold, context);
     exchange.parked.push(Box::new(ColdPin {
         flash_reads: FlashReads::begin(&cold, charge, context),
         space: keys.space,

@@ -11,6 +11,8 @@ pub(crate) struct Route {
     group_count: u32,
     /// Bitmaps of groups, one for each place in which this node may own them, the first one first.
     owned: Vec<u8>,
+    /// The number of groups that it owns in the first place.
+    first_owned: u32,
 }
 
 impl Route {
@@ -25,12 +27,18 @@ impl Route {
             epoch,
             group_count,
             owned: owned.to_vec(),
+            first_owned: owned[..bytes].iter().map(|byte| byte.count_ones()).sum(),
         })
     }
 
     /// The map's epoch; 0 before the first one, when nothing is owned.
     pub(crate) fn epoch(&self) -> u64 {
         self.epoch
+    }
+
+    /// Returns how many times more groups the cluster has than this node owns in the first place.
+    pub(crate) fn scale(&self) -> f64 {
+        f64::from(self.group_count) / f64::from(self.first_owned.max(1))
     }
 
     /// Whether this node shall hold one of so many copies of a block. In a later place of the

@@ -119,6 +119,7 @@ fn list_answer() -> ListAnswer {
             crc: 0x1234_5678,
             write_id: 0xAABB_CCDD,
             position: 31,
+            idle_ms: 0,
             ttl_left_ms: 1000,
         }],
     }

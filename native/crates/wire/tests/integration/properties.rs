@@ -28,11 +28,13 @@ prop_compose! {
 prop_compose! {
     fn listed()(
         id: [u8; 16],
-        numbers: [u32; 6],
+        numbers: [u32; 5],
+        position in 0..=0xFFFFu32,
+        idle_ms in (0..2048u64, 0..32u32).prop_map(|(mantissa, exponent)| mantissa << exponent),
         ttl_left_ms: u64,
     ) -> ListedBlock {
-        let [tenant, space, block_bytes, crc, write_id, position] = numbers;
-        ListedBlock { id, tenant, space, block_bytes, crc, write_id, position, ttl_left_ms }
+        let [tenant, space, block_bytes, crc, write_id] = numbers;
+        ListedBlock { id, tenant, space, block_bytes, crc, write_id, position, idle_ms, ttl_left_ms }
     }
 }
 

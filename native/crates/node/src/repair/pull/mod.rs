@@ -1,6 +1,7 @@
 //! Backfill: copies cache blocks from a previous owner through the block protocol.
 
 use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
 
 use holdfast_checksum::Crc32c;
 use holdfast_engine::{PutKey, Reservation, SpaceSpec};
@@ -18,6 +19,10 @@ use crate::{Node, NodeError};
 const PAGE_BLOCKS_MAX: u64 = 1024;
 /// Payload asked for at a time, bytes, unless one block is larger.
 const BATCH_BYTES: u64 = 16 << 20;
+
+/// The longest wait for flash to take a batch. A disk that callers' puts overload slows a move, but
+/// does not stop it.
+const WRITE_BACK_WAIT: Duration = Duration::from_millis(250);
 
 /// What to copy, and from whom.
 #[derive(Debug, Clone)]
@@ -205,6 +210,7 @@ impl Pull<'_> {
             .map(|((wanted, crc), _)| (wanted.slot, crc));
         let visible = self.shared.engine.commit_batch(kept);
         let stored = visible.into_iter().filter(|visible| *visible).count() as u64;
+        self.shared.engine.wait_for_copies(WRITE_BACK_WAIT);
         self.done.blocks += stored;
         self.done.bytes += stored * u64::from(spec.block_bytes);
         Ok(())
@@ -214,25 +220,27 @@ impl Pull<'_> {
     /// one age, because a copy keeps the number of the write that it came from, and its end.
     fn reserve(&self, spec: &SpaceSpec, blocks: &[ListedBlock]) -> Vec<PulledBlock> {
         let now_ms = self.shared.clock.monotonic_ms();
-        let mut by_write: BTreeMap<(u32, u64), Vec<PutKey>> = BTreeMap::new();
+        let mut by_write: BTreeMap<(u32, u64), Vec<&ListedBlock>> = BTreeMap::new();
         for block in blocks {
             let write = (block.write_id, age_ms(spec, block));
-            by_write.entry(write).or_default().push(PutKey {
-                id: block.id,
-                position: block.position,
-            });
+            by_write.entry(write).or_default().push(block);
         }
         let mut pulled = Vec::with_capacity(blocks.len());
         let mut reservations = Vec::new();
-        for ((write_id, age_ms), keys) in by_write {
+        for ((write_id, age_ms), blocks) in by_write {
+            let key = |block: &&ListedBlock| PutKey {
+                id: block.id,
+                position: block.position,
+            };
+            let keys: Vec<PutKey> = blocks.iter().map(key).collect();
             let engine = &self.shared.engine;
             engine.reserve_copies(spec, &keys, write_id, age_ms, now_ms, &mut reservations);
-            for (key, reservation) in keys.iter().zip(reservations.drain(..)) {
+            for (block, reservation) in blocks.iter().zip(reservations.drain(..)) {
                 if let Reservation::Write(slot) = reservation {
                     let wanted = WantedBlock {
                         key: pulled.len() as u32,
-                        id: key.id,
-                        slot,
+                        id: block.id,
+                        slot: slot.idle_for(block.idle_ms),
                     };
                     pulled.push(PulledBlock { wanted, write_id });
                 }

@@ -1,0 +1,235 @@
+//! Estimates one tenant's reuse distances in constant memory, by the SHARDS method (Waldspurger and
+//! others, FAST 2015).
+//!
+//! A block is sampled if the hash of its id is below a threshold. The reuse distance of a reference
+//! is the bytes of the distinct blocks that were used since that block's last use, and an LRU cache
+//! has a hit exactly if it is at least that large. Distances among sampled blocks, divided by the
+//! sampling rate, estimate those among all.
+
+use std::collections::BTreeMap;
+
+use foldhash::HashMap;
+use holdfast_wire::BlockId;
+
+/// A block's space and id.
+pub(super) type Key = (u32, BlockId);
+
+/// The most sampled blocks of one tenant.
+pub(super) const SAMPLES_MAX: usize = 8192;
+/// Hashes are below this number.
+const HASHES: u64 = 1 << 32;
+/// The histogram of distances has this many buckets for each doubling, from 1 MiB on.
+const BUCKETS_PER_DOUBLING: f64 = 8.0;
+const DISTANCE_BYTES_MIN: f64 = (1 << 20) as f64;
+
+/// What a node has estimated for one tenant since it started. Those of several nodes can be added.
+#[derive(Debug, Clone, Default)]
+pub struct TenantReuse {
+    /// The blocks that were read or stored, of which this node is the first owner.
+    pub references: u64,
+    /// The sample's estimate of the same.
+    pub sampled: f64,
+    /// References by the upper bound of their reuse distance, in bytes of the whole cluster.
+    pub reuses: BTreeMap<u64, f64>,
+    /// The largest distance that is tracked.
+    pub horizon_bytes: u64,
+    /// Blocks that have left the node, by the upper bound of the seconds since their last use.
+    pub eviction_ages: BTreeMap<u64, f64>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Sample {
+    /// The index of its last use in the log.
+    time: usize,
+    bytes: u64,
+    used_ms: u64,
+    /// Whether the node still held it at the last look.
+    is_stored: bool,
+}
+
+/// The bounds of a sampler, which change with the node's tenants, quotas and groups.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Bounds {
+    pub(super) samples_max: usize,
+    /// The distance beyond which samples are forgotten, in bytes on this node.
+    pub(super) horizon_bytes: f64,
+}
+
+#[derive(Debug)]
+pub(super) struct ReuseSampler {
+    threshold: u64,
+    bounds: Bounds,
+    samples: HashMap<Key, Sample>,
+    /// The sampled uses in order. An entry is outdated once its block has been used again.
+    log: Vec<Key>,
+    /// A Fenwick tree over the log, with each sample's bytes at its last use.
+    sums: Vec<u64>,
+    pub(super) estimates: TenantReuse,
+}
+
+impl Default for ReuseSampler {
+    fn default() -> Self {
+        Self {
+            threshold: HASHES,
+            bounds: Bounds {
+                samples_max: SAMPLES_MAX,
+                horizon_bytes: f64::INFINITY,
+            },
+            samples: HashMap::default(),
+            log: Vec::new(),
+            sums: Vec::new(),
+            estimates: TenantReuse::default(),
+        }
+    }
+}
+
+impl ReuseSampler {
+    /// Counts a block that was read or stored. `scale` is the cluster's groups divided by those that
+    /// this node samples.
+    pub(super) fn reference(&mut self, key: Key, bytes: u64, scale: f64, now_ms: u64) {
+        self.estimates.references += 1;
+        if hash_of(&key) >= self.threshold {
+            return;
+        }
+        let weight = self.weight();
+        self.estimates.sampled += weight;
+        if let Some(sample) = self.samples.get(&key) {
+            let between = self.bytes_before(self.log.len()) - self.bytes_before(sample.time + 1);
+            let distance = between as f64 * weight * scale + bytes as f64;
+            *self
+                .estimates
+                .reuses
+                .entry(bucket_of(distance))
+                .or_default() += weight;
+        }
+        self.record(key, bytes, now_ms);
+    }
+
+    /// Records a use that is no reference, such as a touch.
+    pub(super) fn touch(&mut self, key: Key, bytes: u64, now_ms: u64) {
+        if hash_of(&key) < self.threshold {
+            self.record(key, bytes, now_ms);
+        }
+    }
+
+    /// Forgets a block, which no cache of any size would hold.
+    pub(super) fn forget(&mut self, key: &Key) {
+        if let Some(sample) = self.samples.remove(key) {
+            self.add(sample.time, sample.bytes.wrapping_neg());
+        }
+    }
+
+    /// Applies new bounds, and forgets the blocks that `keep` rejects.
+    pub(super) fn restrict(&mut self, bounds: Bounds, keep: impl Fn(&Key) -> bool) {
+        let before = self.samples.len();
+        self.bounds = bounds;
+        self.samples.retain(|key, _| keep(key));
+        if self.samples.len() < before || before > bounds.samples_max {
+            self.compact();
+        }
+    }
+
+    /// Returns the stored samples in one of `parts` parts that were last used before `before_ms`.
+    pub(super) fn stored(&self, (part, parts): (u64, u64), before_ms: u64) -> Vec<Key> {
+        let is_due = |(key, sample): &(&Key, &Sample)| {
+            sample.is_stored && sample.used_ms < before_ms && hash_of(key) % parts == part
+        };
+        self.samples.iter().filter(is_due).map(|it| *it.0).collect()
+    }
+
+    /// Counts the age of a sampled block that has left the node, unless it was used again since.
+    pub(super) fn note_evicted(&mut self, key: &Key, before_ms: u64, now_ms: u64) {
+        let weight = self.weight();
+        let sample = self.samples.get_mut(key);
+        if let Some(sample) = sample.filter(|it| it.is_stored && it.used_ms < before_ms) {
+            sample.is_stored = false;
+            let age_s = (now_ms - sample.used_ms).div_ceil(1000).next_power_of_two();
+            *self.estimates.eviction_ages.entry(age_s).or_default() += weight;
+        }
+    }
+
+    /// The number of blocks that one sample stands for.
+    fn weight(&self) -> f64 {
+        HASHES as f64 / self.threshold as f64
+    }
+
+    fn record(&mut self, key: Key, bytes: u64, used_ms: u64) {
+        self.forget(&key);
+        if self.log.len() == self.sums.len() || self.samples.len() >= self.bounds.samples_max {
+            self.compact();
+        }
+        if hash_of(&key) < self.threshold {
+            let sample = Sample {
+                time: 0,
+                bytes,
+                used_ms,
+                is_stored: true,
+            };
+            self.append(key, sample);
+        }
+    }
+
+    fn append(&mut self, key: Key, sample: Sample) {
+        let time = self.log.len();
+        self.log.push(key);
+        self.add(time, sample.bytes);
+        self.samples.insert(key, Sample { time, ..sample });
+    }
+
+    /// Rewrites the log without outdated entries and samples beyond the horizon. It lowers the
+    /// threshold until an eighth of the samples is free.
+    fn compact(&mut self) {
+        let mut kept: Vec<(Key, Sample)> = Vec::with_capacity(self.samples.len());
+        let (mut bytes, bytes_max) = (0.0, self.bounds.horizon_bytes / self.weight());
+        for key in self.log.drain(..).rev() {
+            if let Some(sample) = self.samples.remove(&key).filter(|_| bytes < bytes_max) {
+                bytes += sample.bytes as f64;
+                kept.push((key, sample));
+            }
+        }
+        let room = self.bounds.samples_max - self.bounds.samples_max / 8;
+        while kept.len() > room && self.threshold > 1 {
+            self.threshold -= self.threshold.div_ceil(16);
+            kept.retain(|(key, _)| hash_of(key) < self.threshold);
+        }
+        // A caller chooses its ids, and can give them all the lowest hash.
+        kept.truncate(room);
+        self.sums = vec![0; 2 * kept.len() + 64];
+        self.log = Vec::with_capacity(self.sums.len());
+        self.samples.shrink_to(self.bounds.samples_max);
+        for (key, sample) in kept.into_iter().rev() {
+            self.append(key, sample);
+        }
+    }
+
+    fn add(&mut self, mut time: usize, bytes: u64) {
+        while let Some(sum) = self.sums.get_mut(time) {
+            *sum = sum.wrapping_add(bytes);
+            time |= time + 1;
+        }
+    }
+
+    /// Returns the bytes of the samples whose last use is before `time`.
+    fn bytes_before(&self, mut time: usize) -> u64 {
+        let mut bytes = 0;
+        while time > 0 {
+            bytes += self.sums[time - 1];
+            time &= time - 1;
+        }
+        bytes
+    }
+}
+
+/// Ids are hashes already, and their first eight bytes choose the placement group.
+fn hash_of(key: &Key) -> u64 {
+    u64::from(u32::from_le_bytes([
+        key.1[12], key.1[13], key.1[14], key.1[15],
+    ]))
+}
+
+/// Returns the upper bound of the bucket that holds a distance.
+fn bucket_of(distance_bytes: f64) -> u64 {
+    let doublings = (distance_bytes / DISTANCE_BYTES_MIN).log2().max(0.0);
+    let bucket = (doublings * BUCKETS_PER_DOUBLING).ceil();
+    (DISTANCE_BYTES_MIN * (bucket / BUCKETS_PER_DOUBLING).exp2()) as u64
+}
