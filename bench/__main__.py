@@ -14,6 +14,7 @@ from bench import (
     encryption,
     flash,
     gpu_gather,
+    idle_clients,
     index_size,
     latency,
     lookups,
@@ -26,7 +27,7 @@ from bench import (
     tls,
 )
 from bench.bed import MIB
-from bench.eviction import hit_rates
+from bench.eviction import curve_error, hit_rates, usable_hits
 from bench.figure import Figure
 from bench.pairs import PAIRS
 from bench.report import machine, print_table, write_json
@@ -43,6 +44,7 @@ def suites(quick: bool, plots: Path) -> dict[str, Callable[[], list[Figure]]]:
         "tcp": lambda: tcp_throughput.measure(pairs, 6 * GIB // share),
         "latency": lambda: latency.measure(pairs, 2_500),
         "lookups": lambda: lookups.measure(pairs, 32_000 // share),
+        "idle-clients": lambda: idle_clients.measure(pairs),
         "shm": lambda: shared_memory.measure(pairs, 20 * GIB // share),
         "encoding": lambda: encoding.measure(pairs),
         "flash": lambda: flash.measure(pairs, 2 * GIB // (4 if quick else 1)),
@@ -53,6 +55,8 @@ def suites(quick: bool, plots: Path) -> dict[str, Callable[[], list[Figure]]]:
         "rebuild": lambda: rebuild.measure(pairs, GIB, 300 // share),
         "index": lambda: index_size.measure(10_000_000 // share),
         "eviction": lambda: hit_rates.measure(plots),
+        "prefixes": usable_hits.measure,
+        "curve": curve_error.measure,
         "metadata": lambda: metadata.measure(pairs, 2.0),
     }
     if gpu_gather.is_possible():

@@ -13,3 +13,9 @@ def cpu_seconds(pid: int | None = None) -> float:
     stat = Path(f"/proc/{pid or 'self'}/stat").read_text(encoding="ascii")
     fields = stat.rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) * _TICK_S
+
+
+def resident_kib(pid: int) -> int:
+    """Returns the resident memory of a process."""
+    pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
+    return pages * os.sysconf("SC_PAGESIZE") >> 10

@@ -19,7 +19,7 @@ import uvloop
 from google.protobuf.message import Message
 
 import holdfast
-from bench.cpu import cpu_seconds
+from bench.cpu import cpu_seconds, resident_kib
 from holdfast._meta.admin import AdminClient
 from holdfast.local_cluster.directory import write_private
 from holdfast.local_cluster.layout import free_ports
@@ -42,28 +42,43 @@ _SAMPLE_S = 20
 _TIMEOUT_S = 900
 
 
-class _Caller:
+class Caller:
+    """One connection of the framed protocol."""
+
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader, self._writer = reader, writer
         self._parser = frames.FrameParser()
 
     @classmethod
-    async def connect(cls, address: str) -> _Caller:
+    async def connect(cls, address: str) -> Caller:
         reader, writer = await asyncio.open_connection(*split_address(address))
         writer.write(frames.PLAIN_PREFACE)
-        await reader.readexactly(frames.PREFACE_BYTES)
+        try:
+            await reader.readexactly(frames.PREFACE_BYTES)
+        except BaseException:
+            writer.close()
+            raise
         return cls(reader, writer)
 
-    async def call(self, method: str, request: Message, headers: Mapping[str, str]) -> bytes:
+    def close(self) -> None:
+        self._writer.close()
+
+    async def call(
+        self,
+        method: str,
+        request: Message,
+        headers: Mapping[str, str],
+        timeout_s: float = _TIMEOUT_S,
+    ) -> bytes:
         """Returns the response, or the first one of a stream."""
-        call = frames.call_frame(f"/holdfast.v1.{method}", request.SerializeToString(), _TIMEOUT_S)
+        call = frames.call_frame(f"/holdfast.v1.{method}", request.SerializeToString(), timeout_s)
         self._writer.write(frames.headers_frame(headers) + call)
         return await self.next()
 
     async def next(self) -> bytes:
         while (taken := self._parser.take()) is None:
             if not (data := await self._reader.read(1 << 20)):
-                raise RuntimeError("the metadata node has closed a connection")
+                raise ConnectionError("the metadata node has closed a connection")
             self._parser.feed(data)
         if taken[0] is frames.Kind.ERROR:
             raise frames.parse_error(taken[1])
@@ -122,7 +137,7 @@ def _is_placed(admin: AdminClient) -> bool:
 
 async def _node(address: str, secret: Secret, number: int) -> AsyncIterator[int]:
     """Joins, and yields its id then and after each heartbeat. Nobody connects to it."""
-    caller, signed = await _Caller.connect(address), _signed(secret)
+    caller, signed = await Caller.connect(address), _signed(secret)
     join = meta.JoinRequest(incarnation=1, tcp_address=f"127.1.{number >> 8}.{number & 255}:1")
     join.host, join.rack, join.weight = f"host-{number}", f"rack-{number % 25}", 1
     joined = meta.JoinReply.FromString(await caller.call("Membership/Join", join, signed))
@@ -140,7 +155,7 @@ async def _drain(life: AsyncIterator[int]) -> None:
 
 
 async def _watch(address: str, secret: Secret, node_id: int) -> None:
-    caller = await _Caller.connect(address)
+    caller = await Caller.connect(address)
     request = meta.WatchNodeRequest(id=node_id, accepts_deltas=True)
     await caller.call("Membership/WatchNode", request, _signed(secret))
     while True:
@@ -164,23 +179,23 @@ async def _run_followers(
 ) -> dict[str, float]:
     pid = local.members[0].pid
     headers = {"holdfast-tenant": local.tenant, "holdfast-key": local.key}
-    first, named = await _Caller.connect(local.address), ns.VolumeRequest(name=volume.name)
+    first, named = await Caller.connect(local.address), ns.VolumeRequest(name=volume.name)
     info = ns.VolumeRecord.FromString(await first.call("Namespace/DescribeVolume", named, headers))
     request = ns.ReadBatch(wait_ms=30_000)
     request.operations.add(kind=ns.ReadOperation.CHANGES, volume=info.id, position=info.position)
 
-    async def follow(caller: _Caller) -> None:
+    async def follow(caller: Caller) -> None:
         reply = ns.BatchResults(results=[ns.OperationResult()])
         while not reply.results[0].changes:
             reply.ParseFromString(await caller.call("Namespace/Read", request, headers))
 
-    before_kib = _resident_kib(pid)
+    before_kib = resident_kib(pid)
     async with asyncio.timeout(_TIMEOUT_S), asyncio.TaskGroup() as group:
         for _ in range(count):
-            group.create_task(follow(await _Caller.connect(local.address)))
+            group.create_task(follow(await Caller.connect(local.address)))
         await asyncio.sleep(5)
         cores = await _cores_used(pid, 30)
-        kib, began_s = (_resident_kib(pid) - before_kib) / count, time.monotonic()
+        kib, began_s = (resident_kib(pid) - before_kib) / count, time.monotonic()
         await asyncio.to_thread(volume.put, "news", b"")
     return {
         "connections": count,
@@ -194,8 +209,3 @@ async def _cores_used(pid: int, seconds: float = _SAMPLE_S) -> float:
     before_s = cpu_seconds(pid)
     await asyncio.sleep(seconds)
     return (cpu_seconds(pid) - before_s) / seconds
-
-
-def _resident_kib(pid: int) -> int:
-    pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-    return pages * os.sysconf("SC_PAGESIZE") >> 10

@@ -54,7 +54,7 @@ _DENIED_S = 60.0
 """Stands for the life of a ticket that was denied, so that it is asked for again."""
 _REFUSED = "refused"
 """Reason that stands for a space or ticket that is no longer what this client thinks."""
-_UNREACHABLE = "unreachable"
+_NODE_DOWN = "node_down"
 
 
 @dataclass(frozen=True, slots=True)
@@ -302,7 +302,7 @@ class Session:
                 self.watch.refresh_map()
         if _REFUSED in reasons:
             self.watch.refresh_tickets()
-        if _UNREACHABLE in reasons:
+        if _NODE_DOWN in reasons:
             self.limit_warning.check()
 
     def close(self, deadline_s: float) -> None:

@@ -81,7 +81,6 @@ def serving_limits(
         )
     reactors = serving.reactors or default_reactors(usable_cores())
     pairs = min(connections, spare_bytes // 2 // _PAIR_BYTES, _NODE_PAIRS_MAX)
-    pairs = min(pairs, 4096 * reactors)
     pairs_max = config.rdma.pairs_max or max(_REACTOR_PAIRS_MIN, pairs // reactors)
     return ServingLimits(reactors, connections, pairs_max)
 
