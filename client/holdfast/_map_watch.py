@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import os
 import time
 import weakref
@@ -28,6 +29,7 @@ from holdfast_kvstore.metadata.calls import Watch
 from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.backoff import Backoff
+from holdfast_kvstore.runtime.randomness import RANDOM
 from holdfast_native import Client, NativeError
 from holdfast_proto import meta_pb2 as pb
 
@@ -37,14 +39,18 @@ WATCH_S_MAX = 20.0
 RECONNECT_S = 0.25
 """Time spent on reconnecting to a member at which a watch could not begin."""
 RENEW_AT = 0.5
-"""Share of a ticket's life after which it is renewed."""
-REFRESH_S_MIN = 0.1
-"""Shortest time from one look at the map that calls asked for to the next."""
-RENEW_EARLY_S_MIN = 1.0
-"""The same for tickets: a full tenant's puts are refused, too, and must not flood the leader."""
+"""Share of a ticket's life after which it is renewed at the latest."""
+SPREAD = 0.8
+"""Watches and renewals take from this share of their time to all of it, so that clients which have
+started together drift apart."""
+RETRY = Backoff(1.0, 2.0, jitter=0.9)
+"""After a failed watch. When a member fails, all its clients turn to the same next one."""
+_MAP_REFRESHES = Backoff(2.0, 16.0, jitter=0.5)
+"""Before a watch is restarted because it has not brought a map that a data node has."""
+_TICKET_REFRESHES = Backoff(1.0, 60.0, jitter=0.5)
+"""Between renewals that refusals ask for: a full tenant's puts are refused too, at every client."""
 _SETTLE_S = 3.0
 """For how long after a late renewal a refusal may still be that of the old ticket."""
-_BACKOFF = Backoff(0.1, 2.0)
 _running: set[MapWatch] = set()
 """Every watch whose thread has not ended, for the interpreter's exit."""
 
@@ -74,8 +80,26 @@ class _Renewal:
     """When the ticket expires."""
 
     @classmethod
-    def of(cls, binding: SpaceBinding | None, life_s: float) -> _Renewal:
-        return cls(binding, _now_s() + RENEW_AT * life_s, _now_s() + life_s)
+    def of(cls, binding: SpaceBinding | None, life_s: float, renew_at: float) -> _Renewal:
+        return cls(binding, _now_s() + renew_at * life_s, _now_s() + life_s)
+
+
+class _Throttle:
+    """Grants repeated requests with growing pauses between them."""
+
+    def __init__(self, backoff: Backoff) -> None:
+        self._backoff = backoff
+        self._pauses = backoff.pauses()
+        self._asked_s = self._due_s = -math.inf
+
+    def grants(self) -> bool:
+        now_s = _now_s()
+        if now_s - self._asked_s > self._backoff.longest_s:
+            self._pauses = self._backoff.pauses()
+        self._asked_s = now_s
+        if is_due := now_s >= self._due_s:
+            self._due_s = now_s + next(self._pauses)
+        return is_due
 
 
 class MapWatch:
@@ -94,12 +118,15 @@ class MapWatch:
         self._limit_warning = session.limit_warning
         self._process = os.getpid()
         self._changed = Condition()
-        self._renewals = [_Renewal.of(None, tenant_life_s)]
+        self._renew_at = RENEW_AT * RANDOM.uniform(SPREAD, 1)
+        self._renewals = [_Renewal.of(None, tenant_life_s, self._renew_at)]
         self._lapse_ended_s = -_SETTLE_S
         self._watch: Watch[pb.MapReply] | None = None
         self._interrupts = 0
         self._accepts_deltas = True
-        self._refreshed_s = {"map": 0.0, "tickets": 0.0}
+        self._stale_epoch: int | None = None
+        self._map_refreshes = _Throttle(_MAP_REFRESHES)
+        self._ticket_refreshes = _Throttle(_TICKET_REFRESHES)
         self._stopping = False
         self._abandoned = False
         self._thread = Thread(target=self._run, name="holdfast-map", daemon=True)
@@ -130,7 +157,7 @@ class MapWatch:
 
     def keep_ticket(self, binding: SpaceBinding, life_s: float) -> None:
         """Renews the ticket of a space from now on."""
-        renewal = _Renewal.of(binding, life_s)
+        renewal = _Renewal.of(binding, life_s, self._renew_at)
         with self._changed:
             self._renewals = [r for r in self._renewals if r.binding is not binding]
             self._renewals.append(renewal)
@@ -146,13 +173,24 @@ class MapWatch:
             return is_recent or any(renewal.end_s <= now_s for renewal in self._renewals)
 
     def refresh_map(self) -> None:
-        """Asks for the map at once: a data node has a newer one."""
-        if self._may_refresh("map", REFRESH_S_MIN):
+        """Notes that a data node has a newer map, and restarts the watch if that lasts.
+
+        After every change, all busy clients see this for a moment. A restart takes a new
+        connection, and would only delay the map that is on its way.
+        """
+        epoch = self._native.epoch
+        with self._changed:
+            if is_news := epoch != self._stale_epoch:
+                self._stale_epoch, self._map_refreshes = epoch, _Throttle(_MAP_REFRESHES)
+            is_overdue = self._map_refreshes.grants() and not is_news
+        if is_overdue:
             self._interrupt()
 
     def refresh_tickets(self) -> None:
         """Renews every ticket soon: a data node refused something."""
-        if self._may_refresh("tickets", RENEW_EARLY_S_MIN):
+        with self._changed:
+            is_granted = self._ticket_refreshes.grants()
+        if is_granted:
             self.renew_tickets()
 
     def renew_tickets(self) -> None:
@@ -162,14 +200,6 @@ class MapWatch:
             for renewal in self._renewals:
                 renewal.due_s = now_s
         self._interrupt()
-
-    def _may_refresh(self, what: str, pause_s: float) -> bool:
-        now_s = _now_s()
-        with self._changed:
-            if now_s - self._refreshed_s[what] < pause_s:
-                return False
-            self._refreshed_s[what] = now_s
-            return True
 
     def _interrupt(self) -> None:
         with self._changed:
@@ -194,13 +224,13 @@ class MapWatch:
         self._completions.close()
 
     def _follow_until_stopped(self) -> None:
-        pauses = _BACKOFF.pauses()
+        pauses = RETRY.pauses()
         while self._is_running():
             try:
                 self._limit_warning.check()  # A replica may have hidden a refusal from the calls.
                 self._renew_due()
                 self._follow()
-                pauses = _BACKOFF.pauses()
+                pauses = RETRY.pauses()
             except HoldfastError as error:
                 if not self._is_running():
                     return
@@ -211,7 +241,7 @@ class MapWatch:
                     return  # what the session is made of goes away beneath this thread
                 # A fault here must not end the thread: without it tickets run out in silence.
                 _LOG.exception("unexpected error while watching the cluster map, will retry")
-                self._pause(_BACKOFF.longest_s)
+                self._pause(RETRY.longest_s)
 
     def _is_running(self) -> bool:
         return not self._stopping
@@ -237,14 +267,14 @@ class MapWatch:
                     raise
                 # Tickets outlive this pause; the map is followed meanwhile.
                 _LOG.info("failed to renew a ticket, will retry: %s", error)
-                renewal.due_s = _now_s() + _BACKOFF.longest_s
+                renewal.due_s = _now_s() + RETRY.longest_s
             else:
                 with self._changed:
                     if renewal.end_s <= _now_s():
                         self._lapse_ended_s = _now_s()
                     renewal.end_s = _now_s() + life_s
                     if renewal.due_s == asked_s:  # else it was asked for again meanwhile
-                        renewal.due_s = _now_s() + RENEW_AT * life_s
+                        renewal.due_s = _now_s() + self._renew_at * life_s
 
     def _forget(self, gone: _Renewal, error: NotFound) -> None:
         with self._changed:
@@ -254,7 +284,7 @@ class MapWatch:
             ]
         if gone.binding is None:
             _LOG.info("failed to renew the tenant ticket, will retry: %s", error)
-            gone.due_s = _now_s() + _BACKOFF.longest_s
+            gone.due_s = _now_s() + RETRY.longest_s
 
     def _renew(self, binding: SpaceBinding | None) -> float:
         session = self._live()
@@ -280,7 +310,8 @@ class MapWatch:
         known, epoch = self._live().last_map, self._native.epoch
         accepts_deltas = self._accepts_deltas and known.epoch == epoch
         request = pb.MapRequest(known_epoch=epoch, accepts_deltas=accepts_deltas)
-        watch = metadata.stream(WATCH_MAP, request, min(WATCH_S_MAX, max(0.05, next_s)))
+        life_s = min(WATCH_S_MAX * RANDOM.uniform(SPREAD, 1), max(0.05, next_s))
+        watch = metadata.stream(WATCH_MAP, request, life_s)
         with self._changed:
             self._watch = watch
             interrupted = interrupts != self._interrupts

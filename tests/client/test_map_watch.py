@@ -111,6 +111,46 @@ def test_looking_for_a_map_does_not_keep_tickets_from_their_renewal(
     wait_for("the tenant's renewal", lambda: rig.tenant_renewals == 1, 120)
 
 
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    made = SimpleNamespace(now_s=0.0)
+    monkeypatch.setattr("holdfast._map_watch._now_s", lambda: made.now_s)
+    return made
+
+
+def test_a_watch_is_restarted_only_if_the_newer_map_stays_away(
+    clock: SimpleNamespace, rig: Rig, request: pytest.FixtureRequest
+) -> None:
+    calls: list[Silence] = []
+
+    def stream(*_: object) -> GrpcWatch[pb.MapReply]:
+        calls.append(Silence())
+        return GrpcWatch("host:1", calls[-1])
+
+    rig.metadata.stream = stream
+    watch = request.getfixturevalue("watch")
+    wait_for("the watch", lambda: calls, 120)
+    for rig.native.epoch, clock.now_s in [(1, 0.0), (1, 0.9), (2, 5.0), (2, 5.9)]:
+        watch.refresh_map()
+    assert not calls[0]._ended.is_set()
+    clock.now_s = 7.0
+    watch.refresh_map()
+    wait_for("the next watch", lambda: len(calls) == 2, 20)
+
+
+def test_refusals_that_last_renew_tickets_ever_more_rarely(
+    clock: SimpleNamespace, rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    session: Any = rig
+    watch, renewed_s = MapWatch(session, LONG_S), []
+    monkeypatch.setattr(watch, "renew_tickets", lambda: renewed_s.append(clock.now_s))
+    for clock.now_s in [*range(600), 700, 701]:
+        watch.refresh_tickets()
+    assert renewed_s[:2] == [0, 1]
+    assert 15 <= len(renewed_s) <= 28
+    assert renewed_s[-2:] == [700, 701], "after a quiet minute, the pauses start over"
+
+
 def test_a_deleted_space_is_not_renewed_again(rig: Rig, watch: MapWatch) -> None:
     def deleted(binding: SpaceBinding) -> None:
         raise holdfast.NotFound("deleted")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -15,6 +16,8 @@ from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
 
 _BACKDATED_S = 5  # a data node's clock may lag a little
+_SIGNED_KEPT = 256
+"""Clients that ask in the same second get equal tickets, and signing is half of such a call."""
 ACCESS_KEY_TICKET_LIFE_S = 60
 """Bounds the time for which a revoked access key can still reach data nodes."""
 NEWEST_SIGNS_AFTER_S = TIMES.credential_skew_s + 30
@@ -33,6 +36,7 @@ class TicketIssuer:
         self._clock = clock
         self._life_s = life_s
         self._keys: dict[bytes, Ed25519PrivateKey] = {}
+        self._signed = lru_cache(_SIGNED_KEPT)(self._sign)
 
     @property
     def key_pause_s(self) -> int:
@@ -122,12 +126,15 @@ class TicketIssuer:
             needs_write_keys=needs_write_keys,
             **numbers,
         )
-        signing_key = _signing_key(cluster, now_ms)
+        signed = self._signed(_signing_key(cluster, now_ms), ticket)
+        return meta.Ticket(bytes=signed, lifetime_ms=life_s * 1000)
+
+    def _sign(self, signing_key: bytes, ticket: Ticket) -> bytes:
         key = self._keys.get(signing_key)
         if key is None:
             key = Ed25519PrivateKey.from_private_bytes(signing_key)
             self._keys = {signing_key: key}
-        return meta.Ticket(bytes=mint(key, ticket), lifetime_ms=life_s * 1000)
+        return mint(key, ticket)
 
 
 def _signing_key(cluster: records.ClusterRecord, now_ms: int) -> bytes:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterable, Set
 
 from holdfast_kvstore.errors import Busy, Unavailable
@@ -13,6 +13,50 @@ Partition = tuple[int, int]
 """The id of a topic, and the number of one of its partitions; or a volume's id and CHANGE_LOG."""
 _WAITING_MAX = 20_000
 """Of one tenant."""
+_WAKES_PER_TURN_MAX = 64
+"""A watcher takes 0.1 ms. Thousands in one turn of the loop would outlast an election timeout."""
+
+
+class _PacedWaiters:
+    """Tasks that are woken in order, a few in each turn of the event loop."""
+
+    def __init__(self) -> None:
+        self._parked: dict[asyncio.Future[None], None] = {}
+        self._due: deque[asyncio.Future[None]] = deque()
+        """While it is not empty, `_release` is scheduled."""
+
+    async def wait(self) -> None:
+        """Waits for `wake`, and then for the caller's turn."""
+        future = asyncio.get_running_loop().create_future()
+        self._parked[future] = None
+        try:
+            await future
+        finally:
+            self._parked.pop(future, None)
+
+    async def turn(self) -> None:
+        """Waits for the caller's turn."""
+        future = asyncio.get_running_loop().create_future()
+        self._queue([future])
+        await future
+
+    def wake(self) -> None:
+        """Queues all that wait."""
+        parked, self._parked = self._parked, {}
+        self._queue(parked)
+
+    def _queue(self, futures: Iterable[asyncio.Future[None]]) -> None:
+        is_scheduled = bool(self._due)
+        self._due.extend(futures)
+        if self._due and not is_scheduled:
+            asyncio.get_running_loop().call_soon(self._release)
+
+    def _release(self) -> None:
+        for _ in range(min(len(self._due), _WAKES_PER_TURN_MAX)):
+            if not (future := self._due.popleft()).cancelled():
+                future.set_result(None)
+        if self._due:
+            asyncio.get_running_loop().call_soon(self._release)
 
 
 class WatchNotifier:
@@ -23,7 +67,9 @@ class WatchNotifier:
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
-        self._waiting: asyncio.Future[None] | None = None
+        self._of_view = _PacedWaiters()
+        self._of_map = _PacedWaiters()
+        """Apart, so that data nodes do not queue behind clients."""
         self._closed = False
         self._turn: asyncio.Future[None] | None = None
         self.version = 0
@@ -36,8 +82,10 @@ class WatchNotifier:
         with self._machine.view() as view:
             version, epoch = view.counters().view_version, view.epoch()
         if (version, epoch) != (self.version, self.epoch):
-            self.version, self.epoch = version, epoch
-            self._wake()
+            self._of_view.wake()
+        if epoch != self.epoch:
+            self._of_map.wake()
+        self.version, self.epoch = version, epoch
 
     def end_turn(self) -> None:
         """The Raft host may have applied entries of any kind."""
@@ -54,20 +102,24 @@ class WatchNotifier:
     def close(self) -> None:
         """Ends every watch."""
         self._closed = True
-        self._wake()
-
-    def _wake(self) -> None:
-        if self._waiting is not None:
-            waiting, self._waiting = self._waiting, None
-            waiting.set_result(None)
+        self._of_view.wake()
+        self._of_map.wake()
 
     async def changed(self) -> None:
         """Waits for the next change. Raises Unavailable when the member stops."""
+        await self._wait(self._of_view)
+
+    async def map_changed(self) -> None:
+        """As `changed`, but only for a change of the cluster map."""
+        await self._wait(self._of_map)
+
+    async def client_turn(self) -> None:
+        """Queues a client's new watch behind those that are being told of a change."""
+        await self._of_map.turn()
+
+    async def _wait(self, waiters: _PacedWaiters) -> None:
         if not self._closed:
-            if self._waiting is None:
-                self._waiting = asyncio.get_running_loop().create_future()
-            # Shielded: one watcher that goes away must not cancel the others.
-            await asyncio.shield(self._waiting)
+            await waiters.wait()
         if self._closed:
             raise Unavailable("this metadata member is shutting down: watch another one")
 

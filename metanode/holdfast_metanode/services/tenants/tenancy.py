@@ -257,6 +257,7 @@ class TenancyService(TenancyServicer):
     ) -> AsyncIterator[meta.MapReply]:
         notifier = self._member.notifier
         await self._member.proposer.read_point()
+        await notifier.client_turn()  # After an election, all watches get their read point at once.
         sent = -1
         while True:
             with self._member.machine.view() as view:
@@ -268,7 +269,7 @@ class TenancyService(TenancyServicer):
                 sent = reply.epoch
                 yield reply
             if notifier.epoch == sent:
-                await notifier.changed()
+                await notifier.map_changed()
             else:
                 notifier.refresh()
 
