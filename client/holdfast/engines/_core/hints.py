@@ -61,7 +61,8 @@ class HintReader:
                 if kind == _PREFETCH:
                     prefetch = True
                 else:
-                    lease = _lease(_field(payload, "lease_id", session), f"{kind}: lease_id")
+                    given = _field(payload, "lease_id", session)
+                    lease = _lease(given, f"{kind}: lease_id, or else the session id,")
                     leases[lease] = _seconds(payload) if kind == _RETAIN else 0
             if not leases and session is not None and session_s:
                 leases[_lease(session, "session_id")] = session_s
