@@ -3,9 +3,9 @@
 The counts of a tenant or a space are one vector. Its layout is part of the protocol:
 
     0 to 3      blocks read, blocks stored, bytes served, bytes read from flash; a space ends here
-    4, 5        references, and their estimate from the sample
-    6 + i       blocks that were evicted up to 2**i seconds after their last use, for i < 32
-    38 + i      references with a reuse distance of up to 2**(20 + i / 8) bytes, for i < 320
+    4 to 6      references, their estimate from the sample, and those that were sampled
+    7 + i       blocks that were evicted up to 2**i seconds after their last use, for i < 32
+    39 + i      references with a reuse distance of up to 2**(20 + i / 8) bytes, for i < 320
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ WINDOW_S = 3600
 _IDLE_S_MAX = 24 * WINDOW_S
 
 TRAFFIC = slice(0, 4)
-REFERENCES, SAMPLED = 4, 5
-AGES = slice(6, 38)
-REUSES = slice(38, 358)
+REFERENCES, SAMPLED, SAMPLES = 4, 5, 6
+AGES = slice(7, 39)
+REUSES = slice(39, 359)
 SPACE_VALUES, TENANT_VALUES = TRAFFIC.stop, REUSES.stop
 AGE_BOUNDS_LOG2 = np.arange(AGES.stop - AGES.start, dtype=np.float64)
 REUSE_BOUNDS_LOG2 = 20 + np.arange(REUSES.stop - REUSES.start) / 8

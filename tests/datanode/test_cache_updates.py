@@ -18,6 +18,7 @@ def stats(thousands, tenants=(TENANT,), **changes):
     reuse = {
         "references": 1000 * thousands,
         "sampled": 1000.0 * thousands,
+        "samples": 500 * thousands,
         "reuses": {GIB: 200.0 * thousands, round(GIB * 2 ** (12 / 8)): 300.0 * thousands},
         "horizon_bytes": 8 * GIB,
         "eviction_ages": {16: 10.0 * thousands, 64: 30.0 * thousands},
@@ -90,9 +91,9 @@ def test_a_popular_block_in_the_sample_does_not_distort_the_curve(rig):
     assert set(rig.curve().values()) == {0.5}
 
 
-@pytest.mark.parametrize("changes", [{"references": 900}, {"sampled": 0.0, "reuses": {}}])
+@pytest.mark.parametrize("changes", [{"samples": 900}, {"sampled": 0.0, "reuses": {}}])
 def test_too_few_samples_give_no_curve(rig, changes):
-    rig.send(stats(1, **changes) if "references" in changes else stats(10, **changes))
+    rig.send(stats(10, **changes))
     assert rig.report().traffic.HasField("hit_rate") and not rig.curve()
 
 

@@ -7,6 +7,7 @@ from playwright.sync_api import expect
 
 import holdfast
 from holdfast_kvstore.functions import BASELINE_PROPERTY, FUNCTION_PROPERTY, SOURCE_PROPERTY
+from tests.support.client.cache_traffic import loop_over
 from tests.support.gateways.console_browser import chromium, console_page, log_in
 from tests.support.gateways.console_keyboard import follow, press
 from tests.support.gateways.console_user import admin_token
@@ -101,6 +102,31 @@ def test_hostile_names_stay_text_and_fit_a_narrow_window(page, local, cluster):
         expect(page.get_by_role("table")).to_contain_text(MARKUP)
         assert page.evaluate("document.documentElement.scrollWidth") == 360
     assert page.locator("main img").count() == 0
+
+
+def test_the_cache_page_marks_todays_size_and_shows_a_model_as_text(page, local):
+    key = local.admin.create_tenant("engines", 2 << 20).api_key
+    page.set_viewport_size({"width": 360, "height": 740})
+    log_in(page, key)
+    follow(page, "KV cache")
+    expect(page.get_by_text("No KV spaces")).to_be_visible()
+    with holdfast.connect(local.address, tenant="engines", key=key, timeouts=PATIENT) as own:
+        space = own.space("shard", block_bytes=4096, fingerprint=MARKUP, create=True)
+        expect(page.get_by_text("Too few samples")).to_be_visible()
+        loop_over(own, space, 2300, times=3)
+    curve = page.get_by_role("group", name="Hit rate by cache size")
+    expect(curve).to_contain_text("6 MiB, 1\u00d7 today's size")
+    curve.press("ArrowRight")
+    expect(curve).to_contain_text("1.2\u00d7 today's size")
+    expect(page.get_by_role("group", name="Time from last use")).to_be_visible()
+    expect(page.get_by_role("table", name="models")).to_contain_text(MARKUP)
+    assert page.locator("main img").count() == 0
+    assert page.evaluate("document.documentElement.scrollWidth") == 360
+    press(page, "Log out")
+    log_in(page, admin_token(local))
+    follow(page, "KV cache")
+    page.get_by_label("Tenant", exact=True).select_option("engines")
+    expect(curve).to_contain_text("6 MiB, 1\u00d7 today's size")
 
 
 def test_a_snapshot_is_taken_browsed_and_rolled_back_to(page, local, cluster):

@@ -27,6 +27,7 @@ from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
 from holdfast_gateways.runtime.metrics import MetricsEndpoint
 from holdfast_kvstore.functions import FUNCTION_PROPERTY, SOURCE_PROPERTY
 from ops import programs
+from tests.support.client.cache_traffic import loop_over
 from tests.support.client.command_runner import runner
 from tests.support.gateways.storage_client import NO_PROXY, Storage
 from tests.support.monitored_cluster import (
@@ -116,6 +117,21 @@ def test_usage_is_served_by_name(live):
     assert total(META + "tenant_files", tenant="local") == 1
     assert total(META + "tenant_memory_bytes", tenant="idle") == 0
     assert total(META + "usage_omitted") == 0
+
+
+def test_the_hit_rate_curve_is_served_for_tenants_with_traffic(live):
+    with live.local.connect(timeouts=PATIENT) as cluster:
+        loop_over(cluster, cluster.space("loop", block_bytes=4096, create=True), 1000, times=2)
+    total, prefix = scrape(live.meta), META + "tenant_cache_"
+    measured = total(prefix + "hit_ratio", tenant="local")
+    assert measured == pytest.approx(0.5, abs=0.05)
+    for scale in ("0.25", "4"):
+        estimated = total(prefix + "estimated_hit_ratio", tenant="local", scale=scale)
+        assert estimated == pytest.approx(measured, abs=0.05)
+    assert total(META + "space_cache_hit_ratio", space="loop") == pytest.approx(0.5, abs=0.05)
+    assert total(prefix + "served_bytes", tenant="local", tier="memory") > 0
+    assert total(prefix + "size_bytes", tenant="local") > 0
+    assert total(prefix + "hit_ratio", tenant="idle") is None
 
 
 def test_requests_are_counted_by_outcome_and_timed(live):

@@ -32,7 +32,7 @@ def curve_notes(report: pb.CacheReport) -> list[str]:
     )
     notes = [f"The cache of tenant {report.tenant} has {size} today: {basis}."]
     if not traffic.HasField("hit_rate"):
-        return [*notes, "There is no curve, because its cache spaces have had no recent traffic."]
+        return [*notes, "There is no curve, because the data nodes report no recent traffic."]
     blocks = traffic.read_blocks + traffic.stored_blocks
     notes.append(
         f"It read or stored {blocks:,} blocks in about the last {_duration(report.window_s)}, "

@@ -13,7 +13,8 @@ from holdfast_kvstore import cache_counts as layout
 from holdfast_kvstore.cache_counts import Counts, RecentCounts, no_counts
 from holdfast_proto import cache_pb2 as pb
 
-REFERENCES_MIN = 1000
+_SAMPLES_MIN = 1000
+"""Sampled references with which a hit rate has a standard error of about 0.02."""
 _SCALES = 2.0 ** (np.arange(-16, 13) / 4)
 """From a 16th of today's size to 8 times."""
 
@@ -90,7 +91,7 @@ def _traffic(counts: Counts) -> pb.CacheTraffic:
 
 def _curve(counts: Counts, size_bytes: int, horizon_bytes: int) -> list[pb.CurvePoint]:
     references, sampled = counts[layout.REFERENCES], counts[layout.SAMPLED]
-    if references < REFERENCES_MIN or not sampled:
+    if counts[layout.SAMPLES] < _SAMPLES_MIN or not sampled:
         return []
     sizes = size_bytes * _SCALES
     is_known = (sizes >= 2 ** layout.REUSE_BOUNDS_LOG2[0]) & (sizes <= horizon_bytes)
