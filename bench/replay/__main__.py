@@ -10,6 +10,7 @@ from pathlib import Path
 from rich.console import Console
 
 import holdfast
+from bench.replay.curve import curve_lines, final_report
 from bench.replay.faults import Faults
 from bench.replay.fill_watch import FillWatch
 from bench.replay.ledger import Ledger
@@ -20,6 +21,7 @@ from bench.replay.report import failure, introduction, summary
 from bench.replay.trace import Trace, TraceError
 from bench.replay.warm_restart import warm_restart
 from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_proto.cache_pb2 import CacheReport
 
 PIPE_COLUMNS = 88
 """Width of what is not written to a terminal."""
@@ -51,24 +53,28 @@ def main() -> int:
     ledger = Ledger(len(trace.requests), trace.prefix_blocks_possible(), plan.kill)
     console.print(introduction(trace, plan))
     try:
-        _run(trace, plan, ledger, console)
+        report = _run(trace, plan, ledger, console)
         ledger.write(arguments.out)
     except (holdfast.HoldfastError, OSError) as error:
         console.print(failure(error))
         return 1
     console.print("", *summary(plan, ledger), f"All figures are in {arguments.out}.", sep="\n")
+    console.print("", *curve_lines(report), sep="\n")
     return 0 if ledger.good else 1
 
 
-def _run(trace: Trace, plan: Plan, ledger: Ledger, console: Console) -> None:
+def _run(trace: Trace, plan: Plan, ledger: Ledger, console: Console) -> CacheReport:
     with holdfast.local(
         plan.data_nodes, plan.metadata_nodes, plan.arena_mib, flash_mib=plan.flash_mib
     ) as local:
         asyncio.run(_replay(local, trace, plan, ledger, console))
         ledger.finish()
+        with local.connect(timeouts=plan.timeouts) as cluster:
+            report = final_report(cluster)
         if plan.flash_mib:
             console.print("Restarting the whole cluster ...")
             ledger.hit_rate_after_restart = warm_restart(local, trace, plan, ledger)
+    return report
 
 
 def _arguments() -> argparse.Namespace:

@@ -70,6 +70,7 @@ def test_killed_nodes_cost_only_misses_and_by_default_none(
     assert run["requests_in_flight_at_kill"] >= 16
     possible = Trace.load(trace).prefix_blocks_possible()
     assert (f"delivered {possible:,} of {possible:,} possible hits" in printed) == (not options)
+    assert "today, measured" in printed.partition("How much cache is enough")[2]
 
 
 @pytest.mark.full
