@@ -75,8 +75,9 @@ class ServingConfig(_Section):
     """How long a thread busy-polls before it sleeps. This trades CPU time for latency."""
     connections_max: int | None = Field(default=None, ge=1, le=262_144)
     """Maximum connections. By default, what the node's limit of open files and its memory allow,
-    from 1,024 to 65,536. A client opens two (`connections_per_node`). An eighth, at most 1,024, is
-    reserved for other data nodes, and one tenant may use 15/16 of the rest."""
+    from 1,024 to 65,536. A client opens two (`connections_per_node`). An eighth, from 4 to 1,024,
+    is reserved for other data nodes (a quarter if the maximum is below 16), and one tenant may use
+    15/16 of the rest."""
     grant_mib_max: int = Field(default=256, ge=16, le=65_536)
     """Put payload that one connection may have been granted but not yet sent."""
     tenant_mib_in_flight_max: int = Field(default=1024, ge=16, le=1 << 20)

@@ -40,7 +40,7 @@ PAIRS = 40
 """More than the smaller node of the rig has places for."""
 PAIRS_AT_ONCE = 200
 FLOOD = 280
-SHARE = 16
+SHARE = 30
 """Of that node's, those that one tenant may have at a time."""
 MESSAGE_BYTES = 16 << 10
 
@@ -264,8 +264,8 @@ def scenario_rdma_many_pairs(cluster: RigCluster) -> None:
 
 
 def scenario_rdma_hundreds_of_pairs(cluster: RigCluster) -> None:
-    """Two tenants take all there are, half each. They share one completion queue on each side, and
-    none loses a message."""
+    """Two tenants take all there are, the first 15/16 of them. They share one completion queue on
+    each side, and none loses a message."""
     _create_space(cluster, "rdma-hundreds", 4096)
     with contextlib.ExitStack() as stack:
         right, address = _rights(cluster, "rdma-hundreds"), cluster.address_of("data-2")
@@ -278,7 +278,7 @@ def scenario_rdma_hundreds_of_pairs(cluster: RigCluster) -> None:
             ).connect().status == 0:
                 callers.append(caller)
         assert len(callers) >= PAIRS_AT_ONCE
-        assert 2 * sum(it.rights is other for it in callers) >= len(callers) - 4
+        assert abs(sum(it.rights is other for it in callers) - len(callers) / 16) <= 2
         for caller in callers:
             caller.pair.send(frame(PING))
         unanswered = {caller.pair.number for caller in callers}

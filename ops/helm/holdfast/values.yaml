@@ -52,7 +52,8 @@ datanode:
   arenaMiB: 16384
   # With 0, nodes have no flash, and the cluster has no volumes. It cannot be changed.
   flashMiB: 102400
-  # The pod requests this much memory besides its arena.
+  # The pod requests this much memory besides its arena. Under a memory limit, 10,000 clients need
+  # 700 MiB of it, and 21 GiB with RDMA (docs/operations/sizing.md).
   overheadMiB: 1024
   storageClassName: ""
   # How long a node must have been ready before a rollout stops the next one.

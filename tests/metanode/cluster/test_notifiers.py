@@ -21,7 +21,7 @@ async def parked():
     notifier = WatchNotifier(SimpleNamespace(view=lambda: nullcontext(state)))
     clients = [asyncio.create_task(notifier.map_changed()) for _ in range(CLIENTS)]
     node = asyncio.create_task(notifier.changed())
-    await asyncio.sleep(0)
+    await notifier.client_turn()  # By then, the tasks above have begun to wait.
     return state, notifier, clients, node
 
 
