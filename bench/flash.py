@@ -11,7 +11,6 @@ from __future__ import annotations
 import itertools
 import os
 import struct
-import subprocess
 import tempfile
 import time
 from collections import deque
@@ -34,12 +33,12 @@ from bench.batches import (
 )
 from bench.bed import BATCH, MIB, Bed, keys, load_set, source
 from bench.eviction.hit_rates import BLOCKS, read_requests
+from bench.examples import ROOT, run_example
 from bench.figure import Bound, Figure
 from bench.pairs import Pairs, Sample, alternate
 from bench.raw_peer import SEED, raw_peer
 from holdfast_native import RawProbe
 
-ROOT = Path(__file__).resolve().parents[1]
 TIMEOUT_S = 900
 ARENA_MIB = 512
 TB_PER_TIB = 2**40 / 1e12
@@ -116,7 +115,7 @@ def _plain(path: Path, what: str, parts: int, nbytes: int) -> Callable[[int], fl
 
     def seconds(sync_mib: int) -> float:
         numbers = (next(firsts), count, IN_FLIGHT * BATCH, sync_mib)
-        taken = float(_example("raw_disk", what, str(path), *map(str, numbers)))
+        taken = float(run_example("flash", "raw_disk", what, str(path), *map(str, numbers)))
         # The next sample must not pay for what this one left in the drive's cache.
         _sync(path)
         return taken
@@ -254,7 +253,7 @@ def _written_bytes(process: int) -> int:
 def _restart() -> Figure:
     """Seconds to open a store, as the slope between two sizes, so that other costs drop out."""
     with tempfile.TemporaryDirectory(dir=ROOT / "build") as folder:
-        text = _example("restart_time", folder)
+        text = run_example("flash", "restart_time", folder)
     slopes = [line.split() for line in text.splitlines() if "slope" in line]
     per_tb = float(slopes[0][2]) / TB_PER_TIB
     beside = {"a million records": f"{slopes[0][4]} s", "of 64 KiB": f"{slopes[1][4]} s"}
@@ -267,19 +266,10 @@ def _amplification() -> list[Figure]:
         for request in read_requests(BLOCKS):
             trace.write(f'{{"hash_ids": [{", ".join(map(str, request))}]}}\n')
         trace.flush()
-        last = _example("replay_flash", trace.name, "20").splitlines()[-1].split()
+        last = run_example("flash", "replay_flash", trace.name, "20").splitlines()[-1].split()
     beside = {"a byte put": last[5]}
     bound = Bound(1.3, 1.1, at_least=False)
     return [
         Figure("flash_write_amplification", "", [float(last[4])], bound, beside),
         Figure("flash_hit_rate_vs_memory", "", [float(last[3])], Bound(0.98, 1.0), {}),
     ]
-
-
-def _example(name: str, *arguments: str) -> str:
-    command = ["cargo", "run", "--manifest-path", str(ROOT / "native/Cargo.toml"), "--locked"]
-    command += ["--release", "--quiet", "-p", "holdfast-flash", "--example", name, "--"]
-    done = subprocess.run(
-        [*command, *arguments], check=True, stdout=subprocess.PIPE, text=True, timeout=TIMEOUT_S
-    )
-    return done.stdout

@@ -71,8 +71,9 @@ class ServingConfig(_Section):
     reactors: int | None = Field(default=None, ge=1, le=64)
     """Threads that serve connections. By default, half of the cores that the node's CPU affinity
     and cgroup quota allow, at least 1 and at most 16."""
-    spin_us: int = Field(default=0, ge=0, le=10_000)
-    """How long a thread busy-polls before it sleeps. This trades CPU time for latency."""
+    spin_us: int | None = Field(default=None, ge=0, le=10_000)
+    """How long a thread busy-polls before it sleeps, which trades CPU time for latency; 0 turns it
+    off. By default it polls for 200 us, and only while small requests follow each other closely."""
     connections_max: int | None = Field(default=None, ge=1, le=262_144)
     """Maximum connections. By default, what the node's limit of open files and its memory allow,
     from 1,024 to 65,536. A client opens two (`connections_per_node`). An eighth, from 4 to 1,024,

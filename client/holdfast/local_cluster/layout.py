@@ -47,7 +47,7 @@ class LocalLayout:
     """The size of each data node's flash file in MiB; 0 means memory only."""
     tenant: str = "local"
     """The name of the tenant that is created with the cluster."""
-    spin_us: int = 0
+    spin_us: int | None = None
     """Microseconds that data nodes poll for work before they sleep."""
     heartbeat_interval_ms: int = TIMES.heartbeat_interval_ms
     """The interval between a data node's heartbeats."""

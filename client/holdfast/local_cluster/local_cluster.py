@@ -63,7 +63,7 @@ def local(
     *,
     flash_mib: int | None = None,
     tenant: str = "local",
-    spin_us: int = 0,
+    spin_us: int | None = None,
     serve: Sequence[str] = (),
     tls: bool = False,
     encryption: bool = False,
@@ -84,7 +84,8 @@ def local(
         flash_mib: The size of each data node's flash file in MiB; 0 means memory only. By default,
             a sparse file of up to 8 GiB holds volumes and durable spaces, and no cache.
         tenant: The name of the tenant that is created with the cluster.
-        spin_us: Microseconds that data nodes poll for work before they sleep.
+        spin_us: Microseconds that data nodes poll for work before they sleep. By default they poll
+            briefly, and only while small requests follow each other closely.
         serve: The gateways to run, such as `["grpc"]`. See `LocalCluster.gateway_address`.
         tls: Whether data nodes require TLS over TCP.
         encryption: Whether flash and metadata are encrypted at rest.

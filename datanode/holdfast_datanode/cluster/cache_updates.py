@@ -101,7 +101,7 @@ def _vector(owner: Owner, counters: Mapping[str, Any]) -> Counts:
         counts[layout.TRAFFIC] = [counters[name] for name in _TRAFFIC]
         return counts
     counts[layout.REFERENCES], counts[layout.SAMPLED] = counters["references"], counters["sampled"]
-    counts[layout.SAMPLES] = counters.get("samples", counters["references"])
+    counts[layout.SAMPLES] = counters["samples"]
     counts[layout.AGES] = _buckets(counters["eviction_ages"], layout.AGE_BOUNDS_LOG2)
     counts[layout.REUSES] = _buckets(counters["reuses"], layout.REUSE_BOUNDS_LOG2)
     return counts

@@ -46,7 +46,7 @@ impl Node {
         huge_pages = true,
         eviction_policy = "reuse",
         reactors = 1,
-        spin_us = 0,
+        spin_us = None,
         connections_max = 1024,
         grant_bytes_max = 256 << 20,
         tenant_bytes_in_flight_max = 1 << 30,
@@ -80,7 +80,7 @@ impl Node {
         huge_pages: bool,
         eviction_policy: &str,
         reactors: u32,
-        spin_us: u32,
+        spin_us: Option<u32>,
         connections_max: u32,
         grant_bytes_max: u64,
         tenant_bytes_in_flight_max: u64,
@@ -270,11 +270,11 @@ impl Node {
         ticket: &[u8],
         group_count: u32,
         groups: Vec<u8>,
-        cursor: u64,
+        cursor: u128,
         bytes_max: u64,
         deadline_ms: u32,
         spaces: &Bound<'_, PyMapping>,
-    ) -> PyResult<(u64, u64, u64)> {
+    ) -> PyResult<(u128, u64, u64)> {
         let spaces = surveyed_spaces(spaces, &HashMap::new(), false)?.into_iter();
         let spaces = spaces.map(|(number, space)| (number, space.spec)).collect();
         let request = PullRequest {

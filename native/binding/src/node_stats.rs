@@ -100,6 +100,7 @@ fn tenant_reuse<'py>(py: Python<'py>, stats: &NodeStats) -> PyResult<Bound<'py, 
         let values = PyDict::new(py);
         values.set_item("references", reuse.references)?;
         values.set_item("sampled", reuse.sampled)?;
+        values.set_item("samples", reuse.samples)?;
         values.set_item("reuses", &reuse.reuses)?;
         values.set_item("horizon_bytes", reuse.horizon_bytes)?;
         values.set_item("eviction_ages", &reuse.eviction_ages)?;

@@ -1132,7 +1132,7 @@ class Node:
         huge_pages: bool = True,
         eviction_policy: str = "reuse",
         reactors: int = 1,
-        spin_us: int = 0,
+        spin_us: int | None = None,
         connections_max: int = 1024,
         grant_bytes_max: int = 256 << 20,
         tenant_bytes_in_flight_max: int = 1 << 30,

@@ -34,8 +34,9 @@ pub struct NodeConfig {
     /// Threads that serve connections, 1 to 64.
     pub reactors: u32,
     /// How long a reactor polls without sleeping after its last work, microseconds, at most one
-    /// second. Each spinning reactor takes a whole core.
-    pub spin_us: u32,
+    /// second. Each spinning reactor takes a whole core. Without a time, it polls briefly, and only
+    /// while small requests follow each other closely.
+    pub spin_us: Option<u32>,
     /// Greeted connections at a time, 1 to 262,144; a further one is refused as busy. An eighth, and
     /// at most 1,024, is kept for other nodes. One tenant may have 15/16 of the rest.
     pub connections_max: u32,
@@ -63,7 +64,7 @@ impl NodeConfig {
             rdma: None,
             rails: Vec::new(),
             reactors: 1,
-            spin_us: 0,
+            spin_us: None,
             connections_max: 1024,
             grant_bytes_max: 256 << 20,
             tenant_bytes_in_flight_max: 1 << 30,
@@ -87,7 +88,7 @@ impl NodeConfig {
             ("node", self.identity.node, 1, u64::MAX),
             ("rails", self.rails.len() as u64, 0, u64::from(RAILS_MAX)),
             ("reactors", u64::from(self.reactors), 1, 64),
-            ("spin_us", u64::from(self.spin_us), 0, 1_000_000),
+            ("spin_us", self.spin_us.unwrap_or(0).into(), 0, 1_000_000),
             ("rdma.service_level", u64::from(service_level), 0, 15),
             ("rdma.pairs_max", u64::from(pairs_max), 1, 65_536),
             (

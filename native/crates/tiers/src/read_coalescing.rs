@@ -8,27 +8,17 @@ use holdfast_flash::Location;
 
 use crate::Cold;
 use crate::fetch::Waiter;
-
-/// The number of recently read ids that are remembered.
-const SEEN_IDS: usize = 1 << 18;
+use crate::seen_ids::SeenIds;
 
 /// A block's space, id and write id. A block that is deleted and put again has a different name.
 pub(crate) type BlockName = (u32, BlockId, u32);
 
 /// The flash reads in progress, each with the requests that wait for it.
+#[derive(Default)]
 pub(crate) struct ReadCoalescer {
     waiting: HashMap<BlockName, Vec<Waiter>>,
-    /// A table of recently read blocks. Each id maps to one cell, which a later id overwrites.
-    seen: Box<[u32]>,
-}
-
-impl Default for ReadCoalescer {
-    fn default() -> Self {
-        Self {
-            waiting: HashMap::new(),
-            seen: vec![0; SEEN_IDS].into_boxed_slice(),
-        }
-    }
+    /// The blocks that were read recently.
+    seen: SeenIds,
 }
 
 impl ReadCoalescer {
@@ -61,16 +51,7 @@ impl ReadCoalescer {
 
     /// Records a read of a block, and returns whether the table remembers an earlier one.
     pub(crate) fn is_second(&mut self, name: &BlockName) -> bool {
-        // Ids are hashes already.
-        let (cell, tag) = name.1.split_at(8);
-        let number = |bytes: &[u8]| {
-            bytes
-                .iter()
-                .fold(0u64, |checksum, &byte| checksum << 8 | u64::from(byte))
-        };
-        let cell = number(cell) as usize % self.seen.len();
-        let tag = (number(tag) as u32 ^ name.0) | 1;
-        std::mem::replace(&mut self.seen[cell], tag) == tag
+        self.seen.saw(name.0, &name.1)
     }
 }
 

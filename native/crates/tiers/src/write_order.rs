@@ -2,7 +2,8 @@
 //!
 //! When puts outrun the disk, memory evicts some blocks before their turn. Each node therefore
 //! writes the lowest positions first, and among those the newest put. All nodes then lose the tails
-//! of prompts, and what they do write forms whole prefixes. Tenants take turns.
+//! of prompts, and what they do write forms whole prefixes. Prefixes that were put before and
+//! lost go ahead of new ones, because they have proved to return. Tenants take turns.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ use holdfast_engine::{Millis, PutKey, SpaceSpec};
 use holdfast_flash::PutFacts;
 
 use crate::reserved_block::PendingWrite;
+use crate::seen_ids::SeenIds;
 
 /// Blocks of one put that wait to be written.
 pub(crate) struct Put {
@@ -19,12 +21,23 @@ pub(crate) struct Put {
     pub(crate) born: Millis,
     pub(crate) facts: PutFacts,
     pub(crate) is_copy: bool,
+    /// The deepest position whose block was put before.
+    known: Option<u32>,
     /// In descending order of position while the put waits, and ascending once it is taken.
     pub(crate) keys: Vec<PutKey>,
 }
 
-/// A put's next position, and a number that is larger for a later put.
-type Turn = (u32, Reverse<u64>);
+/// Whether a block is new, and its position. Lower goes first.
+type Depth = (bool, u32);
+
+/// The depth of a put's next block, and a number that is larger for a later put.
+type Turn = (Depth, Reverse<u64>);
+
+impl Put {
+    fn depth(&self, key: &PutKey) -> Depth {
+        (Some(key.position) > self.known, key.position)
+    }
+}
 
 /// The puts that wait, by tenant.
 #[derive(Default)]
@@ -33,6 +46,7 @@ pub(crate) struct WriteOrder {
     /// The tenant whose turn is next, or the one after it.
     next_tenant: u32,
     last_number: u64,
+    seen: SeenIds,
     blocks: usize,
     copies: usize,
 }
@@ -61,7 +75,10 @@ impl WriteOrder {
             let (spec, write_id, born, used, is_copy) = put_of(&names[0]);
             let keys: Vec<PutKey> = names.iter().map(|name| name.key).collect();
             let deepest = keys.iter().map(|key| key.position).max().unwrap_or(0);
+            let known = keys.iter().filter(|key| self.seen.saw(spec.space, &key.id));
+            let known = known.map(|key| key.position).max();
             self.insert(Put {
+                known,
                 spec,
                 write_id,
                 born,
@@ -77,7 +94,7 @@ impl WriteOrder {
         put.keys.sort_by_key(|key| Reverse(key.position));
         let Some(next) = put.keys.last() else { return };
         self.last_number += 1;
-        let turn = (next.position, Reverse(self.last_number));
+        let turn = (put.depth(next), Reverse(self.last_number));
         self.count(&put, 0, put.keys.len());
         let waiting = self.tenants.entry(put.spec.tenant).or_default();
         waiting.puts.insert(turn, put);
@@ -95,12 +112,14 @@ impl WriteOrder {
         self.next_tenant = tenant.wrapping_add(1);
         let puts = &mut self.tenants.get_mut(&tenant)?.puts;
         let ((_, number), mut rest) = puts.pop_first()?;
-        let rival = puts.first_key_value().map_or(u32::MAX, |(turn, _)| turn.0);
+        let rival = puts
+            .first_key_value()
+            .map_or((true, u32::MAX), |(turn, _)| turn.0);
         let ahead = rest
             .keys
             .iter()
             .rev()
-            .take_while(|key| key.position <= rival);
+            .take_while(|key| rest.depth(key) <= rival);
         let wanted = ahead.count().max((bytes_min / block_bytes) as usize);
         let count = wanted
             .min((bytes_max / block_bytes) as usize)
@@ -108,7 +127,7 @@ impl WriteOrder {
         let keys = rest.keys.drain(rest.keys.len() - count..).rev().collect();
         let taken = Put { keys, ..rest };
         if let Some(next) = rest.keys.last() {
-            puts.insert((next.position, number), rest);
+            puts.insert((rest.depth(next), number), rest);
         }
         self.count(&taken, count, 0);
         Some(taken)

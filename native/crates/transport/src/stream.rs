@@ -365,12 +365,23 @@ pub(crate) fn receive(socket: RawFd, buffer: &mut [u8]) -> io::Result<usize> {
 /// # Safety
 /// Every piece must be memory that is valid for reads.
 pub(crate) unsafe fn send(socket: RawFd, pieces: &[IoVector]) -> io::Result<usize> {
+    // SAFETY: the caller vouches for the memory.
+    unsafe { send_with(socket, pieces, 0) }
+}
+
+/// # Safety
+/// Every piece must be memory that is valid for reads.
+pub(crate) unsafe fn send_with(
+    socket: RawFd,
+    pieces: &[IoVector],
+    flags: libc::c_int,
+) -> io::Result<usize> {
     // SAFETY: msghdr is plain data for which all zeroes is a valid value.
     let mut message: libc::msghdr = unsafe { zeroed() };
     message.msg_iov = pieces.as_ptr().cast_mut().cast();
     message.msg_iovlen = pieces.len().min(IO_VECTORS_MAX) as _;
     // SAFETY: the caller vouches for the memory; IoVector is laid out as iovec.
-    retry(|| unsafe { libc::sendmsg(socket, &raw const message, libc::MSG_NOSIGNAL) })
+    retry(|| unsafe { libc::sendmsg(socket, &raw const message, flags | libc::MSG_NOSIGNAL) })
 }
 
 pub(crate) fn check(result: libc::c_int) -> io::Result<libc::c_int> {

@@ -12,6 +12,9 @@ use crate::connection::pool::ConnectionPool;
 
 /// The largest payload of one request, after which another operation gets its turn.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
+/// The limit for a get of whole blocks. A node responds only when all blocks of a request are read
+/// from flash, so several requests let the disk and the network work at the same time.
+const GET_BYTES_MAX: usize = 4 << 20;
 /// The limit for a get of chunks. Many nodes send at once, and none should get far ahead.
 const GET_CHUNKS_BYTES_MAX: usize = 640 << 10;
 
@@ -193,6 +196,7 @@ impl Running {
         let by_size = match stripes {
             Some(it) if self.kind == OperationKind::Get => GET_CHUNKS_BYTES_MAX / it.chunk_bytes(),
             Some(it) => REQUEST_BYTES_MAX / it.chunk_bytes(),
+            None if self.kind == OperationKind::Get => GET_BYTES_MAX / self.block_bytes,
             None => REQUEST_BYTES_MAX / self.block_bytes,
         };
         let most = by_size.clamp(1, KEYS_PER_REQUEST_MAX as usize);

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use holdfast_qos::Spin;
 use holdfast_sync::{Condvar, Mutex, MutexGuard};
 
 use super::fork::ForkGuard;
 use super::poller::Poller;
-use super::spin::Spin;
 use super::state::State;
 use crate::ops::operation::OperationShared;
 use crate::ops::table::Job;

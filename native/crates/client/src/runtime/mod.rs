@@ -5,7 +5,6 @@ mod events;
 pub(crate) mod fork;
 pub(crate) mod poller;
 pub(crate) mod random;
-pub(crate) mod spin;
 pub(crate) mod state;
 pub(crate) mod timer_queue;
 mod timers;

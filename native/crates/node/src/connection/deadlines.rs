@@ -79,8 +79,15 @@ impl Connection {
     /// that is late, held up by its disk or its machine.
     fn check_readers(&mut self, now_ms: u64, context: &Context<'_>) -> Result<(), End> {
         let overdue = |expires_ms: u64| now_ms >= expires_ms.saturating_add(GRACE_MS);
+        // Blocks that were sent by reference stay pinned until the peer has acknowledged them.
+        let is_pinning = self.is_still_sending()
+            && self
+                .exchange
+                .outgoing
+                .referenced_expires_ms()
+                .is_some_and(overdue);
         let outgoing = &mut self.exchange.outgoing;
-        if !self.writable && outgoing.first_expires_ms().is_some_and(overdue) {
+        if is_pinning || !self.writable && outgoing.first_expires_ms().is_some_and(overdue) {
             context.counters.readers_cut.add(1);
             return Err(End::SlowReader);
         }

@@ -27,6 +27,9 @@ pub(crate) mod sync_watch;
 
 pub(crate) use context::{Context, Scratch};
 
+/// What a socket queues beyond the data in flight. Bytes that wait longer have left the processor's
+/// cache when they are read, and small responses wait behind them.
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// How long the last frame may take to reach the peer, milliseconds.
 const CLOSING_MS: u64 = 1000;
 
@@ -118,6 +121,9 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) fn new(stream: Stream, now_ms: u64) -> Self {
+        stream.limit_unsent(
+            std::env::var("HF_LOWAT").map_or(UNSENT_BYTES_MAX, |it| it.parse().unwrap()),
+        );
         Self {
             stream,
             phase: Phase::Handshake(now_ms + u64::from(HELLO_DEADLINE_MS)),
@@ -165,7 +171,7 @@ impl Connection {
 
     /// Whether anything is under way that a deadline watches.
     pub(crate) fn is_busy(&self) -> bool {
-        self.requests_in_flight > 0 || !matches!(self.phase, Phase::Open(_))
+        self.requests_in_flight > 0 || self.is_referenced() || !matches!(self.phase, Phase::Open(_))
     }
 
     /// Does a bounded amount of work.

@@ -8,7 +8,7 @@ use std::vec::IntoIter;
 
 use holdfast_engine::PinnedBlock;
 use holdfast_qos::SMALL_BYTES_MAX;
-use holdfast_transport::{IO_VECTORS_MAX, IoVector, Stream};
+use holdfast_transport::{IO_VECTORS_MAX, IoVector, ReferencedSends, Stream};
 use holdfast_wire::{AnswerStatus, Header, Kind, Refusal};
 
 use crate::admission::budget::Charge;
@@ -19,6 +19,10 @@ const SPARE_BUFFERS: usize = 8;
 const SPARE_BYTES_MAX: usize = 64 << 10;
 /// Frames waiting to be written, beyond which a connection reads no more requests, bytes.
 const BACKLOG_BYTES_MAX: usize = 8 << 20;
+
+/// Blocks are sent by reference if they have at least this size, and their response is a bulk one.
+/// Below that, pinning pages and reading the kernel's report cost more than a copy.
+const REFERENCED_BYTES_MIN: usize = 32 << 10;
 
 /// The request that an answer ends.
 #[derive(Debug, Clone, Copy)]
@@ -56,8 +60,18 @@ pub(crate) struct Answer {
     charge: Option<Charge>,
     descriptor: Option<Arc<OwnedFd>>,
     info: Option<RequestInfo>,
+    is_bulk: bool,
     /// Bytes that may still overtake it. A bulk response yields to its own size at most.
     yields_bytes: u64,
+}
+
+/// What must outlive one send by reference. A slot that was reused before the kernel has read it
+/// would send another block's bytes, perhaps those of another tenant.
+#[derive(Default)]
+struct Referenced {
+    blocks: Vec<PinnedBlock>,
+    charges: Vec<Charge>,
+    expires_ms: u64,
 }
 
 /// What a call of [`Outgoing::write`] did.
@@ -83,6 +97,14 @@ pub(crate) struct Outgoing {
     begun: bool,
     backlog_bytes: usize,
     spare: Vec<Vec<u8>>,
+    referenced: ReferencedSends<Referenced>,
+}
+
+impl Answer {
+    fn is_worth_referring_to(&self) -> bool {
+        let block = self.blocks.as_slice().first();
+        self.is_bulk && block.is_some_and(|block| block.block_bytes() >= REFERENCED_BYTES_MIN)
+    }
 }
 
 impl Outgoing {
@@ -110,6 +132,7 @@ impl Outgoing {
             charge: None,
             descriptor: None,
             info,
+            is_bulk: false,
             yields_bytes: 0,
         };
         match is_read || header.status == AnswerStatus::Busy && info.is_some() {
@@ -137,6 +160,7 @@ impl Outgoing {
             charge: Some(charge),
             descriptor: None,
             info: Some(info),
+            is_bulk,
             yields_bytes: if may_yield { header.payload_bytes } else { 0 },
         };
         match is_bulk {
@@ -160,6 +184,7 @@ impl Outgoing {
             charge: None,
             descriptor: Some(descriptor),
             info: None,
+            is_bulk: false,
             yields_bytes: 0,
         });
     }
@@ -200,6 +225,26 @@ impl Outgoing {
     pub(crate) fn first_expires_ms(&self) -> Option<u64> {
         let info = self.queue.iter().find_map(|answer| answer.info)?;
         Some(info.expires_ms)
+    }
+
+    /// Returns when the time is over of the oldest response whose blocks the kernel still refers to.
+    pub(crate) fn referenced_expires_ms(&self) -> Option<u64> {
+        self.referenced.oldest().map(|it| it.expires_ms)
+    }
+
+    /// Appends the blocks that the kernel no longer refers to.
+    pub(crate) fn take_released(&mut self, stream: &Stream, released: &mut Vec<PinnedBlock>) {
+        released.extend(
+            self.referenced
+                .take_released(stream)
+                .flat_map(|it| it.blocks),
+        );
+    }
+
+    /// Makes the kernel drop what it has not sent yet.
+    pub(crate) fn abort(&mut self, stream: &Stream) {
+        self.referenced.abort(stream);
+        self.drop_unbegun();
     }
 
     /// Replaces answers whose time is over, and of which nothing is out, by a word that says so.
@@ -245,13 +290,31 @@ impl Outgoing {
         let Some(first) = self.queue.front() else {
             return Ok(Written::default());
         };
+        let is_referenced = first.is_worth_referring_to() && self.referenced.is_usable(stream);
         let (offered, result) = match &first.descriptor {
             Some(descriptor) if self.frame_sent == 0 => (
                 first.frame.len(),
                 stream.write_with_descriptor(&first.frame, descriptor.as_fd()),
             ),
+            // The frame's buffer is reused at once, so it is always copied.
+            _ if is_referenced && self.frame_sent < first.frame.len() => {
+                let rest = &first.frame[self.frame_sent..];
+                (rest.len(), stream.write(rest))
+            }
+            _ if is_referenced => {
+                let send = Referenced {
+                    expires_ms: first.info.map_or(0, |info| info.expires_ms),
+                    ..Referenced::default()
+                };
+                let offered = self.gather(1, bytes_max, pieces);
+                // SAFETY: the pieces point into blocks that the first answer pins. `advance` passes
+                // them to the newest send, and a connection lingers until all sends are released.
+                (offered, unsafe {
+                    self.referenced.write(stream, pieces, send)
+                })
+            }
             _ => {
-                let offered = self.gather(bytes_max, pieces);
+                let offered = self.gather(usize::MAX, bytes_max, pieces);
                 // SAFETY: the pieces point into frames of this queue and into blocks pinned by
                 // it, none of which is touched until `advance`.
                 (offered, unsafe { stream.write_from(pieces) })
@@ -273,12 +336,12 @@ impl Outgoing {
         }
     }
 
-    /// Lists what comes next, up to the next answer with a descriptor; returns its bytes.
-    fn gather(&self, bytes_max: usize, pieces: &mut Vec<IoVector>) -> usize {
+    /// Lists what comes next in so many answers, up to one with a descriptor; returns its bytes.
+    fn gather(&self, answers: usize, bytes_max: usize, pieces: &mut Vec<IoVector>) -> usize {
         pieces.clear();
         let mut bytes = 0;
         let (mut frame_from, mut block_from) = (self.frame_sent, self.block_sent);
-        for (index, answer) in self.queue.iter().enumerate() {
+        for (index, answer) in self.queue.iter().take(answers).enumerate() {
             if index > 0 && answer.descriptor.is_some() {
                 break;
             }
@@ -328,7 +391,10 @@ impl Outgoing {
                 }
                 bytes -= rest;
                 self.block_sent = 0;
-                released.extend(answer.blocks.next());
+                match self.referenced.newest_mut() {
+                    Some(send) => send.blocks.extend(answer.blocks.next()),
+                    None => released.extend(answer.blocks.next()),
+                }
             }
             let Some(done) = self.queue.pop_front() else {
                 return;
@@ -337,6 +403,9 @@ impl Outgoing {
             self.begun = bytes > 0;
             self.backlog_bytes -= done.frame.len();
             ended.extend(done.info);
+            if let Some(send) = self.referenced.newest_mut() {
+                send.charges.extend(done.charge);
+            }
             self.recycle(done.frame);
         }
     }

@@ -1,12 +1,45 @@
 //! Writes a connection's queued responses to its socket.
 
-use super::{Connection, Context, End};
+use super::{Connection, Context, End, Phase};
 
 /// Payload offered to the kernel in one call, bytes (measured: docs/decisions/0011).
 const WRITE_BYTES: usize = 1 << 20;
 
 impl Connection {
+    /// Returns whether the kernel still refers to blocks that were sent.
+    pub(super) fn is_referenced(&self) -> bool {
+        self.exchange.outgoing.referenced_expires_ms().is_some()
+    }
+
+    /// Ends a connection that is being closed. Returns true if the kernel still refers to its blocks.
+    /// It must then be kept until [`Connection::is_still_sending`] is false.
+    pub(crate) fn abort_sends(&mut self) -> bool {
+        if !self.is_still_sending() {
+            return false;
+        }
+        self.exchange.outgoing.abort(&self.stream);
+        self.exchange.release_expired();
+        self.drop_deferred(|_| true);
+        (self.receiving, self.phase) = (None, Phase::Closing(0));
+        self.is_still_sending()
+    }
+
+    /// Unpins the blocks that the kernel has released, and returns whether it refers to others.
+    pub(crate) fn is_still_sending(&mut self) -> bool {
+        (self.exchange.outgoing).take_released(&self.stream, &mut Vec::new());
+        self.is_referenced()
+    }
+
     pub(super) fn send(&mut self, context: &mut Context<'_>) -> Result<(), End> {
+        if self.is_referenced() {
+            let released = &mut context.scratch.released;
+            self.exchange.outgoing.take_released(&self.stream, released);
+            context
+                .shared
+                .engine
+                .memory()
+                .release_batch(released.drain(..));
+        }
         let mut share = context.quantum.bytes.min(context.quantum.link_send_bytes);
         while share > 0 && self.writable && !self.exchange.outgoing.is_empty() {
             let scratch = &mut *context.scratch;

@@ -29,6 +29,8 @@ pub struct TenantReuse {
     pub references: u64,
     /// The sample's estimate of the same.
     pub sampled: f64,
+    /// The references that were sampled.
+    pub samples: u64,
     /// References by the upper bound of their reuse distance, in bytes of the whole cluster.
     pub reuses: BTreeMap<u64, f64>,
     /// The largest distance that is tracked.
@@ -93,6 +95,7 @@ impl ReuseSampler {
         }
         let weight = self.weight();
         self.estimates.sampled += weight;
+        self.estimates.samples += 1;
         if let Some(sample) = self.samples.get(&key) {
             let between = self.bytes_before(self.log.len()) - self.bytes_before(sample.time + 1);
             let distance = between as f64 * weight * scale + bytes as f64;

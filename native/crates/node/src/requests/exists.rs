@@ -30,7 +30,8 @@ pub(crate) fn exists(
         true => engine.touch(keys.space, keys.ids, context.now_ms(), &mut found),
         false => engine.exists(keys.space, keys.ids, context.now_ms(), &mut found),
     };
-    if touches {
+    // A get follows a prefetch, and its reuse distance must count from the use before that.
+    if keys.argument == EXISTS_TOUCHES {
         let hits = keys.ids.iter().zip(&found).filter(|it| *it.1);
         session.note_use(
             keys.space,

@@ -111,7 +111,7 @@ fn several_reactors_serve_the_same_blocks() {
 
 #[test]
 fn a_spinning_node_serves_as_well() {
-    let rig = Rig::with(|config| config.spin_us = 200);
+    let rig = Rig::with(|config| config.spin_us = Some(200));
     let mut caller = rig.open(TCP);
     caller.put(1, &[crate::block(0)]);
     assert!(caller.get(&[id_of(0)])[0].1 == crate::block(0).bytes);

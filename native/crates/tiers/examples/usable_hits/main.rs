@@ -8,12 +8,13 @@
 mod lru;
 mod node;
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::error::Error;
 use std::{env, fs};
 
 use holdfast_engine::measure::request_id;
 use holdfast_engine::{BlockId, Millis, PutKey, SpaceSpec};
+use holdfast_tiers::OldestFirst;
 use holdfast_wire::group_of;
 use lru::{LimitedWrites, Lru};
 use node::{BLOCK_BYTES, MEMORY_BLOCKS, Node};
@@ -98,32 +99,22 @@ impl Cluster {
         hits
     }
 
-    /// Moves groups to or from the last node, with the calls that a node's pull makes.
+    /// Moves groups to or from the last node. The previous owners take turns, as they do in a move.
     fn toggle_last_node(&mut self, quota_blocks: Option<usize>) {
         self.is_whole = !self.is_whole;
-        let (now, is_whole) = (self.now, self.is_whole);
         if let Some(blocks) = quota_blocks {
             self.set_quota(1, blocks);
         }
-        for from in 0..NODES {
-            let has_moved = |group| owner(group, is_whole) != from;
-            let (mut cursor, mut listed) = (0, Vec::new());
-            loop {
-                let store = &self.nodes[from].store;
-                cursor = store.list(cursor, 1024, GROUPS, &has_moved, now, &mut listed);
-                if cursor == 0 {
-                    break;
-                }
+        let start = |from| (from, 0, OldestFirst::default());
+        let mut pulls: VecDeque<_> = (0..NODES).map(start).collect();
+        while let Some((from, cursor, mut order)) = pulls.pop_front() {
+            match self.pull_page(from, cursor, &mut order) {
+                0 => pulls.extend(order.next_walk().map(|order| (from, 0, order))),
+                next => pulls.push_back((from, next, order)),
             }
-            for block in listed {
-                let to = &mut self.nodes[owner(group_of(&block.id, GROUPS), is_whole)];
-                let (id, position, mut reserved) = (block.id, block.position, Vec::new());
-                let key = [PutKey { id, position }];
-                (to.store).reserve_copies(&spec(1), &key, block.write_id, 0, now, &mut reserved);
-                to.commit(reserved, block.idle_ms);
-                to.settle();
-            }
-            let (node, keep) = (&mut self.nodes[from], |_, group| !has_moved(group));
+        }
+        for (number, node) in self.nodes.iter_mut().enumerate() {
+            let (mut cursor, keep) = (0, |_, group| owner(group, self.is_whole) == number);
             loop {
                 cursor = node.store.retain_groups(cursor, 1 << 16, GROUPS, &keep);
                 node.settle();
@@ -132,6 +123,22 @@ impl Cluster {
                 }
             }
         }
+    }
+
+    /// Copies one page of a node's blocks with the calls that a pull makes. Returns the next cursor.
+    fn pull_page(&mut self, from: usize, cursor: u64, order: &mut OldestFirst) -> u64 {
+        let (now, is_whole, mut listed) = (self.now, self.is_whole, Vec::new());
+        let has_moved = |group| owner(group, is_whole) != from;
+        let next = (self.nodes[from].store).list(cursor, 64, GROUPS, &has_moved, now, &mut listed);
+        for block in listed.into_iter().filter(|it| order.takes(it.idle_ms)) {
+            let to = &mut self.nodes[owner(group_of(&block.id, GROUPS), is_whole)];
+            let (id, position, mut reserved) = (block.id, block.position, Vec::new());
+            let key = [PutKey { id, position }];
+            (to.store).reserve_copies(&spec(1), &key, block.write_id, 0, now, &mut reserved);
+            to.commit(reserved, block.idle_ms);
+            to.settle();
+        }
+        next
     }
 
     fn flash_blocks(&self, nodes: usize) -> usize {

@@ -13,7 +13,8 @@ use holdfast_flash::disk::{Action, Completion, CrashDisk, CrashImage, Disk, Oper
 use holdfast_flash::{AdmissionConfig, FlashConfig, FlashStore, Flow, Log};
 use holdfast_tiers::{FetchDone, ReservedBlock, TieredStore};
 
-pub const BLOCK_BYTES: u32 = 16 << 10;
+/// With this size the smallest store has 36 segments, about as many as the smallest real one.
+pub const BLOCK_BYTES: u32 = 32 << 10;
 pub const MEMORY_BLOCKS: usize = 512;
 const SEGMENT_BYTES: u64 = 4 << 20;
 /// The credit of a disk that is fast enough.

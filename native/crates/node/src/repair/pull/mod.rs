@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use holdfast_checksum::Crc32c;
 use holdfast_engine::{PutKey, Reservation, SpaceSpec};
+use holdfast_tiers::OldestFirst;
 use holdfast_wire::limits::KEYS_PER_REQUEST_MAX;
 use holdfast_wire::{KeyStatus, ListAnswer, ListRequest, ListedBlock, TICKET_BYTES};
 
@@ -38,7 +39,7 @@ pub struct PullRequest {
     /// Bit g of byte g / 8 is set when blocks of group g are wanted.
     pub groups: Vec<u8>,
     /// 0 to begin, then what the call before returned.
-    pub cursor: u64,
+    pub cursor: u128,
     /// Payload after which the call ends, bytes.
     pub bytes_max: u64,
     /// Time after which the call ends, milliseconds.
@@ -51,7 +52,7 @@ pub struct PullRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PullResult {
     /// Cursor of the next call; 0 at the end.
-    pub next_cursor: u64,
+    pub next_cursor: u128,
     /// Blocks that are stored here by this call.
     pub blocks: u64,
     /// Their bytes.
@@ -59,8 +60,8 @@ pub struct PullResult {
 }
 
 impl Node {
-    /// Copies blocks that this node lacks from a peer into its own engine. Blocks the calling
-    /// thread. A block whose bytes do not match its checksum is left out.
+    /// Copies blocks that this node lacks from a peer into its own engine, the oldest first. Blocks the
+    /// calling thread. A block whose bytes do not match its checksum is left out.
     ///
     /// # Errors
     /// [`NodeError::Pull`] when the peer cannot be reached, refuses, or breaks the protocol, or
@@ -123,8 +124,10 @@ impl Pull<'_> {
         }
     }
 
-    /// Copies what is lacking of one page; returns the cursor of the next.
-    fn page(&mut self, connection: &mut PeerConnection<'_>) -> Result<u64, PeerError> {
+    /// Copies what is lacking of one page; returns the cursor of the next. The upper half of a cursor
+    /// is the state of the walks, and the lower half is the peer's own cursor.
+    fn page(&mut self, connection: &mut PeerConnection<'_>) -> Result<u128, PeerError> {
+        let mut order = OldestFirst::from_bits((self.done.next_cursor >> 64) as u64);
         let specs = self.request.spaces.values();
         let block_bytes_max = specs.map(|spec| spec.block_bytes).max().unwrap_or(1).max(1);
         let bytes_left = self.request.bytes_max.saturating_sub(self.done.bytes);
@@ -134,7 +137,7 @@ impl Pull<'_> {
         let page = self.list(connection, (limit as u32).min(KEYS_PER_REQUEST_MAX))?;
         let mut by_space: BTreeMap<u32, Vec<ListedBlock>> = BTreeMap::new();
         for block in page.blocks {
-            if self.is_usable(&block) {
+            if self.is_usable(&block) && order.takes(block.idle_ms) {
                 by_space.entry(block.space).or_default().push(block);
             }
         }
@@ -145,7 +148,14 @@ impl Pull<'_> {
                 self.copy(connection, &spec, blocks, &rebalance_tombstones)?;
             }
         }
-        Ok(page.next)
+        let order = if page.next == 0 {
+            order.next_walk()
+        } else {
+            Some(order)
+        };
+        Ok(order.map_or(0, |order| {
+            u128::from(order.to_bits()) << 64 | u128::from(page.next)
+        }))
     }
 
     /// The next page, once the peer has seen the map by which the groups moved here.
@@ -155,7 +165,7 @@ impl Pull<'_> {
         limit: u32,
     ) -> Result<ListAnswer, PeerError> {
         connection.list(&ListRequest {
-            cursor: self.done.next_cursor,
+            cursor: self.done.next_cursor as u64,
             limit,
             group_count: self.request.group_count,
             groups: self.request.groups.clone(),

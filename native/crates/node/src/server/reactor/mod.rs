@@ -1,6 +1,7 @@
 //! The event loop of one thread: it accepts connections and serves them in turns.
 
 mod accepting;
+mod polling;
 mod ticks;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -19,6 +20,7 @@ use holdfast_verbs::Completion;
 use mio::event::Event;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
+use polling::Polling;
 
 use crate::admission::cost::Work;
 use crate::admission::scheduler::{Quantum, Scheduler};
@@ -68,7 +70,9 @@ pub(crate) struct Reactor {
     scheduler: Scheduler,
     scratch: Scratch,
     tick_at_ms: u64,
-    worked_us: u64,
+    polling: Polling,
+    /// Closed connections whose blocks the kernel may still be sending.
+    lingering: Vec<Connection>,
 }
 
 impl Reactor {
@@ -89,6 +93,7 @@ impl Reactor {
             DeviceContexts::new(poll.registry().try_clone()?, Token(RDMA_DEVICES));
         let scheduler = Scheduler::new(*shared.qos.settings.lock());
         Ok(Self {
+            polling: Polling::new(shared.config.spin_us),
             device_contexts,
             devices_ready: 0,
             rdma_completions: Vec::new(),
@@ -107,7 +112,7 @@ impl Reactor {
             scheduler,
             scratch: Scratch::default(),
             tick_at_ms: 0,
-            worked_us: 0,
+            lingering: Vec::new(),
         })
     }
 
@@ -143,6 +148,8 @@ impl Reactor {
         if timeout.is_zero() && events.is_empty() && self.scheduler.ready_count() == 0 {
             // While it spins, the caller may be waiting for this very core.
             thread::yield_now();
+            self.polling
+                .note_empty_look(self.shared.clock.monotonic_us());
         }
         for event in events.iter() {
             self.note(event);
@@ -153,25 +160,23 @@ impl Reactor {
         if self.accepting {
             self.accept();
         }
-        let turns = self.serve();
+        self.serve();
         let now_us = self.shared.clock.monotonic_us();
-        if turns > 0 {
-            self.worked_us = now_us;
-        }
         if now_us / 1000 >= self.tick_at_ms || self.shared.is_stopping() {
             self.tick(now_us / 1000);
         }
         !self.is_over(now_us / 1000)
     }
 
-    /// Gives as many turns as connections are ready, in fair order; returns how many. While turns
+    /// Gives as many turns as connections are ready, in fair order. While turns
     /// are short it stops after one turn's work, because a small request may have arrived.
-    fn serve(&mut self) -> usize {
+    fn serve(&mut self) {
         let mut now_us = self.shared.clock.monotonic_us();
         while let Some(token) = self.scheduler.pop_due(now_us) {
             self.queue(token);
         }
         let (turns, mut cost) = (self.scheduler.ready_count(), 0);
+        let (began_us, mut has_small_request) = (now_us, false);
         for turn in 0..turns {
             if turn > 0 {
                 now_us = self.shared.clock.monotonic_us();
@@ -186,11 +191,16 @@ impl Reactor {
             self.scheduler.charge(flow, &work, &self.shared.qos, now_us);
             self.end_turn(token, next, now_us);
             cost += work.cost();
+            has_small_request |= work.has_small_request;
             if quantum.is_short() && cost >= quantum.bytes as u64 {
                 break;
             }
         }
-        turns
+        if turns > 0 {
+            let times_us = (began_us, self.shared.clock.monotonic_us());
+            self.polling
+                .note_work(times_us, has_small_request.then_some(cost));
+        }
     }
 
     fn timeout(&self) -> Duration {
@@ -198,8 +208,7 @@ impl Reactor {
             return Duration::ZERO;
         }
         let now_us = self.shared.clock.monotonic_us();
-        let spin_us = u64::from(self.shared.config.spin_us);
-        if now_us < self.worked_us + spin_us {
+        if now_us < self.polling.until_us {
             return Duration::ZERO;
         }
         let timer_us = self.scheduler.next_timer_us().unwrap_or(u64::MAX);
@@ -226,8 +235,9 @@ impl Reactor {
             return;
         }
         if let Some(connection) = self.connections.get_mut(&token) {
-            let ended = event.is_error() || event.is_read_closed();
-            connection.note_ready(event.is_readable(), ended, event.is_writable());
+            // The kernel reports the end of a zero-copy send as an error event, too.
+            let readable = event.is_readable() || event.is_error();
+            connection.note_ready(readable, event.is_read_closed(), event.is_writable());
             self.queue(token);
         }
     }
@@ -315,6 +325,9 @@ impl Reactor {
             // Closing takes it off the poller anyway.
             let _ = self.poll.registry().deregister(&mut SourceFd(&descriptor));
             self.shared.connections.fetch_sub(1, Ordering::Relaxed);
+            if connection.abort_sends() {
+                self.lingering.push(connection);
+            }
         }
     }
 

@@ -35,6 +35,10 @@ impl Reactor {
             }
             next_ms = next_ms.min(connection.next_look_ms().unwrap_or(u64::MAX));
         }
+        self.lingering.retain_mut(Connection::is_still_sending);
+        if !self.lingering.is_empty() {
+            next_ms = next_ms.min(now_ms + TICK_BUSY_MS);
+        }
         self.tick_at_ms = next_ms.max(now_ms + 1);
         self.accepting |= !self.listeners.is_empty();
     }

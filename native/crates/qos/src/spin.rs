@@ -2,24 +2,26 @@
 
 use std::time::Duration;
 
+use crate::SMALL_BYTES_MAX;
+
 /// Waking a sleeping thread takes about a third of a small get's time, so short waits poll.
 const ADAPTIVE_SPIN: Duration = Duration::from_micros(200);
-/// With more payload in flight, throughput matters and polling would only burn processor time.
-const SMALL_BYTES_MAX: u64 = 256 << 10;
 /// A polling thread yields its core. If a busy thread takes it, the response waits for that
 /// thread's whole time slice, whereas a sleeping thread would be woken at once. After such a loss,
 /// this many waits sleep, which keeps the losses well below one call in a hundred.
 const WAITS_AFTER_LOSS: u32 = 1000;
 
 /// A fixed polling time, or else adaptive polling: only while recent waits were short.
-pub(crate) struct Spin {
+pub struct Spin {
     fixed: Option<Duration>,
     was_short: bool,
     paused_waits: u32,
 }
 
 impl Spin {
-    pub(crate) fn new(fixed_us: Option<u32>) -> Self {
+    /// Polls for a fixed time in microseconds, or adaptively without one.
+    #[must_use]
+    pub fn new(fixed_us: Option<u32>) -> Self {
         Self {
             fixed: fixed_us.map(|micros| Duration::from_micros(micros.into())),
             was_short: false,
@@ -27,15 +29,17 @@ impl Spin {
         }
     }
 
-    /// The polling time for the next wait.
-    pub(crate) fn budget(&self, bytes_in_flight: u64) -> Duration {
+    /// The polling time for the next wait. With much payload in flight, throughput matters, and
+    /// polling would only burn processor time.
+    #[must_use]
+    pub fn budget(&self, bytes_in_flight: u64) -> Duration {
         let pays = self.was_short && self.paused_waits == 0 && bytes_in_flight <= SMALL_BYTES_MAX;
         let adaptive = if pays { ADAPTIVE_SPIN } else { Duration::ZERO };
         self.fixed.unwrap_or(adaptive)
     }
 
     /// Records how long a wait took in all, and how long it polled before it slept or ended.
-    pub(crate) fn record(&mut self, waited: Duration, polled: Duration) {
+    pub fn record(&mut self, waited: Duration, polled: Duration) {
         self.was_short = waited < ADAPTIVE_SPIN;
         self.paused_waits = match polled > 3 * ADAPTIVE_SPIN {
             true => WAITS_AFTER_LOSS,
