@@ -54,9 +54,9 @@ def measure(rounds: int) -> list[Figure]:
     same_host = {name: large["put"][name] for name in (SAME_HOST, OURS)}
     get, put = ({name: large[call][name] for name in over_tcp} for call in ("get", "put"))
     return [
-        compare("kv_get_vs_best_peer", get, Bound(1.3, 1.6)),
-        compare("kv_put_vs_best_peer", put, Bound(1.2, 1.5)),
-        compare("kv_small_get_vs_best_peer", small["latency"], Bound(1.0, 0.7, at_least=False)),
+        compare("kv_get_vs_best_peer", get, Bound(1.5, 2.0)),
+        compare("kv_put_vs_best_peer", put, Bound(1.2, 1.6)),
+        compare("kv_small_get_vs_best_peer", small["latency"], Bound(0.7, 0.5, at_least=False)),
         compare("kv_put_same_host_vs_tcp", same_host, Bound(1.0, 1.5)),
     ]
 

@@ -101,7 +101,7 @@ def data_node_config(
             "flash": flash,
             "rdma": rdma,
             "serving": {
-                "spin_us": layout.spin_us,
+                **({} if layout.spin_us is None else {"spin_us": layout.spin_us}),
                 "reactors": default_reactors(usable_cores() // layout.data_nodes),
             },
             "qos": {"network_mib_per_s": layout.network_mib_per_s},

@@ -11,7 +11,7 @@ from holdfast_kvstore.runtime.backoff import Backoff
 
 PAUSE_S_MIN = 0.5
 PAUSE_S_MAX = 15.0
-BACKOFF = Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
+_BACKOFF = Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
 FAILURES_TO_OPEN = 3
 """Consecutive unanswered calls that open the breaker. One may only mean that one node is down."""
 
@@ -51,7 +51,7 @@ class CircuitBreaker:
                 return True
             if self._clock() < self._retry_at:
                 return False
-            self._retry_at = self._clock() + BACKOFF.pause_s(self._trials)
+            self._retry_at = self._clock() + _BACKOFF.pause_s(self._trials)
             self._trying = True
             return True
 
@@ -100,7 +100,7 @@ class CircuitBreaker:
             began, self._failing = not self._failing, True
             self._trying = False
             self._trials = 0 if began else self._trials + 1
-            self._retry_at = self._clock() + BACKOFF.pause_s(self._trials)
+            self._retry_at = self._clock() + _BACKOFF.pause_s(self._trials)
         if began:
             self._counters.add("outages")
             self._log.warning(

@@ -11,7 +11,7 @@ from threading import Event, Lock, Thread
 
 import holdfast
 from holdfast import Cluster, Region, Space, Tls
-from holdfast.engines._core.circuit_breaker import BACKOFF, CircuitBreaker
+from holdfast.engines._core.circuit_breaker import PAUSE_S_MAX, PAUSE_S_MIN, CircuitBreaker
 from holdfast.engines._core.counters import Counters
 from holdfast.engines._core.pending_call import reason_of
 from holdfast.engines._core.settings import EngineSettings
@@ -24,9 +24,12 @@ from holdfast.errors import (
     SpaceMismatch,
     Unauthenticated,
 )
+from holdfast_kvstore.runtime.backoff import Backoff
 
 _REFUSED = (InvalidArgument, PermissionDenied, SpaceMismatch, Unauthenticated)
 """Answers that will not change by waiting: said as errors, and still tried again now and then."""
+_BACKOFF = Backoff(PAUSE_S_MIN, PAUSE_S_MAX, jitter=0.5)
+"""Thousands of engines that failed together must not try again together."""
 _END_S = 1.0
 _SIMILAR_MAX = 16
 """Spaces of the same kind that a new one is compared with."""
@@ -100,7 +103,7 @@ class Connection:
     def existing_spaces(self) -> set[str]:
         """Waits until the cluster names the tenant's spaces, or this is closed. The result is empty
         if the key is valid but may not list them, and opening a space will report any cause."""
-        pauses, is_reported = BACKOFF.pauses(), False
+        pauses, is_reported = _BACKOFF.pauses(), False
         while not self._closing.is_set():
             try:
                 return set(self.space_names())
@@ -161,7 +164,7 @@ class Connection:
             self._thread.join()
 
     def _open_handles(self) -> None:
-        pauses = BACKOFF.pauses()
+        pauses = _BACKOFF.pauses()
         while not self._closing.is_set():
             self._wake.clear()
             if self._closing.is_set():
@@ -172,7 +175,7 @@ class Connection:
             if failed:
                 self._wake.wait(next(pauses))  # a handle that is new is not kept waiting
             else:
-                pauses = BACKOFF.pauses()
+                pauses = _BACKOFF.pauses()
                 self._wake.wait()
 
     def _opened(self, handle: SpaceHandle) -> bool:

@@ -10,12 +10,16 @@ const ADAPTIVE_SPIN: Duration = Duration::from_micros(200);
 /// thread's whole time slice, whereas a sleeping thread would be woken at once. After such a loss,
 /// this many waits sleep, which keeps the losses well below one call in a hundred.
 const WAITS_AFTER_LOSS: u32 = 1000;
+/// A loss after this many undisturbed waits is a passing one, such as a heartbeat, and pauses nothing.
+const CALM_WAITS: u32 = 200;
 
 /// A fixed polling time, or else adaptive polling: only while recent waits were short.
 pub struct Spin {
     fixed: Option<Duration>,
     was_short: bool,
     paused_waits: u32,
+    /// The waits since the last loss and its pause.
+    calm_waits: u32,
 }
 
 impl Spin {
@@ -26,6 +30,7 @@ impl Spin {
             fixed: fixed_us.map(|micros| Duration::from_micros(micros.into())),
             was_short: false,
             paused_waits: 0,
+            calm_waits: 0,
         }
     }
 
@@ -41,10 +46,15 @@ impl Spin {
     /// Records how long a wait took in all, and how long it polled before it slept or ended.
     pub fn record(&mut self, waited: Duration, polled: Duration) {
         self.was_short = waited < ADAPTIVE_SPIN;
-        self.paused_waits = match polled > 3 * ADAPTIVE_SPIN {
-            true => WAITS_AFTER_LOSS,
-            false => self.paused_waits.saturating_sub(1),
-        };
+        if polled > 3 * ADAPTIVE_SPIN {
+            if std::mem::take(&mut self.calm_waits) < CALM_WAITS {
+                self.paused_waits = WAITS_AFTER_LOSS;
+            }
+        } else if self.paused_waits > 0 {
+            self.paused_waits -= 1;
+        } else {
+            self.calm_waits = self.calm_waits.saturating_add(1);
+        }
     }
 }
 
@@ -77,6 +87,17 @@ mod tests {
             spin.record(SHORT, Duration::ZERO);
         }
         assert_eq!(spin.budget(0), ADAPTIVE_SPIN);
+    }
+
+    #[test]
+    fn a_rare_loss_pauses_nothing_and_a_second_one_does() {
+        let mut spin = Spin::new(None);
+        (0..CALM_WAITS).for_each(|_| spin.record(SHORT, SHORT));
+        for budget in [ADAPTIVE_SPIN, Duration::ZERO] {
+            spin.record(LONG, LONG);
+            spin.record(SHORT, Duration::ZERO);
+            assert_eq!(spin.budget(0), budget);
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::cluster::view::ClusterView;
 use crate::connection::pool::ConnectionPool;
 
 /// The largest payload of one request, after which another operation gets its turn.
-const REQUEST_BYTES_MAX: usize = 64 << 20;
+pub(crate) const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// The limit for a get of whole blocks. A node responds only when all blocks of a request are read
 /// from flash, so several requests let the disk and the network work at the same time.
 const GET_BYTES_MAX: usize = 4 << 20;

@@ -121,9 +121,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) fn new(stream: Stream, now_ms: u64) -> Self {
-        stream.limit_unsent(
-            std::env::var("HF_LOWAT").map_or(UNSENT_BYTES_MAX, |it| it.parse().unwrap()),
-        );
+        stream.limit_unsent(UNSENT_BYTES_MAX);
         Self {
             stream,
             phase: Phase::Handshake(now_ms + u64::from(HELLO_DEADLINE_MS)),

@@ -51,7 +51,6 @@ impl DeviceContext {
         let work_max = WORK_MAX.min(limits.work_max);
         let pairs_max = pairs_max
             .min(limits.completions_max / (work_max + SLOTS))
-            .min(limits.shared_receives_max.unwrap_or(u32::MAX) / SLOTS)
             .max(1);
         let entries = pairs_max * (work_max + SLOTS);
         Ok(Self {

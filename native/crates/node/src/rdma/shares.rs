@@ -8,9 +8,9 @@ use holdfast_verbs::{Domain, QueuePair, ReceiveQueue, VerbsError};
 use super::device_context::{MESSAGE_BYTES, SLOTS};
 use crate::connection::session::Caller;
 
-/// Shared receive queues of one tenant: a second one replaces a queue that has lost too many slots,
-/// which lasts until its last queue pair closes.
-const QUEUES_PER_TENANT_MAX: usize = 2;
+/// The shared receive queues that a tenant may have beyond those that its queue pairs need. One
+/// replaces a queue that has lost too many slots, which lasts until its last queue pair closes.
+const SPARE_QUEUES: u32 = 1;
 
 /// What each tenant has of a device context. A receive queue is shared within one tenant only: a
 /// NIC takes messages before anybody can count them, so whoever sends too many empties it. On a
@@ -70,7 +70,14 @@ impl Shares {
     pub(super) fn is_out_of_slots(&self, caller: Caller) -> bool {
         self.are_shared()
             && self.number_with_room(caller).is_none()
-            && self.shares_of(caller).count() >= QUEUES_PER_TENANT_MAX
+            && self.shares_of(caller).count() as u32
+                >= self.pairs_max.div_ceil(self.pairs_per_queue()) + SPARE_QUEUES
+    }
+
+    /// The queue pairs that one receive queue serves. Common devices have slots for about 1,000.
+    fn pairs_per_queue(&self) -> u32 {
+        let slots_max = self.domain.limits().shared_receives_max.unwrap_or(SLOTS);
+        (slots_max / SLOTS).clamp(1, self.pairs_max)
     }
 
     /// Has `create` make a queue pair on the caller's receive queue, and adds slots for it.
@@ -132,7 +139,7 @@ impl Shares {
             }
         };
         let (bytes, block) = (MESSAGE_BYTES as usize, SLOTS as usize);
-        let pairs = if self.are_shared() { self.pairs_max } else { 1 };
+        let pairs = self.pairs_per_queue();
         let receives = ReceiveQueue::new(&self.domain, number, bytes, block, pairs * SLOTS)?;
         self.shares.insert(
             number,

@@ -66,6 +66,7 @@ pub(crate) struct ConnectionPool {
     broken: Vec<(u64, ConnectionFailure)>,
     interrupted: VecDeque<Interrupted>,
     timers: TimerQueue<PoolTimer>,
+    last_get: Option<select::LastGet>,
     counters: Counters,
     is_closed: bool,
 }
@@ -84,6 +85,7 @@ impl ConnectionPool {
             handshaking: 0,
             ready: VecDeque::new(),
             dirty: Vec::new(),
+            last_get: None,
             broken: Vec::new(),
             interrupted: VecDeque::new(),
             timers: TimerQueue::default(),

@@ -13,6 +13,14 @@ use super::ConnectionPool;
 use super::failures::Interrupted;
 use crate::connection::Connection;
 use crate::ops::request::{Request, RequestKind};
+use crate::ops::routing::REQUEST_BYTES_MAX;
+
+/// The bulk get that was queued last, and the payload of its parts so far.
+pub(super) struct LastGet {
+    operation: u64,
+    connection: u64,
+    bytes: u64,
+}
 
 impl ConnectionPool {
     /// Queues an operation's request and returns the number of its connection. A get that
@@ -27,6 +35,10 @@ impl ConnectionPool {
         }
         let now = Instant::now();
         request.queued_at = Some(now);
+        if let Some(number) = self.continued_get(node, &request) {
+            self.enqueue(number, request);
+            return Ok(number);
+        }
         let is_offerable = request.segments.as_ref().is_some_and(|it| it.offerable());
         let is_offered = !request.checksums.is_empty() && request.slot.is_none() && is_offerable;
         let streams = request.kind == RequestKind::Put && !is_offered;
@@ -50,9 +62,37 @@ impl ConnectionPool {
                 ..Interrupted::unsent(node, request)
             });
         } else {
+            let is_bulk_get = request.kind == RequestKind::Get
+                && request.slot.is_none()
+                && !request.is_small_get();
+            self.last_get = is_bulk_get.then(|| LastGet {
+                operation: request.operation,
+                connection: number,
+                bytes: request.payload_bytes(),
+            });
             self.enqueue(number, request);
         }
         Ok(number)
+    }
+
+    /// Returns the connection of the request before, if this is the next part of the same get. Two
+    /// streams over one port are slower than one, and small requests need the other connection.
+    fn continued_get(&mut self, node: u64, request: &Request) -> Option<u64> {
+        let last = self
+            .last_get
+            .as_mut()
+            .filter(|it| it.operation == request.operation)?;
+        let connection = self.connections.get(&last.connection)?;
+        let continues = request.kind == RequestKind::Get
+            && connection.node == node
+            && last.bytes + request.payload_bytes() <= REQUEST_BYTES_MAX as u64
+            && connection.outstanding_bytes > 0
+            && !connection.has_queue_pair()
+            && self.peers.get(&node)?.rails.is_empty();
+        if continues {
+            last.bytes += request.payload_bytes();
+        }
+        continues.then_some(last.connection)
     }
 
     /// Queues a request that no operation waits for. It is dropped if the node has no connection.
