@@ -75,6 +75,12 @@ impl TieredStore {
         &self.memory
     }
 
+    /// Returns whether there is flash below the memory.
+    #[must_use]
+    pub fn has_flash(&self) -> bool {
+        self.tier.is_some()
+    }
+
     pub(crate) fn tier(&self) -> Option<&Arc<FlashTier>> {
         self.tier.as_ref()
     }

@@ -19,6 +19,8 @@ pub const FEATURE_RAILS: u64 = 1 << 1;
 /// Feature bit: writes to durable spaces are ordered by stamps. It brings `Probe`, `Confirm`,
 /// `ListRecords` and the status `Full`.
 pub const FEATURE_STAMPS: u64 = 1 << 2;
+/// The node has flash, so a get may wait for a disk.
+pub const FEATURE_FLASH: u64 = 1 << 3;
 
 wire_enum! {
     /// How payload moves on a connection.

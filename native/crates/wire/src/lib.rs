@@ -28,8 +28,8 @@ pub use block_id::{BlockId, SpaceKey, group_of};
 pub use error::WireError;
 pub use header::{HEADER_BYTES, Header, Kind};
 pub use hello::{
-    FEATURE_RAILS, FEATURE_RDMA, FEATURE_STAMPS, Hello, MAGIC, TransportKind, VERSION_MAX,
-    VERSION_MIN, Welcome,
+    FEATURE_FLASH, FEATURE_RAILS, FEATURE_RDMA, FEATURE_STAMPS, Hello, MAGIC, TransportKind,
+    VERSION_MAX, VERSION_MIN, Welcome,
 };
 pub use keys::{
     BlockAnswer, EXISTS_MATCHES, EXISTS_PREFETCHES, EXISTS_TOUCHES, GET_CHECKED, GetAnswer,

@@ -29,8 +29,8 @@ use holdfast_qos::DrainMeter;
 use holdfast_transport::{LowWater, Mapping, Stream};
 use holdfast_wire::limits::{DEADLINE_MS_MAX, REQUESTS_IN_FLIGHT_MAX};
 use holdfast_wire::{
-    Endpoint, FEATURE_STAMPS, Header, Hello, Kind, TICKET_BYTES, TransportKind, VERSION_MAX,
-    VERSION_MIN, Welcome,
+    Endpoint, FEATURE_FLASH, FEATURE_STAMPS, Header, Hello, Kind, TICKET_BYTES, TransportKind,
+    VERSION_MAX, VERSION_MIN, Welcome,
 };
 
 use backoff::Backoff;
@@ -177,7 +177,7 @@ impl Connection {
         Hello {
             version_min: VERSION_MIN,
             version_max: VERSION_MAX,
-            features: identity.features | FEATURE_STAMPS,
+            features: identity.features | FEATURE_STAMPS | FEATURE_FLASH,
             cluster: identity.cluster,
             node: identity.node,
             client: identity.client,

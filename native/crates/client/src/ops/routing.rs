@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use holdfast_wire::limits::KEYS_PER_REQUEST_MAX;
-use holdfast_wire::{KeyStatus, Stamp};
+use holdfast_wire::{FEATURE_FLASH, KeyStatus, Stamp};
 
 use super::operation::{OperationKind, Running};
 use super::request::{Request, RequestKind};
@@ -12,8 +12,8 @@ use crate::connection::pool::ConnectionPool;
 
 /// The largest payload of one request, after which another operation gets its turn.
 pub(crate) const REQUEST_BYTES_MAX: usize = 64 << 20;
-/// The limit for a get of whole blocks. A node responds only when all blocks of a request are read
-/// from flash, so several requests let the disk and the network work at the same time.
+/// The limit for a get of whole blocks from a node with flash. It responds only when all blocks of a
+/// request are read, so several requests let the disk and the network work at the same time.
 const GET_BYTES_MAX: usize = 4 << 20;
 /// The limit for a get of chunks. Many nodes send at once, and none should get far ahead.
 const GET_CHUNKS_BYTES_MAX: usize = 640 << 10;
@@ -193,10 +193,16 @@ impl Running {
             return KEYS_PER_REQUEST_MAX as usize;
         };
         let stripes = target.slot.and(self.stripes.as_ref());
+        let has_flash = || {
+            pool.connections_to(target.node)
+                .any(|(_, it)| it.node_supports(FEATURE_FLASH))
+        };
         let by_size = match stripes {
             Some(it) if self.kind == OperationKind::Get => GET_CHUNKS_BYTES_MAX / it.chunk_bytes(),
             Some(it) => REQUEST_BYTES_MAX / it.chunk_bytes(),
-            None if self.kind == OperationKind::Get => GET_BYTES_MAX / self.block_bytes,
+            None if self.kind == OperationKind::Get && has_flash() => {
+                GET_BYTES_MAX / self.block_bytes
+            }
             None => REQUEST_BYTES_MAX / self.block_bytes,
         };
         let most = by_size.clamp(1, KEYS_PER_REQUEST_MAX as usize);
