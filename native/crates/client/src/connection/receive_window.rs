@@ -15,6 +15,8 @@ use crate::ops::request::{Request, RequestKind};
 const GETS_MIN: usize = 2;
 /// Payload that may be still to come when more is asked for, bytes.
 const RECEIVE_WINDOW_BYTES: u64 = 1 << 20;
+/// The most payload that the parts of those gets may have outstanding, bytes.
+const PARTS_BYTES_MAX: u64 = 64 << 20;
 /// Small gets may pass a full window while less than this is outstanding of them, bytes.
 const SMALL_WINDOW_BYTES: u64 = 256 << 10;
 
@@ -32,8 +34,18 @@ impl Connection {
         };
         let asked = self.requests.iter().filter(is_get);
         let gets = asked.clone().count() + usize::from(arriving > 0);
-        let asked_bytes: u64 = asked.map(Request::payload_bytes).sum();
-        let is_full = gets >= GETS_MIN && arriving + asked_bytes > RECEIVE_WINDOW_BYTES;
+        let bytes = arriving + asked.clone().map(Request::payload_bytes).sum::<u64>();
+        if gets < GETS_MIN || bytes <= RECEIVE_WINDOW_BYTES {
+            return false;
+        }
+        // The parts of a get of whole blocks count as one, because a disk needs many reads at once.
+        let sent = asked.chain(self.receiver.arriving());
+        let mut others = sent.filter(|it| it.slot.is_some() || it.operation != request.operation);
+        let first = others.next();
+        let is_part = |it: &Request| {
+            it.slot.is_none() && first.is_some_and(|first| first.operation == it.operation)
+        };
+        let is_full = request.slot.is_some() || bytes >= PARTS_BYTES_MAX || !others.all(is_part);
         is_full && !(request.is_small_get() && self.small_get_bytes() < SMALL_WINDOW_BYTES)
     }
 
