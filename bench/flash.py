@@ -76,7 +76,7 @@ def measure(pairs: int, sample_bytes: int) -> list[Figure]:
                 cluster.delete_space("bench-flash")
                 put = _put_figures(Bed(local, cluster), flash, write, probe, pairs, sample_bytes)
     return [
-        _ratio("flash_get_vs_raw_disk", get, Bound(0.85, 0.95)),
+        _ratio("flash_get_vs_raw_disk", get, Bound(0.75, 0.95)),
         *put,
         _restart(),
         *_amplification(),

@@ -16,7 +16,7 @@ const GETS_MIN: usize = 2;
 /// Payload that may be still to come when more is asked for, bytes.
 const RECEIVE_WINDOW_BYTES: u64 = 1 << 20;
 /// The most payload that the parts of those gets may have outstanding, bytes.
-const PARTS_BYTES_MAX: u64 = 64 << 20;
+const PARTS_BYTES_MAX: u64 = 16 << 20;
 /// Small gets may pass a full window while less than this is outstanding of them, bytes.
 const SMALL_WINDOW_BYTES: u64 = 256 << 10;
 

@@ -30,7 +30,7 @@ fn waiting() -> (Client, Operation) {
         segments: None,
         holder: 0,
         first_position: 0,
-        duration_ms: 0,
+        argument: 0,
         deadline_ms: 60_000,
         notify: false,
     });

@@ -9,5 +9,6 @@ mod model;
 mod pinned;
 mod policies;
 mod races;
+mod retention;
 mod starved;
 mod support;

@@ -76,3 +76,20 @@ fn last_blocks_that_are_never_asked_for_again_are_not_written() {
     }
     assert_eq!(bed.store.stats().counters.refused_deepest, refused);
 }
+
+#[test]
+fn prompts_beyond_the_budget_lose_their_tails_and_never_their_heads() {
+    let mut bed = Stepped::create(limited(10), 20, 4);
+    let mut lengths = Vec::new();
+    for prompt in 0..40 {
+        bed.now += 1000;
+        let numbers: Vec<u64> = (100 * prompt..100 * prompt + 30).collect();
+        let written = admitted(&mut bed, &numbers);
+        assert!(!bed.found(2, &numbers[..written]).contains(&false));
+        lengths.push(written);
+    }
+    assert!(
+        lengths[10..].iter().all(|it| (5..20).contains(it)),
+        "{lengths:?}"
+    );
+}

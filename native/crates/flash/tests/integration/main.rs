@@ -12,6 +12,7 @@ mod fair_writes;
 mod faults;
 mod files;
 mod layout;
+mod quota;
 mod races;
 mod reclaim;
 mod records;

@@ -4,9 +4,10 @@ use std::collections::HashMap;
 
 use holdfast_engine::SpaceSpec;
 use holdfast_node::{NodeError, PullRequest};
-use holdfast_wire::{KeyStatus, TicketKind, TransportKind, group_of};
+use holdfast_wire::{EXISTS_TOUCHES, KeyStatus, Kind, TicketKind, TransportKind, group_of};
 
 use crate::block;
+use crate::durable::{image, store};
 use crate::support::ops::listed;
 use crate::support::rig::{BLOCK_BYTES, NODE, Rig, SPACE, TENANT, sign};
 use crate::support::{eventually, id_of};
@@ -168,4 +169,33 @@ fn what_cannot_be_pulled_says_why() {
     }
     let bitmap = target.node.pull(&request(&source, vec![0xFF]));
     assert!(matches!(bitmap, Err(NodeError::Bitmap { .. })));
+}
+
+#[test]
+fn a_move_writes_the_least_recently_used_blocks_first() {
+    let (source_disk, target_disk) = (image(), image());
+    fill(&Rig::over(store(&source_disk, 0), |_| {}), 0..40, 5);
+    let source = Rig::over(store(&source_disk, 0), |_| {});
+    let mut caller = source.open(TCP);
+    let ids: Vec<_> = (0..40).map(|turn| id_of(turn * 7 % 40)).collect();
+    for id in &ids {
+        source.hold_up_ms(1000);
+        caller.keys(Kind::Exists, Kind::ExistsAnswer, EXISTS_TOUCHES, &[*id]);
+    }
+    let target = Rig::over(store(&target_disk, 0), |_| {});
+    let pulled = target.node.pull(&request(&source, vec![0xFF, 0xFF]));
+    assert_eq!(pulled.expect("a pull").next_cursor, 0);
+    drop(target);
+
+    // The target's log has the blocks in the order of their age.
+    let target = Rig::over(store(&target_disk, 0), |_| {});
+    let page = listed(
+        &target
+            .open_node()
+            .list(1 << 62, 100, GROUPS, vec![0xFF, 0xFF]),
+    );
+    let age_of = |id| ids.iter().position(|it| *it == id).expect("a block");
+    let turns: Vec<usize> = page.blocks.iter().map(|it| age_of(it.id)).collect();
+    assert!(turns[..10].iter().all(|turn| *turn < 13), "{turns:?}");
+    assert!(turns[30..].iter().all(|turn| *turn > 26), "{turns:?}");
 }

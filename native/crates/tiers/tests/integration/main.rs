@@ -5,6 +5,7 @@ mod conformance;
 mod faults;
 mod filling;
 mod overflow;
+mod prefixes;
 mod reads;
 mod support;
 mod writes;

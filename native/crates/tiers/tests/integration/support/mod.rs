@@ -19,7 +19,7 @@ pub const WAIT_MAX: Duration = Duration::from_secs(120);
 pub const BLOCK_BYTES: u32 = 64 << 10;
 pub const SPACE: u32 = 9;
 /// The calendar is so much ahead of the tests' time.
-const AHEAD_MS: u64 = 1_700_000_000_000;
+pub const AHEAD_MS: u64 = 1_700_000_000_000;
 
 pub fn spec() -> SpaceSpec {
     SpaceSpec {
