@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use holdfast_wire::TransportKind;
+use holdfast_wire::{FEATURE_FLASH, TransportKind};
 
 use super::Connection;
 use crate::ops::request::{Request, RequestKind};
@@ -35,18 +35,25 @@ impl Connection {
         let asked = self.requests.iter().filter(is_get);
         let gets = asked.clone().count() + usize::from(arriving > 0);
         let bytes = arriving + asked.clone().map(Request::payload_bytes).sum::<u64>();
-        if gets < GETS_MIN || bytes <= RECEIVE_WINDOW_BYTES {
-            return false;
-        }
-        // The parts of a get of whole blocks count as one, because a disk needs many reads at once.
+        let is_full = gets >= GETS_MIN && bytes > RECEIVE_WINDOW_BYTES;
         let sent = asked.chain(self.receiver.arriving());
-        let mut others = sent.filter(|it| it.slot.is_some() || it.operation != request.operation);
-        let first = others.next();
-        let is_part = |it: &Request| {
-            it.slot.is_none() && first.is_some_and(|first| first.operation == it.operation)
-        };
-        let is_full = request.slot.is_some() || bytes >= PARTS_BYTES_MAX || !others.all(is_part);
-        is_full && !(request.is_small_get() && self.small_get_bytes() < SMALL_WINDOW_BYTES)
+        is_full
+            && !(request.is_small_get() && self.small_get_bytes() < SMALL_WINDOW_BYTES)
+            && !(bytes < PARTS_BYTES_MAX && self.is_further_part(request, sent))
+    }
+
+    /// Whether a request and those that were sent are parts of at most two gets from a node with
+    /// flash. They count as two, because a disk needs many reads at once.
+    fn is_further_part<'a>(
+        &self,
+        request: &Request,
+        sent: impl Iterator<Item = &'a Request>,
+    ) -> bool {
+        let mut other = None;
+        let mut others = sent.filter(|it| it.operation != request.operation);
+        self.node_supports(FEATURE_FLASH)
+            && request.slot.is_none()
+            && others.all(|it| *other.get_or_insert(it.operation) == it.operation)
     }
 
     fn small_get_bytes(&self) -> u64 {

@@ -67,7 +67,7 @@ fn a_node_full_of_clients_takes_another_tenant_and_gives_its_blocks_to_other_nod
     eventually("the writer has left", || rig.stats().connections == 0);
     let first = taken(&rig, 16, &rig.tenant_ticket(TENANT));
     let second = taken(&rig, 16, &rig.tenant_ticket(TENANT + 1));
-    assert_eq!((first.len(), second.len()), (8, 4));
+    assert_eq!((first.len(), second.len()), (11, 1));
     assert_eq!(rig.counter("connections_refused"), 2);
     let pulled = Rig::new().node.pull(&request(&rig, vec![0xFF; 2]));
     assert_eq!(pulled.expect("a pull").blocks, 3);

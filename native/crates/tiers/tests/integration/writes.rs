@@ -197,11 +197,12 @@ fn blocks_end_with_their_time_also_after_pauses_and_restarts() {
 
 #[test]
 fn a_tenant_at_its_limit_keeps_its_newest_blocks_on_flash() {
-    let bed = Bed::new(64);
+    let mut bed = Bed::new(64);
     bed.store
         .set_tenant_limit(5, Some(20 * u64::from(BLOCK_BYTES)));
     let numbers: Vec<u64> = (0..60).collect();
     for numbers in numbers.chunks(10) {
+        bed.now += 1;
         bed.put_below(&spec(), numbers);
     }
     let there = bed.exists(&numbers);
