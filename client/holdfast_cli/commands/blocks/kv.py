@@ -108,7 +108,7 @@ def match(
     """
     with connection_of(context).cluster() as cluster:
         opened = cluster.space(space)
-        count = opened.match(StoredFile(opened, name).keys(0, blocks))
+        count = opened.match(StoredFile(opened, name).keys(0, blocks), prefetch=False)
     print_json({"blocks": count} if as_json else count)
 
 

@@ -1,12 +1,13 @@
 use holdfast_engine::Millis;
+use holdfast_index::NumberMap;
 
 use crate::AdmissionConfig;
 
 /// The deepest admitted position halves this many times while one half of the bucket drains.
 const DEPTH_DOUBLINGS: f64 = 16.0;
 
-/// Limits the cache blocks written to flash with a token bucket. It prefers prefixes that were seen
-/// before, and the heads of prompts to their tails.
+/// Limits the cache blocks written to flash with a token bucket for each tenant. Tenants share the
+/// rate equally. Each prefers prefixes that were seen before, and the heads of prompts to their tails.
 ///
 /// New blocks may use the upper half of the bucket, so a one-time scan does not wear out the device.
 /// Blocks that an earlier put or miss named may use the lower half too. Within each half, the depth
@@ -16,7 +17,8 @@ const DEPTH_DOUBLINGS: f64 = 16.0;
 pub(crate) struct Admission {
     rate: f64,
     saved_max: f64,
-    saved: f64,
+    /// The tokens of each tenant whose bucket is not full.
+    saved: NumberMap<u32, f64>,
     at: Millis,
     /// A table of recently seen ids. Each hash maps to one cell, which a later id overwrites.
     ghost: Box<[u32]>,
@@ -37,7 +39,7 @@ impl Admission {
         Self {
             rate,
             saved_max,
-            saved: saved_max,
+            saved: NumberMap::default(),
             at: 0,
             ghost: vec![0; cells].into_boxed_slice(),
             new_depth: 0.0,
@@ -60,24 +62,29 @@ impl Admission {
 
     /// Fixes the depths for a put of blocks with these hashes and positions. The blocks before a
     /// known one count as known, because it is of no use without them.
-    pub(crate) fn begin_put(&mut self, keys: impl Iterator<Item = (u64, u32)>, now: Millis) {
+    pub(crate) fn begin_put(
+        &mut self,
+        tenant: u32,
+        keys: impl Iterator<Item = (u64, u32)>,
+        now: Millis,
+    ) {
         if !self.is_limited() {
             return;
         }
         self.refill(now);
         let known = keys.filter(|key| self.saw(key.0)).map(|key| key.1).max();
-        let level = 2.0 * self.saved / self.saved_max;
+        let level = 2.0 * self.saved_by(tenant) / self.saved_max;
         let depth = |half: f64| (DEPTH_DOUBLINGS * half).exp2();
         self.new_depth = depth(level - 1.0);
         self.known_depth = depth(level).min(known.map_or(0.0, |it| f64::from(it) + 1.0));
     }
 
     /// Returns whether to write the current put's block at a position.
-    pub(crate) fn admits(&self, position: u32) -> bool {
-        let position = f64::from(position);
+    pub(crate) fn admits(&self, tenant: u32, position: u32) -> bool {
+        let (saved, position) = (self.saved_by(tenant), f64::from(position));
         !self.is_limited()
-            || (self.saved > self.saved_max / 2.0 && position < self.new_depth)
-            || (self.saved > 0.0 && position < self.known_depth)
+            || (saved > self.saved_max / 2.0 && position < self.new_depth)
+            || (saved > 0.0 && position < self.known_depth)
     }
 
     /// Records an id, and returns whether it was already recorded.
@@ -90,17 +97,30 @@ impl Admission {
     }
 
     /// Charges the budget for bytes that are written.
-    pub(crate) fn charge(&mut self, bytes: u64) {
+    pub(crate) fn charge(&mut self, tenant: u32, bytes: u64) {
         if self.is_limited() {
-            self.saved = (self.saved - bytes as f64).max(-self.saved_max);
+            let saved = self.saved.entry(tenant).or_insert(self.saved_max);
+            *saved = (*saved - bytes as f64).max(-self.saved_max);
         }
+    }
+
+    fn saved_by(&self, tenant: u32) -> f64 {
+        self.saved.get(&tenant).copied().unwrap_or(self.saved_max)
     }
 
     fn refill(&mut self, now: Millis) {
         let passed_ms = now.saturating_sub(self.at);
         self.at = self.at.max(now);
-        let earned = self.rate * passed_ms as f64 / 1000.0;
-        self.saved = (self.saved + earned).min(self.saved_max);
+        let mut earned = self.rate * passed_ms as f64 / 1000.0;
+        // What overflows from full buckets goes to the others in the next round.
+        while earned > 0.0 && !self.saved.is_empty() {
+            let share = std::mem::take(&mut earned) / self.saved.len() as f64;
+            self.saved.retain(|_, saved| {
+                *saved += share;
+                earned += (*saved - self.saved_max).max(0.0);
+                *saved < self.saved_max
+            });
+        }
     }
 }
 
@@ -119,9 +139,9 @@ mod tests {
     impl Admission {
         /// A put of one block at position 0.
         fn admit(&mut self, hash: u64, bytes: u64, now: Millis) -> bool {
-            self.begin_put([(hash, 0)].into_iter(), now);
-            let admitted = self.admits(0);
-            self.charge(if admitted { bytes } else { 0 });
+            self.begin_put(1, [(hash, 0)].into_iter(), now);
+            let admitted = self.admits(1, 0);
+            self.charge(1, if admitted { bytes } else { 0 });
             admitted
         }
     }

@@ -188,6 +188,15 @@ impl FlashStore {
         self.shared.state.lock().holds(space, id, write_id)
     }
 
+    /// Returns the longest idle time that a new block of a space may have, if its tenant is at its
+    /// quota. An older block would be refused.
+    #[must_use]
+    pub fn idle_ms_max(&self, spec: &SpaceSpec, now: Millis) -> Option<u64> {
+        let mut state = self.shared.state.lock();
+        state.note(now);
+        state.victim_idle_ms(spec)
+    }
+
     /// Returns whether the block is stored durably.
     #[must_use]
     pub fn holds_durably(&self, space: u32, id: &BlockId) -> bool {

@@ -110,6 +110,8 @@ pub struct Location {
     pub write_id: u32,
     /// Its position in its prefix, up to 65,535.
     pub position: u32,
+    /// The time since its last use before this lookup, in milliseconds.
+    pub idle_ms: u64,
     /// Its first page, counted over all segments.
     pub(crate) page: u64,
     /// The segment's sequence at the lookup. A different sequence means that the segment was

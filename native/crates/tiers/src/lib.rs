@@ -13,6 +13,7 @@ mod durable;
 mod error;
 mod fetch;
 mod flash_tier;
+mod moves;
 mod oldest_first;
 mod overflow;
 mod read_coalescing;

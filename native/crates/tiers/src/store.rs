@@ -131,7 +131,8 @@ impl TieredStore {
     }
 
     /// Pins blocks in memory, as [`Engine::pin_for`] does. Returns those that are only on flash,
-    /// which can be pinned once they are fetched. A release returns none.
+    /// which can be pinned once they are fetched. A retention stops at the first of them, and returns
+    /// none if it has reached its limit before that. A release returns none.
     ///
     /// # Panics
     /// When `out` is not as long as `ids`.
@@ -143,11 +144,21 @@ impl TieredStore {
         now: Millis,
         out: &mut [bool],
     ) -> Vec<Cold> {
-        self.memory.pin_for(space, ids, terms, now, out);
-        if terms.until <= now {
-            return Vec::new();
+        let mut cold = match terms.until > now {
+            true => self.touch(space, ids, now, out),
+            false => Vec::new(),
+        };
+        // The limit on retention must go to the head of a prompt, even if that is still on flash.
+        let first_cold = cold.first().filter(|_| terms.holder != 0);
+        let end = first_cold.map_or(ids.len(), |cold| cold.key as usize);
+        let stored = out[..end].iter().filter(|it| **it).count();
+        out.fill(false);
+        self.memory
+            .pin_for(space, &ids[..end], terms, now, &mut out[..end]);
+        if first_cold.is_some() && out.iter().filter(|it| **it).count() < stored {
+            cold.clear();
         }
-        self.below(space, ids, now, true, |key| out[key])
+        cold
     }
 
     /// Reads blocks from flash into memory. Concurrent requests for a block share one read.
@@ -208,7 +219,7 @@ impl TieredStore {
     }
 
     /// Looks up on flash the ids for which `here` is false.
-    fn below(
+    pub(crate) fn below(
         &self,
         space: u32,
         ids: &[BlockId],
@@ -358,14 +369,6 @@ impl TieredStore {
             tier.queue_write_back(&names);
         }
         visible
-    }
-
-    /// Waits up to `timeout` until flash has taken the copies that were committed. Whoever copies
-    /// faster than the disk writes would lose blocks of any age.
-    pub fn wait_for_copies(&self, timeout: Duration) {
-        if let Some(tier) = &self.tier {
-            tier.write_back.wait_for_copies(Instant::now() + timeout);
-        }
     }
 
     /// Drops every block of the space for good.

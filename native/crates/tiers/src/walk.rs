@@ -31,7 +31,9 @@ impl TieredStore {
             return memory.list(cursor, limit, group_count, wanted, now, out);
         };
         if part == 0 {
+            let before = out.len();
             let next = self.memory().list(at, limit, group_count, wanted, now, out);
+            self.add_last_uses(&mut out[before..], now);
             return if next == 0 { PART } else { next };
         }
         // A restart renumbers the records, so a cursor from another process restarts the walk over

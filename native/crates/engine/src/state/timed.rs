@@ -63,8 +63,37 @@ impl State {
         if is_new && !self.has_pin_capacity(slot, retention, now) {
             return false;
         }
+        // The limit may have fallen since the block was retained. Such a retention must run out.
+        let retained_bytes = self.tenants.get(self.pin_charge(slot).0).retained_bytes;
+        let is_over_limit = retention.is_some_and(|bytes_max| retained_bytes > bytes_max);
+        if is_over_limit && holders.until() > self.pins.get(slot).until {
+            return false;
+        }
         self.set_timed_pin(slot, holders);
         true
+    }
+
+    /// Ends retentions, the deepest blocks first, until they fill at most half of a new quota. The
+    /// tenant could otherwise store nothing until they end.
+    pub(super) fn fit_retentions(&mut self, tenant: u32, limit_bytes: u64) {
+        let is_over = |state: &Self| state.tenants.get(tenant).retained_bytes > limit_bytes / 2;
+        if !is_over(self) {
+            return;
+        }
+        let retained = self
+            .pins
+            .holders
+            .iter()
+            .filter(|it| it.1.is_retention)
+            .map(|it| *it.0);
+        let mut slots: Vec<Slot> = retained
+            .filter(|&slot| self.pin_charge(slot).0 == tenant)
+            .collect();
+        slots.sort_by_key(|&slot| self.extents.record(slot).metadata.position_class());
+        while let Some(slot) = slots.pop().filter(|_| is_over(self)) {
+            self.end_timed_pin(slot);
+            self.counters.pins_ended += 1;
+        }
     }
 
     /// Returns who pays for a block's pin, and how much. Relocation does not change either.

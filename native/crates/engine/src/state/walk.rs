@@ -165,5 +165,6 @@ impl State {
 
     pub(crate) fn set_tenant_limit(&mut self, tenant: u32, bytes: Option<u64>) {
         self.tenants.account(tenant).limit_bytes = bytes;
+        self.fit_retentions(tenant, bytes.unwrap_or(u64::MAX));
     }
 }

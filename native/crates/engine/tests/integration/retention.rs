@@ -76,3 +76,31 @@ fn tiny_blocks_count_as_a_page_each() {
     put_prefix(&engine, &spec, &(0..1000).map(id).collect::<Vec<_>>(), 0);
     assert_eq!(retain(&engine, 0..1000, 1, 100), 128);
 }
+
+#[test]
+fn a_lower_quota_ends_retentions_from_the_tail_and_a_lower_share_lets_them_run_out() {
+    let (engine, spec) = (engine(8), space(1, 64 << 10));
+    put_prefix(&engine, &spec, &(0..64).map(id).collect::<Vec<_>>(), 0);
+    assert_eq!(retain(&engine, 0..64, 1, 100), 64);
+    assert!(put(
+        &engine,
+        &SpaceSpec {
+            tenant: 99,
+            ..space(2, 64 << 10)
+        },
+        id(0),
+        0,
+        0
+    ));
+    assert_eq!(
+        (
+            retain(&engine, 0..64, 2, 200),
+            retain(&engine, 0..64, 2, 50)
+        ),
+        (0, 64)
+    );
+    engine.set_tenant_limit(spec.tenant, Some(2 * MIB));
+    assert_eq!(engine.stats().pinned_bytes, MIB);
+    assert!(survives_a_flood(&engine, &spec, 1));
+    assert!(put(&engine, &spec, id(500), 0, 1));
+}

@@ -284,7 +284,7 @@ fn count(state: &mut State, kind: SegmentKind, items: &[Pending]) -> u64 {
                 state.counters.reinserted += 1;
                 state.counters.reinserted_bytes += bytes;
                 if kind == SegmentKind::Cache {
-                    state.admission.charge(bytes);
+                    state.admission.charge(item.entry.tenant, bytes);
                 }
             }
             Target::Tombstone | Target::MovedTombstone => state.counters.tombstones += 1,

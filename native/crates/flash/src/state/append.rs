@@ -60,7 +60,7 @@ impl State {
         if durability == Durability::Cache {
             let keys = blocks.iter().filter(|it| !it.is_repair);
             let keys = keys.map(|it| (self.index.hash_of(&it.key.id), it.key.position));
-            self.admission.begin_put(keys, self.now);
+            self.admission.begin_put(spec.tenant, keys, self.now);
         }
         for block in blocks {
             let is_deepest = !block.is_repair && Some(block.key.position) == deepest;
@@ -141,12 +141,12 @@ impl State {
         if deepest && !self.index.space_of(&record).reuse.wants_deepest(hash) {
             return Err(AppendRefused::NeverUsed);
         }
-        if !is_copy && !self.admission.admits(rank.position()) {
+        if !is_copy && !self.admission.admits(spec.tenant, rank.position()) {
             return Err(AppendRefused::NotAdmitted);
         }
         self.obey_limit(spec, Some(rank))?;
         if !is_copy {
-            self.admission.charge(spec.block_bytes.into());
+            self.admission.charge(spec.tenant, spec.block_bytes.into());
         }
         Ok(())
     }

@@ -95,6 +95,15 @@ impl State {
         Ok(())
     }
 
+    /// Returns how long the next victim has been idle, if one more block of a space needs a victim.
+    pub(crate) fn victim_idle_ms(&mut self, spec: &SpaceSpec) -> Option<u64> {
+        let account = self.tenants.by_number.get(&spec.tenant)?;
+        let needed = u64::from(self.config.stored_pages(spec.block_bytes));
+        let is_full = account.pages.iter().sum::<u64>() + needed > account.pages_max?;
+        let victim = is_full.then(|| self.index.lowest_ranked(spec.tenant))??;
+        Some(self.index.uses.idle_ms(victim, self.now))
+    }
+
     /// Evicts the tenant's cache blocks, lowest rank first, until one more block of this space fits
     /// its quota. A cache block of `rank` is refused rather than evict one that ranks higher.
     pub(crate) fn obey_limit(

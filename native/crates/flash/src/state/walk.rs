@@ -80,7 +80,7 @@ impl State {
                 crc: location.crc,
                 write_id: location.write_id,
                 position: location.position,
-                idle_ms: self.index.uses.idle_ms(slot, self.now),
+                idle_ms: location.idle_ms,
                 ttl_left_ms: (ttl_ms != 0).then(|| ttl_ms.saturating_sub(location.age_ms)),
             });
         }

@@ -93,3 +93,25 @@ fn prompts_beyond_the_budget_lose_their_tails_and_never_their_heads() {
         "{lengths:?}"
     );
 }
+
+#[test]
+fn a_tenant_with_short_prompts_leaves_half_of_the_budget_to_one_with_long_ones() {
+    let mut bed = Stepped::create(limited(20), 40, 5);
+    let other = holdfast_engine::SpaceSpec {
+        tenant: 2,
+        ..spec(4)
+    };
+    let mut written = [0, 0];
+    for second in 0..40 {
+        bed.now += 1000;
+        let numbers: Vec<u64> = (100 * second..100 * second + 30).collect();
+        written[0] += admitted(&mut bed, &numbers);
+        for numbers in numbers.chunks(1) {
+            written[1] += usize::from(bed.append(&other, CACHE, numbers, 1) == [Appended::Queued]);
+        }
+    }
+    assert!(
+        written.iter().all(|it| (400..520).contains(it)),
+        "{written:?}"
+    );
+}

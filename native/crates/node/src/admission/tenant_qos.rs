@@ -48,6 +48,8 @@ pub(crate) struct TenantQos {
     /// Spares tenants without limits the lock.
     is_limited: AtomicBool,
     limits: Mutex<[Limit; 2]>,
+    /// Prefetches have the tenant's bandwidth once more. The gets that follow them pay for the rest.
+    prefetches: Mutex<TokenBucket>,
     pub(crate) counters: TrafficCounters,
     pub(crate) cache_use: Mutex<CacheUse>,
 }
@@ -63,6 +65,7 @@ impl TenantQos {
             weight: AtomicU32::new(1),
             is_limited: AtomicBool::new(false),
             limits: Mutex::new(std::array::from_fn(limit)),
+            prefetches: Mutex::new(TokenBucket::new(BURST_US)),
             counters: TrafficCounters::default(),
             cache_use: Mutex::default(),
         }
@@ -80,6 +83,7 @@ impl TenantQos {
         for (limit, rate) in self.limits.lock().iter_mut().zip([rates.0, rates.1]) {
             limit.bucket.set_rate(rate, now_us);
         }
+        self.prefetches.lock().set_rate(rates.0, now_us);
         self.is_limited.store(rates != (0, 0), Ordering::Relaxed);
     }
 
@@ -109,6 +113,18 @@ impl TenantQos {
             0 => Admission::Start,
             wait_us => Admission::Wait(Reservation(positions), wait_us),
         }
+    }
+
+    /// Takes the bandwidth for prefetches of up to `count` blocks, and returns for how many.
+    pub(crate) fn admit_prefetch(&self, block_bytes: u64, count: usize, now_us: u64) -> usize {
+        let mut bucket = self.prefetches.lock();
+        let mut is_admitted = |_: &usize| {
+            let position = bucket.end_of_line();
+            let is_due = bucket.wait_us(position, now_us) == 0;
+            bucket.take(block_bytes * u64::from(is_due), now_us);
+            is_due
+        };
+        (0..count).take_while(&mut is_admitted).count()
     }
 
     /// Returns the microseconds until a waiting request may start, at the present rates.

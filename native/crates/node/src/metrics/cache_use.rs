@@ -17,6 +17,8 @@ use crate::server::shared::Shared;
 /// The samples of all tenants, of about 150 bytes each, unless that leaves one fewer than the least.
 const NODE_SAMPLES_MAX: usize = 16 * SAMPLES_MAX;
 const SAMPLES_MIN: usize = 256;
+/// A block takes whole pages on flash.
+const PAGE_BYTES: u64 = 4096;
 /// Distances are tracked up to this many times the room that a tenant can have.
 const HORIZON_FACTOR: f64 = 8.0;
 /// One pass over the samples looks for evicted blocks among 1/N of them.
@@ -73,7 +75,12 @@ impl Session {
         }
         let (route, now_ms) = (context.shared.route(), context.now_ms());
         let block_bytes = u64::from(self.block_bytes(space));
-        let bytes = block_bytes * u64::from(self.copies(space));
+        let page_bytes = if context.shared.engine.has_flash() {
+            PAGE_BYTES
+        } else {
+            1
+        };
+        let bytes = block_bytes.next_multiple_of(page_bytes) * u64::from(self.copies(space));
         let cache_use = &mut *self.qos.cache_use.lock();
         let (sampler, traffic) = (
             &mut cache_use.sampler,

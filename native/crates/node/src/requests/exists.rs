@@ -66,7 +66,7 @@ pub(crate) fn exists(
     Ok(())
 }
 
-/// Starts reading the first of these blocks, as many as the tenant's budget for prefetches allows.
+/// Starts reading the first of these blocks, as many as the tenant's budget and bandwidth allow.
 /// The budget is apart from that of gets, so that a prefetch never makes a get busy.
 fn prefetch(space: u32, cold: &[Cold], session: &Session, context: &Context<'_>) {
     let Some(first) = cold
@@ -76,7 +76,12 @@ fn prefetch(space: u32, cold: &[Cold], session: &Session, context: &Context<'_>)
         return;
     };
     let mut charge = Charge::none(&session.tenant.prefetches, &context.shared.prefetches);
-    let count = charge.take(charge_of(first.block_bytes().into()), cold.len());
+    let block_bytes = charge_of(first.block_bytes().into());
+    let count = charge.take(block_bytes, cold.len());
+    let count = session
+        .qos
+        .admit_prefetch(block_bytes, count, context.now_us);
+    charge.give_back(charge.bytes() - count as u64 * block_bytes);
     session.note_flash_reads(space, &cold[..count], context);
     // The last read that ends drops the callback, and with it the charge.
     let done: FetchDone = Arc::new(move |_, _| {

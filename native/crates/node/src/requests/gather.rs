@@ -51,7 +51,10 @@ pub(super) fn gather(
 ) -> Gathered {
     let mut found = std::mem::take(&mut context.scratch.blocks);
     let engine = &context.shared.engine;
-    let cold = engine.get(keys.space, keys.ids, context.now_ms(), &mut found);
+    let cold = match session.is_node() {
+        true => engine.get_for_copy(keys.space, keys.ids, context.now_ms(), &mut found),
+        false => engine.get(keys.space, keys.ids, context.now_ms(), &mut found),
+    };
     let first = found.iter().flatten().next().map(PinnedBlock::block_bytes);
     let first_cold = cold.first().map(|cold| cold.block_bytes() as usize);
     let block_bytes = first.or(first_cold).unwrap_or(0);

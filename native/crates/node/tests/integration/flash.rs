@@ -314,3 +314,24 @@ fn a_file_in_use_is_refused() {
     assert!(text.contains("in use by another process"), "{text}");
     drop(rig);
 }
+
+#[test]
+fn prefetches_keep_to_the_bandwidth_of_their_tenant() {
+    use crate::durable::{image, store};
+    let (image, tenant) = (image(), crate::support::rig::TENANT);
+    crate::pull::fill(&Rig::over(store(&image, 0), |_| {}), 0..40, 5);
+    let rig = Rig::over(store(&image, 0), |_| {});
+    rig.node.set_tenant_qos(tenant, 1, 1024, 0);
+    let (mut caller, ids): (_, Vec<_>) =
+        (rig.open(TransportKind::Tcp), (0..40).map(id_of).collect());
+    for _ in 0..5 {
+        caller.keys(
+            Kind::Exists,
+            Kind::ExistsAnswer,
+            holdfast_wire::EXISTS_MATCHES,
+            &ids,
+        );
+    }
+    let flash_bytes = rig.stats().space_traffic[&SPACE].flash_bytes;
+    assert_eq!(flash_bytes, u64::from(BLOCK_BYTES));
+}

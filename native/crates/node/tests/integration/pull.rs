@@ -199,3 +199,21 @@ fn a_move_writes_the_least_recently_used_blocks_first() {
     assert!(turns[..10].iter().all(|turn| *turn < 13), "{turns:?}");
     assert!(turns[30..].iter().all(|turn| *turn > 26), "{turns:?}");
 }
+
+#[test]
+fn a_move_leaves_the_ages_at_its_source_and_copies_nothing_that_a_quota_refuses() {
+    let (source_disk, target_disk) = (image(), image());
+    fill(&Rig::over(store(&source_disk, 0), |_| {}), 0..20, 5);
+    fill(&Rig::over(store(&target_disk, 0), |_| {}), 100..110, 5);
+    let [source, full] = [&source_disk, &target_disk].map(|it| Rig::over(store(it, 0), |_| {}));
+    source.hold_up_ms(600_000);
+    full.node
+        .set_tenant_limit(TENANT, Some(10 * u64::from(BLOCK_BYTES)));
+    for (target, blocks) in [(&Rig::new(), 20), (&full, 0)] {
+        let pulled = target.node.pull(&request(&source, vec![0xFF, 0xFF]));
+        assert_eq!(pulled.expect("a pull").blocks, blocks);
+    }
+    let in_memory = listed(&source.open_node().list(0, 100, GROUPS, vec![0xFF, 0xFF])).blocks;
+    assert_eq!(in_memory.len(), 20);
+    assert!(in_memory.iter().all(|block| block.idle_ms > 590_000));
+}

@@ -132,6 +132,9 @@ impl Cluster {
         let next = (self.nodes[from].store).list(cursor, 64, GROUPS, &has_moved, now, &mut listed);
         for block in listed.into_iter().filter(|it| order.takes(it.idle_ms)) {
             let to = &mut self.nodes[owner(group_of(&block.id, GROUPS), is_whole)];
+            if !to.store.wants_copy(&spec(1), &block.id, block.idle_ms, now) {
+                continue;
+            }
             let (id, position, mut reserved) = (block.id, block.position, Vec::new());
             let key = [PutKey { id, position }];
             (to.store).reserve_copies(&spec(1), &key, block.write_id, 0, now, &mut reserved);

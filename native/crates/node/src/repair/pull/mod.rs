@@ -6,7 +6,6 @@ use std::time::Duration;
 use holdfast_checksum::Crc32c;
 use holdfast_engine::{PutKey, Reservation, SpaceSpec};
 use holdfast_tiers::OldestFirst;
-use holdfast_wire::limits::KEYS_PER_REQUEST_MAX;
 use holdfast_wire::{KeyStatus, ListAnswer, ListRequest, ListedBlock, TICKET_BYTES};
 
 use crate::admission::grant::WantedBlock;
@@ -17,7 +16,7 @@ use crate::server::shared::Shared;
 use crate::{Node, NodeError};
 
 /// Blocks listed at a time.
-const PAGE_BLOCKS_MAX: u64 = 1024;
+const PAGE_BLOCKS_MAX: u32 = 1024;
 /// Payload asked for at a time, bytes, unless one block is larger.
 const BATCH_BYTES: u64 = 16 << 20;
 
@@ -128,16 +127,24 @@ impl Pull<'_> {
     /// is the state of the walks, and the lower half is the peer's own cursor.
     fn page(&mut self, connection: &mut PeerConnection<'_>) -> Result<u128, PeerError> {
         let mut order = OldestFirst::from_bits((self.done.next_cursor >> 64) as u64);
-        let specs = self.request.spaces.values();
-        let block_bytes_max = specs.map(|spec| spec.block_bytes).max().unwrap_or(1).max(1);
         let bytes_left = self.request.bytes_max.saturating_sub(self.done.bytes);
-        let limit = (bytes_left / u64::from(block_bytes_max)).clamp(1, PAGE_BLOCKS_MAX);
         let now_ms = self.shared.clock.monotonic_ms();
         let rebalance_tombstones = self.shared.rebalance_tombstones.begin_page(now_ms);
-        let page = self.list(connection, (limit as u32).min(KEYS_PER_REQUEST_MAX))?;
+        let mut page = self.list(connection, PAGE_BLOCKS_MAX)?;
+        // A cursor cannot point into a page, so one with too much to copy is listed again, shorter.
+        let (mut trial, mut bytes) = (order, 0);
+        let fits = |block: &&ListedBlock| {
+            bytes +=
+                u64::from(block.block_bytes) * u64::from(self.wants(block, &mut trial, now_ms));
+            bytes <= bytes_left
+        };
+        let fitting = page.blocks.iter().take_while(fits).count().max(1);
+        if fitting < page.blocks.len() {
+            page = self.list(connection, fitting as u32)?;
+        }
         let mut by_space: BTreeMap<u32, Vec<ListedBlock>> = BTreeMap::new();
         for block in page.blocks {
-            if self.is_usable(&block) && order.takes(block.idle_ms) {
+            if self.wants(&block, &mut order, now_ms) {
                 by_space.entry(block.space).or_default().push(block);
             }
         }
@@ -172,12 +179,15 @@ impl Pull<'_> {
         })
     }
 
-    fn is_usable(&self, block: &ListedBlock) -> bool {
+    /// Returns whether this walk copies a listed block.
+    fn wants(&self, block: &ListedBlock, order: &mut OldestFirst, now_ms: u64) -> bool {
         self.request.spaces.get(&block.space).is_some_and(|spec| {
             spec.tenant == block.tenant
                 && spec.block_bytes == block.block_bytes
                 && spec.block_bytes != 0
                 && !self.shared.is_dropped(block.space)
+                && order.takes(block.idle_ms)
+                && (self.shared.engine).wants_copy(spec, &block.id, block.idle_ms, now_ms)
         })
     }
 
