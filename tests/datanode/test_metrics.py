@@ -90,6 +90,8 @@ def test_the_declarations_match_the_statistics_of_the_native_node(tmp_path: Path
             "spaces",
             "latency_us_log2",
             "tenant_traffic",
+            "tenant_reuse",
+            "space_traffic",
         }
     finally:
         node.stop(0)

@@ -119,21 +119,6 @@ def test_usage_is_served_by_name(live):
     assert total(META + "usage_omitted") == 0
 
 
-def test_the_hit_rate_curve_is_served_for_tenants_with_traffic(live):
-    with live.local.connect(timeouts=PATIENT) as cluster:
-        loop_over(cluster, cluster.space("loop", block_bytes=4096, create=True), 1000, times=2)
-    total, prefix = scrape(live.meta), META + "tenant_cache_"
-    measured = total(prefix + "hit_ratio", tenant="local")
-    assert measured == pytest.approx(0.5, abs=0.05)
-    for scale in ("0.25", "4"):
-        estimated = total(prefix + "estimated_hit_ratio", tenant="local", scale=scale)
-        assert estimated == pytest.approx(measured, abs=0.05)
-    assert total(META + "space_cache_hit_ratio", space="loop") == pytest.approx(0.5, abs=0.05)
-    assert total(prefix + "served_bytes", tenant="local", tier="memory") > 0
-    assert total(prefix + "size_bytes", tenant="local") > 0
-    assert total(prefix + "hit_ratio", tenant="idle") is None
-
-
 def test_requests_are_counted_by_outcome_and_timed(live):
     eventually(live.meta, META + "requests_total", method="Tenancy/DescribeSpace", code="not_found")
     eventually(live.meta, META + "request_duration_seconds_sum", method="Namespace/Write")
@@ -299,3 +284,19 @@ def test_every_panel_of_the_dashboard_has_data(query):
 def test_garbage_collection_is_counted(live):
     assert eventually(live.meta, META + "gc_slices_deleted_total") >= 1
     wait_for("an empty queue", lambda: scrape(live.meta)(META + "gc_slices_due") == 0, WAIT_S)
+
+
+def test_the_hit_rate_curve_is_served_for_tenants_with_traffic(live):
+    # This is the last test of `live`, because its burst stays in the rates for five seconds.
+    with live.local.connect(timeouts=PATIENT) as cluster:
+        loop_over(cluster, cluster.space("loop", block_bytes=4096, create=True), 1000, times=2)
+    total, prefix = scrape(live.meta), META + "tenant_cache_"
+    measured = total(prefix + "hit_ratio", tenant="local")
+    assert measured == pytest.approx(0.5, abs=0.05)
+    for scale in ("0.25", "4"):
+        estimated = total(prefix + "estimated_hit_ratio", tenant="local", scale=scale)
+        assert estimated == pytest.approx(measured, abs=0.05)
+    assert total(META + "space_cache_hit_ratio", space="loop") == pytest.approx(0.5, abs=0.05)
+    assert total(prefix + "served_bytes", tenant="local", tier="memory") > 0
+    assert total(prefix + "size_bytes", tenant="local") > 0
+    assert total(prefix + "hit_ratio", tenant="idle") is None

@@ -106,7 +106,8 @@ fn a_tenant_with_short_prompts_leaves_half_of_the_budget_to_one_with_long_ones()
         bed.now += 1000;
         let numbers: Vec<u64> = (100 * second..100 * second + 30).collect();
         written[0] += admitted(&mut bed, &numbers);
-        for numbers in numbers.chunks(1) {
+        for number in numbers {
+            let numbers = &[number + 50];
             written[1] += usize::from(bed.append(&other, CACHE, numbers, 1) == [Appended::Queued]);
         }
     }

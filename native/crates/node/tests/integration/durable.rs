@@ -51,7 +51,8 @@ fn store_with(image: &CrashImage, durable_percent: u8, config: FlashConfig) -> T
         durable_percent,
         ..config
     };
-    let (flash, _) = FlashStore::open(flash, Box::new(image.disk()), NOW_MS).expect("a store");
+    let now_ms = NOW_MS + holdfast_node::Clock::system().monotonic_ms();
+    let (flash, _) = FlashStore::open(flash, Box::new(image.disk()), now_ms).expect("a store");
     let memory = Engine::new(EngineConfig {
         arena_bytes: 16 << 20,
         extent_bytes: 4 << 20,
