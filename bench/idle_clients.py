@@ -40,7 +40,7 @@ _HELLO = struct.Struct("<4sHHQ16sQ16sB3x140s")
 
 
 def measure(pairs: int) -> list[Figure]:
-    """The idle clients connect anew for each pair, to a node with default settings."""
+    """The idle clients reconnect for each pair, to a node with default settings."""
     raise_descriptor_limit()
     with holdfast.local() as local, local.connect(transport="tcp") as cluster:
         space = cluster.space("bench-idle", block_bytes=BLOCK_BYTES, create=True)
