@@ -213,6 +213,21 @@ def test_a_queue_pair_is_closed_while_the_drivers_thread_stands_still(
         go_on.set()
 
 
+def test_an_answer_on_a_queue_pair_that_was_reset_does_not_cost_its_device(drivers):
+    def refuse(_slot):
+        raise OSError(errno.EINVAL, "Failed to post recv")
+
+    link, each = drivers()
+    number = link.open_pair()
+    pair = each._pairs[1]
+    pair.await_next = refuse
+    pair.device.give(SimpleNamespace(qp_num=QUEUE_PAIR, wr_id=0, status=0, byte_len=32))
+    assert link.next_word()[:2] == ("failed", 1)
+    link.give(("close", 1))
+    assert link.next_word() == ("closed", 1)
+    assert link.open_pair() == number
+
+
 def test_a_device_that_was_reset_is_opened_anew(
     drivers: Callable[[], tuple[Link, RdmaDriver]],
 ) -> None:

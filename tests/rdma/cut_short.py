@@ -18,6 +18,7 @@ from holdfast._rdma.device import Device
 from holdfast._rdma.queue_pair import QueuePair
 from holdfast._rdma.verbs import MASK_STATE, STATE_RESET
 from ops.soft_roce.cluster import RigCluster
+from ops.soft_roce.fault import RigError
 from ops.soft_roce.waiting import wait_for
 from tests.rdma.blocks_over_rdma import BLOCK_BYTES, LIMIT_S, Bytes, contents, keys, over_rdma
 
@@ -33,6 +34,7 @@ class Blocks:
 
     def __init__(self, connected: holdfast.Cluster, name: str) -> None:
         self.space = connected.space(name, block_bytes=BLOCK_BYTES, create=True)
+        self._connected = connected
         self.names = keys(name, COUNT)
         self.stored = contents(3, COUNT, BLOCK_BYTES)
         self.read: Bytes = np.zeros_like(self.stored)
@@ -41,7 +43,12 @@ class Blocks:
         self.store()
 
     def store(self) -> None:
-        wait_for("a put", lambda: self.space.put(self.names, self.source).all_kept, LIMIT_S)
+        put = partial(self.space.put, self.names, self.source)
+        try:
+            wait_for("a put", lambda: put().all_kept, LIMIT_S)
+        except RigError as error:
+            error.add_note(f"one more ended with {put()}; {self._connected.node_errors()}")
+            raise
 
     def get_under_way(self, deadline_s: float = LIMIT_S) -> holdfast.Pending[holdfast.GetResult]:
         """Returns when its first bytes have arrived."""

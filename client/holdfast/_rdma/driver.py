@@ -392,7 +392,11 @@ class RdmaDriver:
             elif is_receive:
                 self._unproven.discard(pair)
                 batch.messages.append((pair, queue_pair.received(entry.wr_id, entry.byte_len)))
-                queue_pair.await_next(entry.wr_id)
+                try:
+                    queue_pair.await_next(entry.wr_id)
+                except Exception as error:  # The watchdog may have reset it; the device is sound.
+                    queue_pair.posted -= 1
+                    batch.failures.setdefault(pair, f"failed to await an RDMA message: {error}")
 
     def _end_drained(self, now_s: float) -> None:
         for pair, until_s in list(self._draining.items()):
