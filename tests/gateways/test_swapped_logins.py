@@ -17,6 +17,7 @@ from holdfast.local_cluster.waiting import wait_for
 from tests.support.gateways.processes import WAIT_S, gateway_processes
 from tests.support.gateways.storage_client import NO_PROXY, Storage, fails
 from tests.support.kafka.clients import Wire
+from tests.support.live_folders import files_below
 from tests.support.s3 import clients as s3
 from tests.support.vectors import clients as vectors
 
@@ -122,7 +123,8 @@ def test_no_part_of_a_misplaced_secret_is_written_anywhere(served, library, tmp_
 
         wait_for("audited refusals", lambda: protocols() >= set(LOGINS), WAIT_S)
     written += map(repr, served.admin.audit.records(category="authentication"))
-    written += [it.read_text() for at in (served.directory, tmp_path) for it in at.rglob("*.log")]
+    logs = files_below(served.directory, "*.log") + files_below(tmp_path, "*.log")
+    written += [log.read_text() for log in logs]
     for secret in (key.secret, served.key):
         parts = [secret[at : at + PART] for at in range(len(secret) - PART)]
         assert not [

@@ -10,6 +10,7 @@ import holdfast
 from holdfast_metanode.state import tables
 from holdfast_metanode.store import LmdbStore
 from holdfast_native import RaftLog
+from tests.support.live_folders import files_below
 from tests.support.metanode.member_processes import wait_until
 from tests.support.metanode.store_damage import flip
 from tests.support.patience import PATIENT
@@ -43,7 +44,7 @@ def state_of(member):
 
 
 def files(member, kind):
-    return list(state_of(member).rglob(f"{kind}-*/data.mdb"))
+    return files_below(state_of(member), f"{kind}-*/data.mdb")
 
 
 def is_checkpointed(member):
@@ -130,4 +131,4 @@ def test_the_only_member_repairs_one_copy_and_refuses_a_row_damaged_in_both():
         with pytest.raises(holdfast.HoldfastError, match="holdfast backup restore"):
             read(local)
         assert read(local, "other/3") == b"x"
-        assert list(state_of(member).rglob("damaged-live/data.mdb"))
+        assert files_below(state_of(member), "damaged-live/data.mdb")

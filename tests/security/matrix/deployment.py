@@ -15,6 +15,7 @@ from holdfast.local_cluster.waiting import wait_for
 from tests.security.matrix.keys import EVERYTHING, Key
 from tests.security.matrix.tenant import ISSUER, SETUP, Tenant
 from tests.support.gateways.processes import gateway_processes
+from tests.support.live_folders import files_below
 from tests.support.monitored_cluster import scrape_text, serve_metrics
 from tests.support.patience import PATIENT
 
@@ -127,7 +128,7 @@ class Deployment:
     def leaked_secrets(self):
         """Returns the places that have a part of a secret."""
         self.audit.read()
-        logs = [*self.local.directory.rglob("*.log"), *self._folder.rglob("*.log")]
+        logs = files_below(self.local.directory, "*.log") + files_below(self._folder, "*.log")
         assert len(logs) > len(_GATEWAYS)
         texts = {str(log): log.read_text() for log in logs}
         texts |= {f"the metrics at {it}": scrape_text(it) for it in self._metrics}
