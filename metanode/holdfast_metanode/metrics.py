@@ -49,6 +49,13 @@ METRICS = (
     Metric("state_bytes_max", "gauge", "The configured raft.state_bytes_max"),
     Metric("data_nodes", "gauge", "Data nodes by state", labels=("state",)),
     Metric("certificate_days_left", "gauge", "Days until tls.certificate expires"),
+    Metric(
+        "entries_applied",
+        "counter",
+        "Log entries whose commands this member has `run`, or whose rows it has `copied`",
+        labels=("way",),
+    ),
+    Metric("rows_refused", "counter", "Times that the leader's rows did not fit this state"),
     Metric("log_syncs", "counter", "Syncs of the Raft log"),
     Metric("problem", "gauge", "1 while `status` shows a problem of this check", labels=("check",)),
     # Requests
@@ -141,6 +148,8 @@ class MemberCollector(Collector):
             **of_leader,
             **self._garbage,
             **self._requests.values(),
+            "entries_applied": {(way,): it for way, it in member.host.applier.counts.items()},
+            "rows_refused": member.host.applier.refused_deltas,
             "log_syncs": member.host.log_syncs,
             "problem": {(check,): it for check, it in member.problems.by_check().items()},
             "leader_known": role_status.leader is not None,

@@ -85,7 +85,7 @@ class Surveys:
         """The checkpoint is taken from a copy, which leaves the leader's own to its host."""
         source, disk = MemoryStore(), Disk(self._member.id, record=self._guard.record)
         with leader.store.read() as reader, source.write() as writer:
-            writer.put_all(dict(reader.scan(b"")))
+            writer.copy(dict(reader.scan(b"")))
         checkpoint, store = source.take_checkpoint(), MemoryStore(disk.state)
         store.stage(checkpoint, source.pieces(checkpoint.index))
         store.install(checkpoint.index)

@@ -25,7 +25,7 @@ from bench.peers.volumes.etcd import MEMBERS, etcd_cluster
 CLIENTS = 32
 SAMPLE_S = 3.0
 _TIMEOUT_S = 120
-_BOUNDS = {"create": Bound(1.0, 2), "stat": Bound(1.5, 4)}
+_BOUNDS = {"create": Bound(0.65, 1.2), "stat": Bound(1.5, 4)}
 
 
 def measure(rounds: int) -> list[Figure]:

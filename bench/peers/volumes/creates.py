@@ -16,6 +16,8 @@ from bench.peers.volumes.etcd import MEMBERS, etcd_cluster
 
 CONTENT = b"x" * 256
 """Of each file, and as long as each of etcd's values. It is stored with the metadata."""
+ATTRIBUTES: holdfast.Attributes = {"mode": 0o640, "uid": 1000, "gid": 1000, "mtime_ns": 1 << 60}
+"""What a mount, or a program that unpacks an archive, gives each new file."""
 CLIENTS = 64
 BATCH_FILES = 512
 BATCH_THREADS = 2
@@ -30,13 +32,13 @@ class Creator:
 
     def create(self) -> int:
         """Creates one file, and returns 1."""
-        self.volume.put(self._path(), CONTENT, if_absent=True)
+        self.volume.put(self._path(), CONTENT, if_absent=True, **ATTRIBUTES)
         return 1
 
     def create_batch(self, files: int = BATCH_FILES) -> int:
         """Creates files in one call, and returns their number."""
         batch = [(self._path(), CONTENT) for _ in range(files)]
-        return len(self.volume.batch.put(batch, if_absent=True))
+        return len(self.volume.batch.put(batch, if_absent=True, **ATTRIBUTES))
 
     def _path(self) -> str:
         # Multiplying by an odd number permutes the 64-bit integers.
@@ -69,8 +71,8 @@ def measure(rounds: int) -> list[Figure]:
             raise RuntimeError(f"{created:.0f} files were created, but the volume has {found}")
     rates = {name: [sample.rate for sample in taken[1:]] for name, taken in samples.items()}
     return [
-        _figure("metadata_batched_vs_etcd", rates["batched"], rates["etcd"], Bound(2.5, 5)),
-        _figure("metadata_serial_vs_etcd", rates["serial"], rates["etcd serial"], Bound(0.5, 1)),
+        _figure("metadata_batched_vs_etcd", rates["batched"], rates["etcd"], Bound(1.5, 4)),
+        _figure("metadata_serial_vs_etcd", rates["serial"], rates["etcd serial"], Bound(0.4, 1)),
         _figure("metadata_threads_vs_etcd", rates["threads"], rates["etcd"], None),
     ]
 

@@ -21,7 +21,7 @@ from holdfast_metanode.cluster.repair import forget_peers
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
 from holdfast_metanode.data_key import open_log, unlock
-from holdfast_metanode.raft.host import applied_entry
+from holdfast_metanode.raft.applier import applied_entry
 from holdfast_metanode.raft.start import recover
 from holdfast_metanode.state.alone import continue_alone
 from holdfast_metanode.store import LmdbStore

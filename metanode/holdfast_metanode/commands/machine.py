@@ -26,7 +26,14 @@ from holdfast_metanode.state.audit.logs import AuditLogs
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.sessions import charge_of
 from holdfast_metanode.state.view import MapCache, OpenView, StateView
-from holdfast_metanode.store.interface import APPLIED, Checkpoint, Store, Writer, read_applied
+from holdfast_metanode.store.interface import (
+    APPLIED,
+    Changes,
+    Checkpoint,
+    Store,
+    Writer,
+    read_applied,
+)
 from holdfast_proto import command_pb2 as records
 
 CHANGE_LOG = -1
@@ -59,6 +66,35 @@ class Applied:
     """The encoded configuration in force from here on, for a membership change."""
 
 
+@dataclass(slots=True)
+class Delta:
+    """What consecutive entries on files, topics or audit logs have changed."""
+
+    first_index: int
+    last_term: int
+    fingerprints: list[int]
+    """Of the store before the first entry, and after each."""
+    rows: Changes
+    appended_to: set[tuple[int, int]]
+    """As `StateMachine.appended_to`."""
+
+    @property
+    def last_index(self) -> int:
+        """The index of the last entry."""
+        return self.first_index + len(self.fingerprints) - 2
+
+    def extend(self, later: Delta) -> None:
+        """Adds what the entries right behind these have changed."""
+        self.last_term = later.last_term
+        self.fingerprints += later.fingerprints[1:]
+        self.rows |= later.rows
+        self.appended_to |= later.appended_to
+
+
+class _OtherStateError(Exception):
+    """A `Delta` does not belong to this state, or is damaged."""
+
+
 class StateMachine:
     """Applies commands to a store.
 
@@ -83,6 +119,8 @@ class StateMachine:
         was written. The caller of `apply` takes them out."""
         self.fingerprints: deque[tuple[int, int]] = deque(maxlen=_FINGERPRINTS_KEPT)
         """The index of each recent entry, and the store's fingerprint after it. Never empty."""
+        self.deltas: list[Delta] | None = None
+        """While it is a list, it gets the delta of each transaction that others may copy."""
         self._open()
 
     def _open(self) -> None:
@@ -154,11 +192,12 @@ class StateMachine:
         """Yields nothing before its commit, and the results after it."""
         self.release()
         earlier, self.appended_to = self.appended_to, set()
+        cluster_changes, rows = self.cluster_changes, None
         try:
             with self._store.write() as writer:
                 position = read_applied(writer)
-                if writer.fingerprint != self.fingerprints[-1][1]:  # The store has another writer.
-                    self._workspace = None
+                if (before := writer.fingerprint) != self.fingerprints[-1][1]:
+                    self._workspace = None  # The store has another writer.
                 results, fingerprints = [], []
                 for entry in entries:
                     assert entry.index == position.index + 1, "entries apply without a gap"
@@ -171,6 +210,8 @@ class StateMachine:
                         writer.put(APPLIED, position.SerializeToString())
                     fingerprints.append((entry.index, writer.fingerprint))
                 appended_to, self.appended_to = self.appended_to, earlier
+                if self.deltas is not None and cluster_changes == self.cluster_changes:
+                    rows = writer.changes()
                 yield []
                 self.release()
         except BaseException:
@@ -179,7 +220,33 @@ class StateMachine:
             raise
         self.fingerprints.extend(fingerprints)
         self.appended_to |= appended_to
+        if rows is not None and self.deltas is not None:
+            all_of = [before, *[fingerprint for _, fingerprint in fingerprints]]
+            self.deltas.append(Delta(entries[0].index, position.term, all_of, rows, appended_to))
         yield results
+
+    def copy(self, delta: Delta) -> bool:
+        """Stores what the next entries have changed on another member, instead of applying them.
+
+        Returns False, and changes nothing, unless that leads from this state to that member's.
+        """
+        self.discard()
+        self.release()
+        self._workspace = None
+        try:
+            with self._store.write() as writer:
+                if writer.fingerprint != delta.fingerprints[0]:
+                    raise _OtherStateError
+                writer.copy(delta.rows)
+                position = read_applied(writer)
+                found = position.index, position.term, writer.fingerprint
+                if found != (delta.last_index, delta.last_term, delta.fingerprints[-1]):
+                    raise _OtherStateError
+        except _OtherStateError:
+            return False
+        self.fingerprints.extend(enumerate(delta.fingerprints[1:], delta.first_index))
+        self.appended_to |= delta.appended_to
+        return True
 
     def start_at(self, index: int, term: int, configuration: bytes) -> None:
         """Gives an empty store the position at which the log begins."""

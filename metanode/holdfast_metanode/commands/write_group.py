@@ -14,7 +14,6 @@ from holdfast_metanode.commands.files import batch
 from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.commands.files.open_volumes import OpenVolumes
 from holdfast_metanode.commands.operation import declare, failure_of
-from holdfast_metanode.commands.small_put_run import SmallPutRun
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.accounting.ledger import Ledger
 from holdfast_metanode.state.accounting.limits import Allowance
@@ -84,13 +83,10 @@ class SharedParts:
         results: list[bytes] = []
         with self._ledger.savepoint():
             try:
-                while (done := len(results)) < len(parts):
-                    if (allowance := self._admit(parts[done])) is None:
+                for part in parts:
+                    if (allowance := self._admit(part)) is None:
                         break
-                    run = SmallPutRun(self.change, self._sessions, self._counters)
-                    results += run.apply(parts[done:], self._volumes) or [
-                        self._apply_once(parts[done])
-                    ]
+                    results.append(self._apply_once(part))
                     if self._is_near_limit(allowance):
                         raise UndoneError(len(results))
                 if results:

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from typing import cast
 
 from holdfast_kvstore.errors import Busy
@@ -24,6 +27,14 @@ _WAITING_CALLS_MAX = 1024
 _RECHECK_S = 0.1
 _IDLE_MS = 60_000
 """A limit that has had no demand for this long is forgotten."""
+_Start = Callable[[], None]
+
+
+@dataclass(slots=True, eq=False)
+class Turn(Entry):
+    """A call at the fair gate."""
+
+    start: _Start
 
 
 class OperationLimit:
@@ -158,13 +169,47 @@ class OperationScheduler:
         if (bucket := self._limits.get(tenant)) is not None:
             bucket.refund(operations)
 
-    def turn(self, tenant: int, weight: int, operations: int, wait_s_max: float) -> _Turn:
-        """Returns a context that runs within the tenant's fair share. Raises Busy."""
-        now_ms = self._clock.monotonic_ms()
-        calls, waited_ms = self._gate.backlog(tenant, now_ms)
+    def enter(
+        self, tenant: int, weight: int, operations: int, wait_s_max: float, start: _Start
+    ) -> Turn:
+        """Queues a call, and calls `start`, perhaps at once, when the tenant's fair share allows.
+
+        `leave` must follow, whether the call has started or not. Raises Busy.
+        """
+        now_ms, gate = self._clock.monotonic_ms(), self._gate
+        calls, waited_ms = gate.backlog(tenant, now_ms)
         if calls >= _WAITING_CALLS_MAX or (calls and waited_ms > 500 * wait_s_max):
             raise overloaded()
-        return _Turn(self._gate, self._clock, tenant, weight, operations, now_ms, wait_s_max)
+        gate.add(turn := Turn(tenant, weight, _CALL_COST + operations, now_ms, start))
+        self._start_due(now_ms)
+        return turn
+
+    def leave(self, turn: Turn) -> None:
+        """Ends a call, and starts those that have waited for its place."""
+        self._gate.remove(turn)
+        if self._gate.has_backlog:
+            self._start_due(self._clock.monotonic_ms())
+
+    def _start_due(self, now_ms: int) -> None:
+        for turn in cast("list[Turn]", self._gate.take_due(now_ms)):
+            turn.start()
+
+    @asynccontextmanager
+    async def turn(
+        self, tenant: int, weight: int, operations: int, wait_s_max: float
+    ) -> AsyncIterator[None]:
+        """A context that runs within the tenant's fair share. Raises Busy."""
+        started = asyncio.Event()
+        turn = self.enter(tenant, weight, operations, wait_s_max, started.set)
+        try:
+            if not started.is_set():
+                try:
+                    await asyncio.wait_for(started.wait(), wait_s_max)
+                except TimeoutError:
+                    raise overloaded() from None
+            yield
+        finally:
+            self.leave(turn)
 
     def take_demands(self) -> list[pb.TenantDemand]:
         """Returns the demand since the last call, of each limited tenant that was seen lately."""
@@ -192,47 +237,3 @@ def _over_limit(limit: int) -> Busy:
         f"the tenant has reached its limit of {limit} metadata operations per second: retry later",
         reason=Reason.THROTTLED,
     )
-
-
-class _Turn(Entry):
-    __slots__ = ("_clock", "_gate", "_has_started", "_started", "_wait_s_max")
-
-    def __init__(
-        self,
-        gate: FairGate,
-        clock: Clock,
-        tenant: int,
-        weight: int,
-        operations: int,
-        now_ms: int,
-        wait_s_max: float,
-    ) -> None:
-        Entry.__init__(self, tenant, weight, _CALL_COST + operations, now_ms)
-        self._gate, self._clock, self._wait_s_max = gate, clock, wait_s_max
-        self._has_started = False
-        self._started: asyncio.Event | None = None
-
-    async def __aenter__(self) -> None:
-        self._gate.add(self)
-        self._start_due(self.arrived_ms)
-        if self._has_started:
-            return
-        self._started = asyncio.Event()
-        try:
-            await asyncio.wait_for(self._started.wait(), self._wait_s_max)
-        except BaseException as error:
-            await self.__aexit__()
-            if isinstance(error, TimeoutError):
-                raise overloaded() from None
-            raise
-
-    async def __aexit__(self, *_: object) -> None:
-        self._gate.remove(self)
-        if self._gate.has_backlog:
-            self._start_due(self._clock.monotonic_ms())
-
-    def _start_due(self, now_ms: int) -> None:
-        for turn in cast("list[_Turn]", self._gate.take_due(now_ms)):
-            turn._has_started = True
-            if turn._started is not None:
-                turn._started.set()

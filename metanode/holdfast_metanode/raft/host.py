@@ -17,16 +17,11 @@ import structlog
 from holdfast_kvstore.errors import FailedPrecondition, HoldfastError
 from holdfast_metanode.clock import Clock
 from holdfast_metanode.commands.machine import Applied, StateMachine
+from holdfast_metanode.raft.applier import Applier
 from holdfast_metanode.raft.guard import LogGuard
 from holdfast_metanode.raft.interfaces import Jobs, Log, Network, RoleStatus, TurnReport
 from holdfast_metanode.raft.lease import Lease
-from holdfast_metanode.raft.queues import (
-    GROUP_BYTES_MAX,
-    LARGE_COMMIT_BYTES,
-    Inbox,
-    Outbox,
-    grouped,
-)
+from holdfast_metanode.raft.queues import Inbox, Outbox, grouped
 from holdfast_metanode.raft.refusals import refusal_of
 from holdfast_metanode.raft.requests import (
     CheckpointRead,
@@ -39,6 +34,7 @@ from holdfast_metanode.raft.requests import (
     Proposal,
     Read,
     Received,
+    RowsReceived,
     SnapshotStaged,
     Unreachable,
 )
@@ -55,7 +51,6 @@ from holdfast_native import (
     RaftConfig,
     RaftCore,
     RaftEffects,
-    RaftEntry,
     RaftError,
     RaftMessage,
     RaftMessageError,
@@ -68,9 +63,6 @@ from holdfast_proto import command_pb2 as records
 _LOG = structlog.get_logger("raft")
 _TICKS_PER_TURN_MAX = 2
 _READ_RETRY_TICKS = 3
-_FOLLOWER_APPLY_MS = 20
-"""How long a follower gathers committed entries while no read waits for them. Applying each at once
-would take a transaction for each, and hold up the acknowledgement of the next."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,8 +138,7 @@ class RaftHost:
         self._outcomes: list[tuple[Done, bytes | HoldfastError]] = []
         self._moved = False
         self._considered = (0, 0)
-        self._unapplied: list[RaftEntry] = []
-        self._apply_at_ms = 0
+        self.applier = Applier(config.raft.member_id, self._core, machine, network)
         self._role_status = RoleStatus(applied=self._applied)
         self._election_ms = config.raft.election_ticks * config.tick_ms
         self.status: RaftStatus = self._core.status()
@@ -232,6 +223,9 @@ class RaftHost:
         now_ms = self._clock.monotonic_ms()
         if self._outbox.due_ms is not None and now_ms >= self._outbox.due_ms:
             self._outbox.flush()
+        if (rows_due_ms := self.applier.sender.due_ms) is not None and now_ms >= rows_due_ms:
+            self._outbox.flush()  # Followers can use rows only for entries that they have.
+            self.applier.sender.send()
         if (self._applied, self._ticked_at_ms) != self._considered:
             self._considered = self._applied, self._ticked_at_ms
             self._snapshots.consider(self._applied, now_ms)
@@ -240,10 +234,11 @@ class RaftHost:
     def wait_ms(self) -> int:
         """Time until the next tick is due, or something that was put off."""
         due_ms = self._ticked_at_ms + self._config.tick_ms
-        if self._outbox.due_ms is not None:
-            due_ms = min(due_ms, self._outbox.due_ms)
-        if self._unapplied:
-            due_ms = min(due_ms, self._apply_at_ms)
+        for put_off_ms in (self._outbox.due_ms, self.applier.sender.due_ms):
+            if put_off_ms is not None:
+                due_ms = min(due_ms, put_off_ms)
+        if self.applier.unapplied:
+            due_ms = min(due_ms, self.applier.due_ms)
         return max(0, due_ms - self._clock.monotonic_ms())
 
     def end(self) -> None:
@@ -263,6 +258,8 @@ class RaftHost:
                     self._step(data)
             case Proposal():
                 self._propose(item)
+            case RowsReceived():
+                self.applier.take_rows(item.data, self._clock.monotonic_ms())
             case Read() if self._holds_lease():
                 self._reads.serve_at(self._commit, item)
             case Read():
@@ -357,6 +354,7 @@ class RaftHost:
         self._outcomes.extend(self._entries.expire(now_ms))
         self._outcomes.extend(self._reads.expire(now_ms))
         self._snapshots.tick(now_ms)
+        self.applier.tick(now_ms)
         self.status = self._core.status()
         self._outbox.choose_majority(self.status)
         if self._core.is_leader and self._are_members_current and self._config.lease_reads:
@@ -377,7 +375,7 @@ class RaftHost:
     # ------------------------------------------------------------------------ effects
 
     def _carry_out(self, effects: RaftEffects, write: Applied | None) -> Iterator[None]:
-        now_ms, committed = self._clock.monotonic_ms(), effects.committed
+        now_ms = self._clock.monotonic_ms()
         if self._core.is_leader:
             self._commit = self._core.status().commit  # Before any follower can learn it.
         self._note_sent(effects.messages)
@@ -385,17 +383,11 @@ class RaftHost:
         if effects.snapshot is not None:
             # The state first: a crash in between finds it ahead of the log and moves the log up.
             self._install(effects.snapshot)
-        if not self._unapplied:
-            self._apply_at_ms = now_ms + _FOLLOWER_APPLY_MS
-        self._unapplied += committed
-        if any(entry.kind == "configuration" for entry in committed):
-            self._apply_at_ms = 0
-        elif self._apply_at_ms and sum([len(it.data) for it in committed]) >= LARGE_COMMIT_BYTES:
-            self._apply_at_ms = now_ms
+        self.applier.add(effects.committed, now_ms)
         if effects.must_sync or effects.snapshot is not None:
             self._syncs.run(partial(self._log.persist, effects))
             # Committed entries were synced before, and the core takes no input until `advance`.
-            if self._core.is_leader and self._unapplied and self._apply_at_ms:
+            if self._core.is_leader and self.applier.unapplied and self.applier.due_ms:
                 self._apply_some()
                 self._report()
             if write is not None and write.index == self._applied + 1:
@@ -420,7 +412,7 @@ class RaftHost:
         checkpoint = checkpoint_of(records.CheckpointDescriptor.FromString(snapshot.data))
         self._machine.install(checkpoint)
         self._snapshots.installed(checkpoint)
-        self._applied, self._unapplied = snapshot.index, []
+        self._applied, self.applier.unapplied = snapshot.index, []
         self._note_level()
         self._tell(TurnReport([], True, None))
         self._outcomes.extend(self._entries.skip_to(snapshot.index))
@@ -439,26 +431,26 @@ class RaftHost:
             self._are_members_current = level >= levels.RECOVERY
 
     def _apply_if_due(self) -> Iterator[None]:
-        is_awaited = self._core.is_leader or self._entries or self._reads.await_entries
-        if self._unapplied and (is_awaited or self._clock.monotonic_ms() >= self._apply_at_ms):
-            self._apply_some()
-            while self._unapplied:
+        is_first = True
+        while self._must_apply():
+            if not is_first:
                 self._report()
                 yield
-                self._apply_some()
+            self._apply_some()
+            is_first = False
         if self._core.applied < self._applied:
             self._core.advance_apply(self._applied)
 
+    def _must_apply(self) -> bool:
+        if not self.applier.unapplied:
+            return False
+        is_awaited = self._core.is_leader or self._entries or self._reads.await_entries
+        return bool(is_awaited) or self.applier.is_due(self._clock.monotonic_ms())
+
     def _apply_some(self) -> None:
-        """Applies the next committed entries in one transaction of bounded size."""
-        count = nbytes = 0
-        while count < len(self._unapplied) and nbytes < GROUP_BYTES_MAX:
-            nbytes += len(self._unapplied[count].data)
-            count += 1
-        committed, self._unapplied = self._unapplied[:count], self._unapplied[count:]
-        cluster_changes = self._machine.cluster_changes
-        results = self._machine.apply([applied_entry(self._core, entry) for entry in committed])
-        for entry, result in zip(committed, results, strict=True):
+        cluster_changes, now_ms = self._machine.cluster_changes, self._clock.monotonic_ms()
+        committed, results = self.applier.apply_some(now_ms, needs_results=bool(self._entries))
+        for entry, result in zip(committed, results, strict=False):
             self._outcomes.extend(self._entries.take(entry.index, entry.term, result))
             if entry.kind == "configuration":
                 self._lease.void(self._clock.monotonic_ms())
@@ -487,11 +479,3 @@ class RaftHost:
             self._machine.appended_to = set()
             self._outcomes, self._moved = [], False
             self._tell(report)
-
-
-def applied_entry(core: RaftCore, entry: RaftEntry) -> Applied:
-    """A committed entry for the state machine; `core` takes over a change of members."""
-    if entry.kind == "configuration":
-        configuration = core.apply_configuration_change(entry.index)
-        return Applied(entry.index, entry.term, b"", configuration.encode())
-    return Applied(entry.index, entry.term, entry.data)

@@ -51,6 +51,9 @@ class Network(Protocol):
     def send(self, messages: Sequence[RaftMessage]) -> None:
         """Queues messages without blocking the event loop, and drops those that do not fit."""
 
+    def send_rows(self, members: Sequence[int], data: bytes) -> None:
+        """Sends a `RowMessage` behind the queued messages, or drops it if that cannot be now."""
+
     def fetch(self, descriptor: records.CheckpointDescriptor, offset: int = 0) -> Iterable[bytes]:
         """Yields a member's checkpoint from `offset`. It blocks, so only a job may call it."""
 

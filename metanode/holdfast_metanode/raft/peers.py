@@ -123,6 +123,13 @@ class PeerNetwork:
                 peer = self._peers[member_id] = _Peer(self, member_id)
             peer.put(batch)
 
+    def send_rows(self, members: Sequence[int], data: bytes) -> None:
+        """See `Network.send_rows`; on the event loop."""
+        frame = frames.frame(frames.Kind.RAFT, meta.RaftBatch(rows=data).SerializeToString())
+        for member_id in members:
+            if (peer := self._peers.get(member_id)) is not None:
+                peer.offer(frame)
+
     def fetch(self, descriptor: records.CheckpointDescriptor, offset: int = 0) -> Iterable[bytes]:
         """See `Network.fetch`; from a job's thread."""
         address = self._peer_addresses.address_of(descriptor.member)
@@ -146,6 +153,7 @@ class PeerNetwork:
         self._known_id = self._known_id or self._cluster_id()  # it never changes once it is set
         return meta.RaftBatch(
             **{"from": self._member_id},
+            rows=b"",
             cluster_id=self._known_id,
             messages=messages,
             version=VERSION,
@@ -179,6 +187,14 @@ class _Peer:
         self._queue.extend(batch)
         self._filled.set()
         self._write()
+
+    def offer(self, frame: bytes) -> None:
+        """Sends a frame if the stream is framed, has begun, and is not congested."""
+        transport = self._transport
+        if transport is None or transport.is_closing() or self._queue or not self._has_greeted:
+            return
+        if transport.get_write_buffer_size() <= _UNSENT_BYTES_MAX:
+            transport.write(frame)
 
     def _write(self) -> None:
         """Passes what is queued to a framed connection, as far as that has room."""

@@ -86,22 +86,31 @@ class Proposer:
         attach_act(command)
         if (call := CALL.get(None)) is not None and call.tenant is not None:
             command.tenant_number = call.tenant.number
-        command.share_bytes = self._share_bytes()
         command.client_id = client_id
         command.sequence = sequence
-        command.stamped_at_ms = 0 if self._clock.is_in_doubt else self._clock.unix_ms()
+        self._stamp(command)
         data, writes_files = command.SerializeToString(), name == "write_files"
-        answer = await self._ask(
-            lambda done: Proposal(data, self._deadline(), done, writes_files),
-            outcome_unknown,
+        return result_of(
+            await self._ask(
+                lambda done: Proposal(data, self._deadline(), done, writes_files), outcome_unknown
+            )
         )
-        result = records.Result.FromString(answer)
-        if result.WhichOneof("outcome") == "failure":
-            failure = result.failure
-            if failure.code == Unauthenticated.code:  # The key ended while the command waited.
-                raise Unauthenticated(failure.message, reason=Reason.NOT_APPLIED)
-            raise from_wire(failure.code, failure.message, failure.details)
-        return result
+
+    def stamp_of_writes(self) -> bytes | None:
+        """Returns the fields that `propose` would now give to every `write_files` command.
+
+        Returns None until it has seen the level of such a command. Raises Unavailable.
+        """
+        self._check_running()
+        self._clock.require_certain()
+        command = records.Command(write_files=records.WriteFiles())
+        command.version = level_of(command)
+        self._stamp(command)
+        return command.SerializeToString() if command.version <= self._level_seen else None
+
+    def _stamp(self, command: records.Command) -> None:
+        command.share_bytes = self._share_bytes()
+        command.stamped_at_ms = 0 if self._clock.is_in_doubt else self._clock.unix_ms()
 
     def _check_running(self) -> None:
         """Raises Unavailable until the cluster has formed, or has resumed after a restore.
@@ -161,6 +170,17 @@ class Proposer:
             return await future
         finally:
             timer.cancel()
+
+
+def result_of(data: bytes) -> records.Result:
+    """Parses a command's result. Raises what its operation was refused with."""
+    result = records.Result.FromString(data)
+    if result.HasField("failure"):
+        failure = result.failure
+        if failure.code == Unauthenticated.code:  # The key ended while the command waited.
+            raise Unauthenticated(failure.message, reason=Reason.NOT_APPLIED)
+        raise from_wire(failure.code, failure.message, failure.details)
+    return result
 
 
 def _not_transferred() -> HoldfastError:

@@ -8,7 +8,7 @@ from functools import partial
 
 from holdfast_kvstore.errors import Busy, HoldfastError
 from holdfast_metanode.raft.interfaces import Network
-from holdfast_metanode.raft.requests import Item, Proposal, Received
+from holdfast_metanode.raft.requests import Item, Proposal, Received, RowsReceived
 from holdfast_metanode.state import levels
 from holdfast_native import RaftEffects, RaftMessage, RaftStatus
 from holdfast_proto import command_pb2 as records
@@ -16,11 +16,10 @@ from holdfast_proto import command_pb2 as records
 GROUP_BYTES_MAX = 128 << 10
 """A group is applied without a break, so this bounds how long it holds up reads and heartbeats."""
 DELAY_MS = 20
-LARGE_COMMIT_BYTES = 32 << 10
-"""A commit this large is announced at once, so followers apply it while the leader does."""
 _EMPTY_APPEND_BYTES_MAX = 64
 """The core does not expose a message's entries, so an empty append is recognized by its size."""
 _SMALL_APPEND_BYTES_MAX = 4096
+_MESSAGES = (Received, RowsReceived)
 
 
 class Inbox:
@@ -40,7 +39,7 @@ class Inbox:
     def put(self, item: Item) -> None:
         """Raises Busy when full. Raft's messages have as much room again, and are dropped beyond
         it: Raft sends them again."""
-        if isinstance(item, Received):
+        if isinstance(item, _MESSAGES):
             if len(self._items) >= 2 * self._items_max:
                 return
         elif len(self._items) >= self._items_max:
@@ -120,8 +119,7 @@ class Outbox:
 
     def send_or_hold(self, effects: RaftEffects, now_ms: int) -> None:
         """Takes the messages that may leave before the log is synced."""
-        committed_bytes = sum([1 + len(entry.data) for entry in effects.committed])
-        is_commit = not effects.entry_count and 0 < committed_bytes < LARGE_COMMIT_BYTES
+        is_commit = not effects.entry_count and bool(effects.committed)
         messages = effects.messages
         urgent = {message.to for message in messages if not self._may_wait(message, is_commit)}
         self._held += messages

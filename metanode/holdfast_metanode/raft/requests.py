@@ -58,6 +58,13 @@ class Received:
     messages: Sequence[bytes]
 
 
+@dataclass(slots=True)
+class RowsReceived:
+    """Another member's `RowMessage`, serialised."""
+
+    data: bytes
+
+
 @dataclass(frozen=True, slots=True)
 class Unreachable:
     """A message to this member was not delivered."""
@@ -99,6 +106,7 @@ Item = (
     | MemberChange
     | LeaderTransfer
     | Received
+    | RowsReceived
     | Unreachable
     | CheckpointTaken
     | CheckpointWanted

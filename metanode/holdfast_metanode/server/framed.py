@@ -23,6 +23,7 @@ from holdfast_kvstore.metadata import frames
 from holdfast_kvstore.metadata.frames import FrameError, Kind
 from holdfast_metanode.connection import Connection
 from holdfast_metanode.services.calls.dispatcher import REQUEST_BYTES_MAX, Dispatcher, Route
+from holdfast_metanode.services.calls.write_queue import WRITE, WriteQueue
 
 AUTHENTICATION_S = 20.0
 """The time in which a new connection must make a call with a valid credential."""
@@ -34,6 +35,7 @@ _LINGER_S = 2.0
 """A refused caller may go on sending for this long, so that it gets to read the refusal."""
 _CALL_S_MAX = 3600.0
 _EAGER = ("/holdfast.v1.Namespace/Read", "/holdfast.v1.Membership/Heartbeat")
+_STOP_POLL_S = 0.005
 _LOAD_WINDOW_S = 1.0
 _BUSY_SHARE = 0.9
 """Of two windows in a row. Reads cost more at followers, so a short burst must not move them."""
@@ -42,7 +44,10 @@ _BUSY_SHARE = 0.9
 class FramedServer:
     """What the framed connections of one member share."""
 
-    def __init__(self, routes: Mapping[str, Route], dispatcher: Dispatcher) -> None:
+    def __init__(
+        self, routes: Mapping[str, Route], dispatcher: Dispatcher, writes: WriteQueue
+    ) -> None:
+        self.writes = writes
         self.routes = routes
         self.dispatcher = dispatcher
         self.connections: set[FramedConnection] = set()
@@ -77,8 +82,11 @@ class FramedServer:
 
     async def stop(self, grace_s: float) -> None:
         """Lets unary calls end within `grace_s`, and closes every connection."""
+        end_s = monotonic() + grace_s
+        while not self.writes.is_idle and monotonic() < end_s:  # noqa: ASYNC110
+            await asyncio.sleep(_STOP_POLL_S)
         if calls := [it.task for it in self.connections if it.task and not it.is_streaming]:
-            await asyncio.wait(calls, timeout=grace_s)
+            await asyncio.wait(calls, timeout=max(0, end_s - monotonic()))
         self._send_replies()
         tasks = [it.task for it in self.connections if it.task]
         for connection in list(self.connections):
@@ -94,7 +102,7 @@ class FramedConnection(asyncio.Protocol):
     def __init__(self, server: FramedServer, peer: str) -> None:
         self._server = server
         self._loop = asyncio.get_running_loop()
-        self._context = Connection(peer, {}, is_framed=True)
+        self.context = Connection(peer, {}, is_framed=True)
         self._parser = frames.FrameParser()
         self._stranger_until_s = monotonic() + AUTHENTICATION_S
         self._stranger_bytes = 0
@@ -102,7 +110,7 @@ class FramedConnection(asyncio.Protocol):
         self._requests: deque[bytes] | None = None
         """Of a call that receives a stream. Its task empties this in each turn of the loop."""
         self._arrived: asyncio.Future[None] | None = None
-        self._is_refused = False
+        self._is_refused = self._has_queued_write = False
         self._until_s = math.inf
         self.task: asyncio.Task[None] | None = None
         self.is_streaming = False
@@ -111,9 +119,14 @@ class FramedConnection(asyncio.Protocol):
     @property
     def close_at_s(self) -> float:
         """When the connection is closed, unless something happens before."""
-        if self._context.is_authenticated:
+        if self.context.is_authenticated:
             return self._until_s
         return min(self._until_s, self._stranger_until_s)
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether its call will get no response."""
+        return self._is_refused or self._transport.is_closing()
 
     def abort(self) -> None:
         """Closes the connection, and cancels its call."""
@@ -153,7 +166,7 @@ class FramedConnection(asyncio.Protocol):
             self._parser.feed(data)
             while self._parser.buffered_bytes and (taken := self._parser.take()) is not None:
                 self._take(*taken)
-            if self._stranger_bytes or not self._context.is_authenticated:
+            if self._stranger_bytes or not self.context.is_authenticated:
                 self._count_stranger_bytes()
         except (FrameError, HoldfastError) as error:
             self._cancel()
@@ -162,23 +175,23 @@ class FramedConnection(asyncio.Protocol):
     # ------------------------------------------------------------------------ frames
 
     def _take(self, kind: Kind, body: bytes) -> None:
-        if self._context.on_request is not None and kind is Kind.RAFT:
-            self._context.on_request(body)
+        if self.context.on_request is not None and kind is Kind.RAFT:
+            self.context.on_request(body)
         elif self._requests is not None and kind is Kind.RAFT:
             self._requests.append(body)
             if self._arrived is not None and not self._arrived.done():
                 self._arrived.set_result(None)
-        elif self.task is not None or self._writable is not None:
+        elif self.task is not None or self._has_queued_write or self._writable is not None:
             raise FrameError("a frame has arrived before the last response was read")
         elif kind is Kind.CALL:
             self._start(*frames.parse_call(body))
         elif kind is Kind.HEADERS:
-            self._context.headers = frames.parse_headers(body)
+            self.context.headers = frames.parse_headers(body)
         else:
             raise FrameError(f"a client must not send a frame of type {kind.name} here")
 
     def _count_stranger_bytes(self) -> None:
-        held = 0 if self._context.is_authenticated else self._parser.buffered_bytes
+        held = 0 if self.context.is_authenticated else self._parser.buffered_bytes
         held = max(0, held - _STRANGER_BYTES_EACH)
         self._server.stranger_bytes += held - self._stranger_bytes
         self._stranger_bytes = held
@@ -207,15 +220,40 @@ class FramedConnection(asyncio.Protocol):
     def _start(self, method: str, body: bytes, timeout_s: float) -> None:
         if (route := self._server.routes.get(method)) is None:
             raise Unsupported(f"this metadata member does not have the method {method!r}")
-        self._context.deadline_s = self._until_s = monotonic() + min(timeout_s, _CALL_S_MAX)
+        self.context.deadline_s = self._until_s = monotonic() + min(timeout_s, _CALL_S_MAX)
+        if method == WRITE and self.context.has_tenant_key:
+            self._has_queued_write = True
+            self._server.writes.add(self, body)
+        else:
+            self.dispatch(route, body)
+
+    def respond(self, reply: bytes | HoldfastError) -> None:
+        """Ends the call that the write queue has taken."""
+        self._has_queued_write = False
+        if self.is_closed:
+            return
+        if isinstance(reply, Unauthenticated):
+            self._refuse(reply)
+            return
+        if isinstance(reply, HoldfastError):
+            self._transport.write(frames.error_frame(reply))
+        else:
+            self._transport.write(frames.frame(self._server.reply_kind, reply))
+        self._until_s = monotonic() + frames.IDLE_S_MAX
+
+    def dispatch(self, route: Route, body: bytes) -> None:
+        """Lets the dispatcher run a call."""
+        self._has_queued_write = False
+        if self.is_closed:
+            return
         self.is_streaming = route.sends_stream or route.receives_stream
         if route.receives_stream:
             self._requests, self._until_s = deque(), math.inf  # TCP notices a lost member.
         call = self._run(route, body)
-        self.task = start_eagerly(call) if method in _EAGER else self._loop.create_task(call)
+        self.task = start_eagerly(call) if route.path in _EAGER else self._loop.create_task(call)
 
     async def _run(self, route: Route, body: bytes) -> None:
-        dispatcher, context = self._server.dispatcher, self._context
+        dispatcher, context = self._server.dispatcher, self.context
         try:
             if route.sends_stream:
                 reply = await self._stream(route, body)
@@ -238,10 +276,10 @@ class FramedConnection(asyncio.Protocol):
 
     async def _stream(self, route: Route, body: bytes) -> bytes:
         """Ends with an error at the deadline, so that the caller can keep its connection."""
-        items = self._server.dispatcher.stream(route, body, self._context)
+        items = self._server.dispatcher.stream(route, body, self.context)
         self._until_s += _LINGER_S
         try:
-            async with asyncio.timeout(self._context.deadline_s - monotonic()), aclosing(items):
+            async with asyncio.timeout(self.context.deadline_s - monotonic()), aclosing(items):
                 async for item in items:
                     self._write(frames.frame(Kind.ITEM, item))
                     if self._writable is not None:

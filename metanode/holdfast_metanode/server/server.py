@@ -14,6 +14,7 @@ from holdfast_metanode.server.grpc_server import GrpcServer
 from holdfast_metanode.server.listener import Listener, bind
 from holdfast_metanode.services.calls.dispatcher import Dispatcher
 from holdfast_metanode.services.calls.key_uses import KeyUses
+from holdfast_metanode.services.calls.write_queue import WRITE, WriteQueue
 from holdfast_metanode.services.registry import routes_of
 
 _LOOK_S = 0.5
@@ -44,7 +45,8 @@ class Server:
         routes, dispatcher = routes_of(member), Dispatcher(member, metrics, key_uses)
         key_pair = None if tls is None else lambda: tls.current().key_pair
         context = None if tls is None else lambda: tls.current().server_context
-        self._framed = FramedServer(routes, dispatcher)
+        writes = WriteQueue(member, dispatcher, routes[WRITE])
+        self._framed = FramedServer(routes, dispatcher, writes)
         self._grpc = GrpcServer(routes, dispatcher, key_pair, self._has_caught_up)
         self._listener = Listener(sockets, self._framed, self._grpc.relay, context)
 

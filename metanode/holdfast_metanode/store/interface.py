@@ -18,6 +18,8 @@ PIECE_BYTES = 256 << 10
 """Bytes of one piece of a checkpoint on the wire; the last one may be shorter."""
 __all__ = ["APPLIED", "read_applied"]
 _State = TypeVar("_State")
+Changes = dict[bytes, bytes | None]
+"""New values by key, and None for a row that is removed."""
 
 
 class Reader(Protocol):
@@ -47,17 +49,24 @@ class Writer(Reader, Protocol):
     def put(self, key: bytes, value: bytes) -> bytes | None:
         """Sets `key`, and returns its previous value or None."""
 
-    def put_all(self, values: dict[bytes, bytes]) -> dict[bytes, bytes]:
-        """As `put` for each key, and cheaper for new keys that follow each other.
-
-        Returns the previous values of the keys that had one.
-        """
-
     def delete(self, key: bytes) -> bytes | None:
         """Removes `key`, and returns its value, or None if it was absent."""
 
     def savepoint(self) -> Savepoint[Any]:
         """An exception in this context undoes the changes made in it, and no others."""
+
+
+class Transaction(Writer, Protocol):
+    """The writer of a store, whose changes another store with the same rows can take over."""
+
+    def changes(self) -> Changes:
+        """Returns the present value of each row that this transaction has written."""
+
+    def copy(self, changes: Changes) -> None:
+        """Stores the changes of another store's transactions, for less than `put` costs.
+
+        They are undone only with the whole transaction, and `changes` may leave them out.
+        """
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +98,7 @@ class Store(Protocol):
     def read(self) -> AbstractContextManager[Reader]:
         """A view of the last commit. Short: it holds back reuse of space."""
 
-    def write(self) -> AbstractContextManager[Writer]:
+    def write(self) -> AbstractContextManager[Transaction]:
         """The next transaction; an exception in its context undoes it.
 
         Views of the same thread do not see it while it is open.

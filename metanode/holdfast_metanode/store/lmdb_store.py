@@ -30,7 +30,7 @@ from holdfast_metanode.store.copies import (
     sha256_of,
     sync,
 )
-from holdfast_metanode.store.interface import EXPORTED, Checkpoint, Reader, Writer
+from holdfast_metanode.store.interface import EXPORTED, Checkpoint, Reader, Transaction
 from holdfast_metanode.store.rows import DamageError
 from holdfast_metanode.store.view import View
 from holdfast_metanode.store.write_back import WriteBack
@@ -187,7 +187,7 @@ class LmdbStore:
         return live
 
     @contextmanager
-    def write(self) -> Iterator[Writer]:
+    def write(self) -> Iterator[Transaction]:
         """See `Store.write`. Raises Corrupt, and commits nothing, if it has met a damaged row."""
         try:
             with self._begin(is_writing=True) as view:

@@ -16,10 +16,11 @@ from holdfast_kvstore.errors import Corrupt, NotFound, Unavailable
 from holdfast_metanode.store.interface import (
     EXPORTED,
     PIECE_BYTES,
+    Changes,
     Checkpoint,
     Reader,
     Savepoint,
-    Writer,
+    Transaction,
     read_applied,
 )
 from holdfast_metanode.store.rows import MODULUS, fingerprint
@@ -86,12 +87,15 @@ class _View:
     def put(self, key: bytes, value: bytes) -> bytes | None:
         return self._replace(key, bytes(value))
 
-    def put_all(self, values: dict[bytes, bytes]) -> dict[bytes, bytes]:
-        previous = {key: self.put(key, value) for key, value in values.items()}
-        return {key: value for key, value in previous.items() if value is not None}
-
     def delete(self, key: bytes) -> bytes | None:
         return self._replace(key, None)
+
+    def changes(self) -> Changes:
+        return {key: self.get(key) for key, _ in self.undo}
+
+    def copy(self, changes: Changes) -> None:
+        for key, value in changes.items():
+            self._replace(key, value)
 
     def _replace(self, key: bytes, value: bytes | None) -> bytes | None:
         previous = self._table.replace(key, value)
@@ -138,7 +142,7 @@ class MemoryStore:
         return table
 
     @contextmanager
-    def write(self) -> Iterator[Writer]:
+    def write(self) -> Iterator[Transaction]:
         """See `Store.write`."""
         with self._lock:
             with self._writer.savepoint():

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from holdfast_metanode.store import rows
-from holdfast_metanode.store.interface import Savepoint
+from holdfast_metanode.store.interface import Changes, Savepoint
 from holdfast_metanode.store.rows import TOTALS, DamageError, checked
 from holdfast_metanode.store.view import DAMAGE, View
 
@@ -43,10 +43,6 @@ class _RowCache(dict[bytes, bytes | None]):
         self[key] = None
         return None
 
-    def is_gap(self, first: bytes, last: bytes) -> bool:
-        """Returns whether LMDB has no key from `first` to `last`. `first` must not be cached."""
-        return self[first] is None and last < self.gaps[first[:_GAP_PREFIX_BYTES]][1]
-
     def reset(self) -> None:
         self.clear()
         self.gaps.clear()
@@ -54,7 +50,7 @@ class _RowCache(dict[bytes, bytes | None]):
 
 
 class WriteBack:
-    """A `Writer` from each `begin` to its `end`. The cache outlasts a transaction that commits.
+    """A `Transaction` from each `begin` to its `end`. The cache outlasts one that commits.
 
     Changes reach LMDB before a scan, before the fingerprint is read, and at the end.
     """
@@ -109,19 +105,6 @@ class WriteBack:
         self._previous.append(previous)
         return previous
 
-    def put_all(self, values: dict[bytes, bytes]) -> dict[bytes, bytes]:
-        """See `Writer.put_all`."""
-        cache = self._cache
-        if not (
-            values and cache.keys().isdisjoint(values) and cache.is_gap(min(values), max(values))
-        ):
-            previous = {key: self.put(key, value) for key, value in values.items()}
-            return {key: value for key, value in previous.items() if value is not None}
-        cache.update(values)
-        self._keys += values
-        self._previous += [None] * len(values)
-        return {}
-
     def delete(self, key: bytes) -> bytes | None:
         """See `Writer.delete`."""
         return self.put(key, None)
@@ -143,6 +126,34 @@ class WriteBack:
     def savepoint(self) -> Savepoint[int]:
         """See `Writer.savepoint`."""
         return Savepoint(self._undo, len(self._keys))
+
+    def changes(self) -> Changes:
+        """See `Transaction.changes`."""
+        return dict(zip(self._keys, map(self.get, self._keys), strict=True))
+
+    def copy(self, changes: Changes) -> None:
+        """See `Transaction.copy`. It bypasses the cache, and verifies each row that it replaces."""
+        self._store_changes()
+        self._cache.reset()
+        try:
+            self._overwrite(changes)
+        except DAMAGE as error:
+            raise self._cache.view.damaged(error) from None
+
+    def _overwrite(self, changes: Changes) -> None:
+        view, data_key = self._cache.view, self._data_key
+        keys = sorted(changes)
+        for key, row in view.cursor.getmulti(keys):
+            self._checksum_sum -= rows.checksum_of(key, row)
+            self._fingerprint_sum -= rows.fingerprint(key, rows.decrypted(data_key, key, row[:-8]))
+            if changes[key] is None:
+                view.transaction.delete(key)
+        keys = [key for key in keys if changes[key] is not None]
+        values = cast("list[bytes]", list(map(changes.__getitem__, keys)))
+        encoded, checksums, fingerprints = rows.encode_all(data_key, keys, values)
+        view.cursor.putmulti(zip(keys, encoded, strict=True))
+        self._checksum_sum += checksums
+        self._fingerprint_sum += fingerprints
 
     def _undo(self, kept: int) -> None:
         for key, previous in reversed(

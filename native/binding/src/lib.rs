@@ -88,7 +88,7 @@ mod _native {
     #[pymodule_export]
     use crate::region::Region;
     #[pymodule_export]
-    use crate::rows::{encode_rows, encode_small_files};
+    use crate::rows::encode_rows;
     #[pymodule_export]
     use crate::segments::Segments;
     #[pymodule_export]

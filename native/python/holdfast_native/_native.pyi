@@ -540,17 +540,6 @@ def encode_rows(
     """Returns each of `stored` with its checksums, their sum, and the sum of the fingerprints of
     `values`, both modulo 2**64. Keys that start with one of `uncounted` have no fingerprint."""
 
-def encode_small_files(
-    volume: int,
-    files: list[tuple[str, bytes, int]],
-    inodes: tuple[bytes, int],
-    changes: tuple[bytes, int],
-) -> tuple[dict[bytes, bytes], dict[bytes, bytes], list[bytes]]:
-    """Returns the rows of new files' inodes, those of their changes, and a `BatchResults` for each.
-
-    A file is its path, its content and its Unix time in milliseconds. `inodes` and `changes` are
-    each the prefix of the keys and the last number in use. Raises ValueError for a bad time."""
-
 # --- limits of the machine, for benches ----------------------------------------------------------
 
 @final

@@ -1,4 +1,4 @@
-"""Groups, caches and the short path of puts change no result and no row."""
+"""Groups and caches change no result and no row."""
 
 import random
 from contextlib import closing
@@ -97,14 +97,6 @@ def test_groups_give_the_results_and_rows_of_single_entries(log, tmp_path, reope
 def test_a_machine_that_is_opened_again_gives_the_same_results_and_rows(log, tmp_path):
     with closing(LmdbStore(tmp_path, 1 << 28)) as store:
         check_replay(log, store, log.commands, reopens=True)
-
-
-@pytest.mark.parametrize(("level", "work_max"), [(levels.VOLUMES, 8), (levels.RECOVERY, 10_000)])
-def test_the_short_path_gives_the_results_and_rows_of_the_general_one(level, work_max, monkeypatch):
-    monkeypatch.setattr(batch, "_WORK_MAX", work_max)
-    log = random_log(level)
-    monkeypatch.setattr(batch, "_SHORT_PATH_TRIES", 0)
-    check_replay(log, MemoryStore(), log.commands)
 
 
 def part(log, kind, path, client=b"c"):

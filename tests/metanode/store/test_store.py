@@ -109,10 +109,6 @@ def change_at_random(writer, model: dict[bytes, bytes], draw: random.Random) -> 
             model[key] = value
         elif action < 0.6:
             assert writer.delete(key) == model.pop(key, None)
-        elif action < 0.7:
-            values = {b"same prefix%03d" % (number + n): value for n in range(draw.randrange(4))}
-            assert writer.put_all(values) == {it: model[it] for it in values if it in model}
-            model |= values
         elif action < 0.8:
             assert writer.get(key) == model.get(key)
         elif action < 0.85:

@@ -9,7 +9,7 @@ from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.raft.guard import LogGuard, PeerRecord
 from holdfast_metanode.raft.host import HostConfig, RaftHost
 from holdfast_metanode.raft.interfaces import TurnReport
-from holdfast_metanode.raft.requests import Received
+from holdfast_metanode.raft.requests import Received, RowsReceived
 from holdfast_metanode.raft.snapshots import SnapshotLimits
 from holdfast_metanode.raft.start import recover
 from holdfast_metanode.store import Store
@@ -77,6 +77,10 @@ class Member:
             if message.kind == "snapshot":
                 other.snapshots.append(message.data)
             other.host.submit(Received([message.data]))
+
+    def send_rows(self, members: Sequence[int], data: bytes) -> None:
+        for member_id in members:
+            self._others[member_id].host.submit(RowsReceived(data))
 
     def fetch(self, descriptor: records.CheckpointDescriptor, offset: int = 0) -> Iterator[bytes]:
         self.fetched += 1

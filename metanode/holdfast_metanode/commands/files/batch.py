@@ -21,8 +21,7 @@ from holdfast_metanode.commands.files.lease_gate import LeaseGate
 from holdfast_metanode.commands.files.open_volumes import OpenVolumes
 from holdfast_metanode.commands.files.operations import Operation
 from holdfast_metanode.commands.files.sharing import SharingGate
-from holdfast_metanode.commands.files.small_files import add_small_files
-from holdfast_metanode.commands.files.translation import copy_paths_back, small_puts, translate
+from holdfast_metanode.commands.files.translation import copy_paths_back, translate
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.audit.bounds import Bounds
@@ -38,8 +37,6 @@ from holdfast_proto import namespace_pb2 as ns
 _LOG = structlog.get_logger("state")
 _WORK_MAX = 10_000
 """Rows after which the rest of a batch is left to the next one, so that Raft keeps its pace."""
-_SHORT_PATH_TRIES = 16
-"""Puts that the short path may decline, before the rest of a batch does not try it any more."""
 BUGS = (ArithmeticError, AssertionError, LookupError, TypeError, ValueError, struct.error)
 """Tenants choose this input. A bug that it provokes must not stop every member, at every start."""
 
@@ -82,14 +79,8 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
     results, count, audit = reply.results, len(messages), None
     gate = SharingGate(batch) if batch.change.hot.is_site else None
     leases = LeaseGate(batch) if batch.change.hot.level >= levels.RECOVERY else None
-    tries = _SHORT_PATH_TRIES if gate is None else 0
     batch.change.is_result_plain = gate is None
     while (done := len(results)) < count and (not done or batch.work <= _WORK_MAX):
-        if tries and (puts := small_puts(messages, done)) is not None:
-            add_small_files(batch, puts, reply, _WORK_MAX)
-            if len(results) > done:
-                continue
-            tries -= 1
         message, result = messages[done], results.add()
         try:
             declared = FILE_OPERATIONS.get(message.kind)

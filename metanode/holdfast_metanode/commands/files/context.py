@@ -98,12 +98,6 @@ class Batch:
         if self._is_store_full:
             raise StorageFull(STORE_FULL)
 
-    def has_room_for(self, nbytes: int) -> bool:
-        """Returns whether `check_room` would still pass after the metadata has grown this much."""
-        return not (
-            self._is_store_full or self._allowance.is_full(self.writer.pending_bytes() + nbytes)
-        )
-
     def check_margin(self, operation: ops.Operation) -> None:
         """Raises QuotaExceeded if the tenant is overdrawn, unless `operation` removes or renews."""
         is_unlock = isinstance(operation, ops.Lock) and operation.lock.mode == ns.FileLock.UNLOCK

@@ -4,7 +4,7 @@ are read from the wire.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from holdfast_proto import namespace_pb2 as ns
@@ -136,19 +136,6 @@ class Put(Operation):
     data: Data
     attributes: ns.AttributeUpdate | None
     etag: str
-
-
-@dataclass(slots=True)
-class SmallPuts:
-    """Consecutive puts into one volume, each with nothing but a path and inline data.
-
-    They may have the condition `if_absent`.
-    """
-
-    volume: int
-    first_path: str
-    files: Iterator[tuple[str, bytes]]
-    count_max: int
 
 
 @dataclass(slots=True)

@@ -6,7 +6,7 @@ it there, whether or not namespace.proto lists the field for that kind.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable
 from typing import TypeVar
 
 from holdfast_metanode.commands.files import operations as ops
@@ -14,7 +14,6 @@ from holdfast_metanode.commands.files.operations import Context, Data, Part, Sou
 from holdfast_proto import namespace_pb2 as ns
 
 _Message = ns.WriteOperation
-_PUT = _Message.PUT
 _Operation = TypeVar("_Operation", bound=ops.Operation)
 Read = Callable[[_Message, Target, Context], _Operation]
 """Makes one kind of operation from the message, its target and its context."""
@@ -37,32 +36,6 @@ def translate(message: _Message, read: Read[ops.Operation]) -> ops.Operation:
         message.session, message.origin, message.hops, message.source_volume, message.lease
     )
     return read(message, target, context)
-
-
-def small_puts(messages: Sequence[_Message], start: int) -> ops.SmallPuts | None:
-    """Returns the small puts from `start` on, or None if that message is not one."""
-    first = messages[start]
-    if first.kind != _PUT:
-        return None
-    plain = _Message()
-    plain.kind, plain.if_absent, plain.inline = _PUT, first.if_absent, first.inline
-    plain.volume, plain.path = volume, path = first.volume, first.path
-    if plain != first:
-        return None
-    return ops.SmallPuts(volume, path, _files(messages, start, plain), len(messages) - start)
-
-
-def _files(
-    messages: Sequence[_Message], start: int, plain: _Message
-) -> Iterator[tuple[str, bytes]]:
-    """One comparison of whole messages costs less than reading each of the other fields."""
-    yield plain.path, plain.inline
-    for index in range(start + 1, len(messages)):
-        message = messages[index]
-        plain.path, plain.inline = file = message.path, message.inline
-        if plain != message:
-            return
-        yield file
 
 
 def copy_paths_back(operation: ops.Operation, message: _Message) -> None:

@@ -15,6 +15,7 @@ from holdfast_kvstore.qos import WEIGHT_DEFAULT
 from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.connection import Connection
 from holdfast_metanode.services.calls.callers import ADMITTED_CALLER, Identity, authenticate
 from holdfast_metanode.state.access import find_access_key
 from holdfast_metanode.state.audit.archive import statements_key
@@ -65,10 +66,7 @@ def schedule_calls(service: ServiceDescriptor, servicer: object, member: MemberC
 def scheduled(handler: _Handler, member: MemberContext) -> _Handler:
     """Returns a handler that first waits for the calling tenant's limit, and for its turn."""
     scheduler = member.scheduler
-    deadline_s_max = member.config.raft.command_deadline_ms / 1000
-
-    def wait_s_max(context: Any) -> float:
-        return _WAIT_PART * min(float(context.deadline_s) - monotonic(), deadline_s_max)
+    wait_s_max = functools.partial(longest_wait_s, member)
 
     @functools.wraps(handler)
     async def run(request: Any, context: Any) -> Any:
@@ -97,6 +95,12 @@ def scheduled(handler: _Handler, member: MemberContext) -> _Handler:
         return reply
 
     return run
+
+
+def longest_wait_s(member: MemberContext, connection: Connection) -> float:
+    """Returns how long the connection's present call may be kept waiting."""
+    deadline_s_max = member.config.raft.command_deadline_ms / 1000
+    return _WAIT_PART * min(connection.deadline_s - monotonic(), deadline_s_max)
 
 
 def _admit(member: MemberContext, request: Any) -> tuple[int, meta.TenantQos]:

@@ -154,6 +154,24 @@ class Dispatcher:
             self._key_uses.note(call, route.path, body)
             self._metrics.observe(route.operation, code, time.monotonic() - started_s)
 
+    def begin(self, route: Route, body: bytes, connection: Connection) -> AuditCall:
+        """Starts a unary call without an audit rule, which the caller runs itself.
+
+        `end` must follow, unless the call is given to `call` after all.
+        """
+        self._check(route, call := _begin(connection), body)
+        return call
+
+    def end(
+        self, route: Route, call: AuditCall, body: bytes, started_s: float, error: Exception | None
+    ) -> HoldfastError | None:
+        """Counts a call that `begin` has started. Returns what the caller is told of `error`."""
+        refusal = None if error is None else self._refusal(route, call, error)
+        self._key_uses.note(call, route.path, body)
+        code = OK if refusal is None else refusal.code
+        self._metrics.observe(route.operation, code, time.monotonic() - started_s)
+        return refusal
+
     async def stream(
         self, route: Route, body: bytes, connection: Connection
     ) -> AsyncGenerator[bytes]:

@@ -24,7 +24,7 @@ from holdfast_metanode.cluster.comparison import report_state
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.demand_exchange import sum_demand
 from holdfast_metanode.cluster.membership import add_member, rejoin_index
-from holdfast_metanode.raft.requests import CheckpointRead, CheckpointWanted, Received
+from holdfast_metanode.raft.requests import CheckpointRead, CheckpointWanted, Received, RowsReceived
 from holdfast_metanode.raft.transfer import descriptor_of
 from holdfast_metanode.services.operators.node_info import member_statuses
 from holdfast_native import RaftMessage, RaftMessageError
@@ -52,6 +52,8 @@ class RaftService(RaftServicer):
             # Before the cluster is bootstrapped its members have no id yet.
             if own and batch.cluster_id and batch.cluster_id != own:
                 raise WrongCluster(batch.cluster_id.hex(), own.hex())
+            if batch.rows:
+                continue  # They count only once both ids are settled.
             self._check_recipient(batch)
             if batch.HasField("greeting"):
                 self._member.host.guard.hear(batch.greeting)
@@ -66,7 +68,8 @@ class RaftService(RaftServicer):
             batch = meta.RaftBatch.FromString(body)
         except DecodeError as error:
             raise InvalidArgument(f"cannot parse the batch of raft messages: {error}") from None
-        self._member.host.submit(Received(batch.messages))
+        rows = batch.rows
+        self._member.host.submit(RowsReceived(rows) if rows else Received(batch.messages))
 
     def _check_recipient(self, batch: meta.RaftBatch) -> None:
         """Ends a stream that is meant for a member that listened here before: then its sender looks

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import os
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -18,7 +17,7 @@ from holdfast_kvstore.errors import (
 )
 from holdfast_kvstore.objects.access import DEFAULT_ACTIONS, PART_OF, Action
 from holdfast_kvstore.objects.extents import refuse_fitted
-from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX, DERIVED_KEY_PERIOD_MS, PAGE_MAX
+from holdfast_kvstore.objects.limits import DERIVED_KEY_PERIOD_MS, PAGE_MAX
 from holdfast_kvstore.objects.names import check_volume_name, shortened
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.security.secret import Secret
@@ -38,7 +37,13 @@ from holdfast_metanode.services.calls.callers import (
 from holdfast_metanode.services.calls.file_audit import count_denied, read_records
 from holdfast_metanode.services.calls.reading import read
 from holdfast_metanode.services.calls.recalls import Blockers, recall_and_wait
-from holdfast_metanode.services.calls.redaction import redact_results, redact_volume
+from holdfast_metanode.services.calls.redaction import redact_volume
+from holdfast_metanode.services.calls.writes import (
+    check_batch,
+    session_id,
+    write_command,
+    write_reply,
+)
 from holdfast_metanode.services.tenants.new_space import (
     durable_chunk_bytes_max,
     reencoding_room_bytes,
@@ -95,36 +100,15 @@ class NamespaceService(NamespaceServicer):
 
     @not_audited
     async def Write(self, request: ns.WriteBatch, context: Any) -> ns.BatchResults:
-        _check_batch(len(request.operations))
+        check_batch(len(request.operations))
         _, caller = await authenticate_writer(self._member)
-        command = records.Command()
-        batch, command.is_only_open = command.write_files, request.is_only_open
-        batch.MergeFromString(self._origin(caller))
-        batch.operations.extend(request.operations)
-        batch.seed = os.urandom(16)
-        if self._member.is_store_full():
-            batch.store_full = True
-        reply = (await self._propose(command, caller, request)).batch
-        if caller.key is not None:
-            redact_results(self._member.machine, caller, request.operations, reply)
-        count_denied(self._member, request.operations, reply)
-        return reply
-
-    def _origin(self, caller: Caller) -> bytes:
-        """Returns the fields of a `WriteFiles` that say who has sent it."""
-        call = CALL.get()
-        connection = call.connection
-        basis = (caller, connection.headers, call.is_from_gateway)
-        if connection.origin[0] != basis:
-            fields = records.WriteFiles(
-                principal=caller.principal, grace_ms=self._grace_ms, caller=call.caller()
-            )
-            connection.origin = (basis, fields.SerializeToString())
-        return connection.origin[1]
+        command = write_command(self._member, caller, request)
+        result = await self._propose(command, caller, request)
+        return write_reply(self._member, caller, request, result)
 
     @not_audited
     async def Read(self, request: ns.ReadBatch, context: Any) -> ns.BatchResults:
-        _check_batch(len(request.operations))
+        check_batch(len(request.operations))
         member, run = self._member, partial(self._run_reads, request)
         reply, audited_reads, blockers = await read(member, run)
         if blockers:
@@ -343,9 +327,7 @@ class NamespaceService(NamespaceServicer):
         caller: Caller,
         request: ns.WriteBatch | ns.VolumeRequest | ns.AccessKeyRequest,
     ) -> records.Result:
-        client_id = request.client_id and caller.session_prefix + request.client_id
-        if caller.site and client_id:
-            client_id = hashlib.sha256(client_id).digest()
+        client_id = session_id(caller, request.client_id)
         return await self._member.proposer.propose(command, client_id, request.sequence)
 
     def _check_store(self) -> None:
@@ -384,13 +366,6 @@ def _has_no_news(request: ns.ReadBatch, reply: ns.BatchResults) -> bool:
         return False
     has_moved = operation.HasField("position") and result.position != operation.position
     return not (has_moved or result.changes or result.more or result.HasField("error"))
-
-
-def _check_batch(operations: int) -> None:
-    if not 1 <= operations <= BATCH_OPERATIONS_MAX:
-        raise InvalidArgument(
-            f"the batch has {operations} operations, and must have 1 to {BATCH_OPERATIONS_MAX}"
-        )
 
 
 def derived_info(

@@ -138,17 +138,6 @@ class Ledger:
                 self._unsettled.naming_rows[key] = value
         return previous
 
-    def put_all(self, values: dict[bytes, bytes]) -> dict[bytes, bytes]:
-        """See `Writer.put_all`."""
-        if not (values and self._is_complete and _is_one_layer(values)):
-            found = {key: self.put(key, value) for key, value in values.items()}
-            return {key: value for key, value in found.items() if value is not None}
-        previous = self._writer.put_all(values)
-        nbytes = owners.plain_rows_bytes(values) - owners.plain_rows_bytes(previous)
-        _add(self._unsettled.id_bytes, tables.u64_of(next(iter(values))), nbytes)
-        self._unsettled.limited_bytes += nbytes
-        return previous
-
     def replace(self, key: bytes, value: bytes, tenant_number: int, extra_bytes: int) -> None:
         """As `put`, without decoding the row, if it is small and stays with its tenant.
 
@@ -258,11 +247,6 @@ class Ledger:
             self._writer.put(key, _ACCOUNT.pack(metadata_bytes, stored_bytes))
         else:
             self._writer.delete(key)
-
-
-def _is_one_layer(values: dict[bytes, bytes]) -> bool:
-    prefix = min(values)[:9]
-    return prefix[0] == _LAYER_ROWS and max(values).startswith(prefix)
 
 
 def _add(sums: dict[int, int], number: int, amount: int) -> None:

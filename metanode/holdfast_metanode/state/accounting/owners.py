@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import lru_cache
-from operator import add
 from typing import NamedTuple
 
 from holdfast_kvstore.cluster.redundancy import Redundancy
@@ -163,16 +162,6 @@ def row_bytes(rule: Rule, key: bytes, value: bytes) -> int:
     if nbytes > _PAGE_BYTES // 2:
         nbytes += -nbytes % _PAGE_BYTES
     return nbytes + rule.extra_bytes(value) if rule.extra_bytes else nbytes
-
-
-def plain_rows_bytes(rows: dict[bytes, bytes]) -> int:
-    """Returns the sum of `row_bytes` for rows whose rule has no extra bytes."""
-    sizes: list[int] = list(map(add, map(len, rows), map(len, rows.values())))
-    nbytes, large = sum(sizes) + _ROW_OVERHEAD_BYTES * len(sizes), _PAGE_BYTES // 2
-    if max(sizes, default=0) + _ROW_OVERHEAD_BYTES > large:
-        whole = (size + _ROW_OVERHEAD_BYTES for size in sizes)
-        nbytes += sum(-size % _PAGE_BYTES for size in whole if size > large)
-    return nbytes
 
 
 def slice_bytes(value: bytes) -> int:

@@ -221,13 +221,6 @@ class WritableRows(Rows):
         if self._indexed is not None:
             update_index(self._writer, self._indexed, key, True)
 
-    def put_all(self, values: dict[bytes, bytes]) -> None:
-        """As `put` for each key, and cheaper for new keys that follow each other."""
-        self._writer.put_all({self._top + key: value for key, value in values.items()})
-        if self._indexed is not None:
-            for key in values:
-                update_index(self._writer, self._indexed, key, True)
-
     def put_inode(self, key: bytes, inode: ns.Inode, *, is_new: bool = False) -> None:
         """Sets an inode. `is_new` promises that the key has no row."""
         before = b"" if is_new else extents_in(key, self._writer.get(self._top + key))

@@ -1,11 +1,7 @@
-//! Encodes the rows of the metadata store that every write produces.
+//! Computes the checksums and fingerprints of the metadata store's rows.
 //!
-//! docs/reference/formats.md, "Metadata", draws them. The metadata node has the general forms in
+//! docs/reference/formats.md, "Metadata", draws them. The metadata node verifies them in
 //! Python, and its tests compare the two.
-
-mod small_file;
-
-pub use small_file::{EncodedFile, SmallFile};
 
 const ADLER_MODULUS: u64 = 65_521;
 

@@ -1,0 +1,121 @@
+"""Brings committed entries into the state: it runs their commands, or copies the leader's rows."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import structlog
+
+from holdfast_metanode.commands.machine import Applied, Delta, StateMachine
+from holdfast_metanode.raft.interfaces import Network
+from holdfast_metanode.raft.queues import GROUP_BYTES_MAX
+from holdfast_metanode.raft.row_exchange import RowReceiver, RowSender, take_message
+from holdfast_native import RaftCore, RaftEntry
+
+_LOG = structlog.get_logger("raft")
+_GATHER_MS = 20
+"""How long a follower gathers committed entries while no read waits for them. Applying each at once
+would take a transaction for each, and hold up the acknowledgement of the next."""
+_ROWS_WAIT_MS = 250
+"""How long it waits instead if it expects the leader's rows."""
+
+
+class Applier:
+    """Holds the entries that are committed and not applied. The host says when to apply them."""
+
+    def __init__(
+        self, member_id: int, core: RaftCore, machine: StateMachine, network: Network
+    ) -> None:
+        self._core = core
+        self._machine = machine
+        self._receiver = RowReceiver(member_id, network)
+        self.sender = RowSender(machine, network)
+        self.unapplied: list[RaftEntry] = []
+        self.due_ms = 0
+        """When they are applied at the latest. It is 0 while a change of members is among them."""
+        self.counts = {"run": 0, "copied": 0}
+        """How many entries were applied in each way."""
+        self.refused_deltas = 0
+
+    def add(self, committed: Sequence[RaftEntry], now_ms: int) -> None:
+        """Takes entries that have been committed."""
+        if not self.unapplied:
+            is_expected = self._receiver.expects_rows(now_ms)
+            self.due_ms = now_ms + (_ROWS_WAIT_MS if is_expected else _GATHER_MS)
+        self.unapplied += committed
+        if any(entry.kind == "configuration" for entry in committed):
+            self.due_ms = 0
+
+    def take_rows(self, data: bytes, now_ms: int) -> None:
+        """Takes another member's `RowMessage`."""
+        take_message(data, self.sender if self._core.is_leader else None, self._receiver, now_ms)
+
+    def tick(self, now_ms: int) -> None:
+        """Lets a follower ask for rows, and the leader forget those that no longer do."""
+        core = self._core
+        self.sender.tick(core.is_leader, now_ms)
+        if not core.is_leader and core.leader is not None:
+            self._receiver.ask(core.leader, now_ms)
+
+    def is_due(self, now_ms: int) -> bool:
+        """Returns whether a follower has no reason to wait. There must be entries."""
+        if now_ms >= self.due_ms:
+            return True
+        first = self.unapplied[0].index
+        if first > self._receiver.complete_to:
+            return False
+        delta = self._receiver.next_delta(first)
+        if delta is None or delta.first_index > first:
+            return True
+        return delta.last_index <= self.unapplied[-1].index
+
+    def apply_some(
+        self, now_ms: int, *, needs_results: bool
+    ) -> tuple[list[RaftEntry], list[bytes]]:
+        """Applies the next entries in one transaction of bounded size.
+
+        Returns them, and their results unless their rows were copied.
+        """
+        unapplied, results = self.unapplied, []
+        first, count_max = unapplied[0].index, len(unapplied)
+        delta = None if needs_results else self._receiver.next_delta(first)
+        if delta is not None and delta.first_index > first:
+            count_max, delta = min(count_max, delta.first_index - first), None
+        if delta is not None and self._copy(delta):
+            count = delta.last_index - first + 1
+            self.due_ms = self.due_ms and now_ms + _ROWS_WAIT_MS
+        else:
+            count = nbytes = 0
+            while count < count_max and nbytes < GROUP_BYTES_MAX:
+                nbytes += len(unapplied[count].data)
+                count += 1
+            entries = [applied_entry(self._core, entry) for entry in unapplied[:count]]
+            results = self._machine.apply(entries)
+            self.sender.note(entries[-1].index, now_ms)
+        self.counts["run" if results else "copied"] += count
+        self.unapplied = unapplied[count:]
+        return unapplied[:count], results
+
+    def _copy(self, delta: Delta) -> bool:
+        """Returns False unless this member has committed the same entries, and the rows fit."""
+        last = delta.last_index - delta.first_index
+        if last >= len(self.unapplied) or self.unapplied[last].term != delta.last_term:
+            return False
+        if self._machine.copy(delta):
+            return True
+        self.refused_deltas += 1
+        if self.refused_deltas.bit_count() == 1:
+            _LOG.warning(
+                "the leader's rows do not fit this member's state, so it runs the commands itself",
+                index=delta.first_index,
+                times=self.refused_deltas,
+            )
+        return False
+
+
+def applied_entry(core: RaftCore, entry: RaftEntry) -> Applied:
+    """A committed entry for the state machine; `core` takes over a change of members."""
+    if entry.kind == "configuration":
+        configuration = core.apply_configuration_change(entry.index)
+        return Applied(entry.index, entry.term, b"", configuration.encode())
+    return Applied(entry.index, entry.term, entry.data)

@@ -1,0 +1,172 @@
+"""Carries the rows that the leader has changed to the followers that ask for them.
+
+Copying rows costs a follower a small part of what running the commands does. Nothing depends on it:
+a follower runs the commands of the log whenever it has no rows for them, or doubts the rows.
+docs/decisions/0040-applying-writes.md has the reasons.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable
+
+import structlog
+from google.protobuf.message import DecodeError
+
+from holdfast_kvstore.version import VERSION
+from holdfast_metanode.commands.machine import Delta, StateMachine
+from holdfast_metanode.raft.interfaces import Network
+from holdfast_proto.members_pb2 import RowChanges, RowMessage
+
+_LOG = structlog.get_logger("raft")
+SAMPLE_ENTRIES = 101
+"""Followers run one of so many entries themselves. All run the same one, so that they outvote a
+leader that has got it wrong."""
+_SEND_MS = 50
+"""How long the leader gathers rows. A row that changes often is sent once in this time."""
+_SEND_BYTES = 512 << 10
+_DELTA_BYTES_MAX = 4 << 20
+_ASK_MS = 1000
+_ASKED_MS = 5 * _ASK_MS
+_DELTAS_KEPT_MAX = 32
+
+
+class RowSender:
+    """The leader's side. `note` must follow each call of the machine's `apply`."""
+
+    def __init__(self, machine: StateMachine, network: Network) -> None:
+        self._machine = machine
+        self._network = network
+        self._asked_until_ms: dict[int, int] = {}
+        self._deltas: list[Delta] = []
+        self._bytes = self._applied = 0
+        self.due_ms: int | None = None
+        """When `send` must be called."""
+
+    def add(self, member_id: int, now_ms: int) -> None:
+        """Sends a follower rows for a while."""
+        self._asked_until_ms[member_id] = now_ms + _ASKED_MS
+        if self._machine.deltas is None:
+            self._machine.deltas = []
+
+    def tick(self, is_leader: bool, now_ms: int) -> None:
+        """Forgets the followers that have stopped asking."""
+        asked = self._asked_until_ms.items() if is_leader else ()
+        self._asked_until_ms = {member: until for member, until in asked if now_ms < until}
+        if not self._asked_until_ms:
+            self._machine.deltas = None
+
+    def note(self, applied: int, now_ms: int) -> None:
+        """Takes the machine's deltas."""
+        if (deltas := self._machine.deltas) is None:
+            return
+        for delta in deltas:
+            nbytes = sum(map(len, delta.rows)) + sum(map(len, filter(None, delta.rows.values())))
+            is_sampled = -delta.first_index % SAMPLE_ENTRIES <= delta.last_index - delta.first_index
+            if is_sampled or nbytes > _DELTA_BYTES_MAX:
+                continue
+            self._bytes += nbytes
+            if self._deltas and self._deltas[-1].last_index + 1 == delta.first_index:
+                self._deltas[-1].extend(delta)
+            else:
+                self._deltas.append(delta)
+        deltas.clear()
+        self._applied = applied
+        if self._bytes >= _SEND_BYTES:
+            self.due_ms = now_ms
+        elif self.due_ms is None:
+            self.due_ms = now_ms + _SEND_MS
+
+    def send(self) -> None:
+        """Sends what has gathered."""
+        changes = list(map(_encoded, self._deltas))
+        message = RowMessage(applied=self._applied, changes=changes, crc32=_checksum(changes))
+        self._network.send_rows(list(self._asked_until_ms), message.SerializeToString())
+        self._deltas, self._bytes, self.due_ms = [], 0, None
+
+
+class RowReceiver:
+    """A follower's side: it asks for rows, and keeps them until their entries are committed."""
+
+    def __init__(self, member_id: int, network: Network) -> None:
+        self._request = RowMessage(sender=member_id, asks_as=VERSION).SerializeToString()
+        self._network = network
+        self._asked: tuple[int | None, int] = (None, 0)
+        """The leader that was asked last, and when to ask it again."""
+        self._deltas: dict[int, Delta] = {}
+        """By their first index."""
+        self._expects_until_ms = 0
+        self.complete_to = 0
+        """No further rows will come for the entries up to this one."""
+
+    def ask(self, leader: int, now_ms: int) -> None:
+        """Asks the leader, unless it has just been asked."""
+        if leader != self._asked[0] or now_ms >= self._asked[1]:
+            self._asked = leader, now_ms + _ASK_MS
+            self._network.send_rows([leader], self._request)
+
+    def expects_rows(self, now_ms: int) -> bool:
+        """Returns whether a leader has sent rows lately. One of another release never does."""
+        return now_ms < self._expects_until_ms
+
+    def add(self, message: RowMessage, now_ms: int) -> None:
+        """Takes a leader's message. Raises DecodeError and ValueError if it is damaged."""
+        if _checksum(message.changes) != message.crc32:
+            raise ValueError("the rows do not match their checksum")
+        self._expects_until_ms, self.complete_to = now_ms + _ASKED_MS, message.applied
+        for data in message.changes[: _DELTAS_KEPT_MAX - len(self._deltas)]:
+            delta = _decoded(data)
+            self._deltas[delta.first_index] = delta
+
+    def next_delta(self, index: int) -> Delta | None:
+        """Returns the first delta that begins at `index` or later, and forgets the earlier ones."""
+        self._deltas = {first: it for first, it in self._deltas.items() if first >= index}
+        return self._deltas[min(self._deltas)] if self._deltas else None
+
+
+def take_message(data: bytes, sender: RowSender | None, receiver: RowReceiver, now_ms: int) -> None:
+    """Passes a `RowMessage` to its side. `sender` is None unless this member leads."""
+    try:
+        message = RowMessage.FromString(data)
+        if not message.asks_as:
+            receiver.add(message, now_ms)
+        elif sender is not None and message.asks_as == VERSION:
+            sender.add(message.sender, now_ms)
+    except (DecodeError, ValueError) as error:
+        _LOG.warning("ignored a damaged message with the leader's rows", error=str(error))
+
+
+def _checksum(changes: Iterable[bytes]) -> int:
+    checksum = 0
+    for data in changes:
+        checksum = zlib.crc32(data, checksum)
+    return checksum
+
+
+def _encoded(delta: Delta) -> bytes:
+    rows = delta.rows
+    removed = [key for key, value in rows.items() if value is None]
+    for key in removed:
+        del rows[key]
+    changes = RowChanges(
+        first_index=delta.first_index,
+        last_term=delta.last_term,
+        fingerprints=delta.fingerprints,
+        keys=list(rows),
+        values=list(rows.values()),  # type: ignore[arg-type]
+        removed=removed,
+    )
+    for number, partition in delta.appended_to:
+        changes.appended_to.add(id=number, partition=partition)
+    return changes.SerializeToString()
+
+
+def _decoded(data: bytes) -> Delta:
+    changes = RowChanges.FromString(data)
+    if len(changes.fingerprints) < 2:
+        raise ValueError("the rows belong to no entry")
+    rows: dict[bytes, bytes | None] = dict(zip(changes.keys, changes.values, strict=True))
+    rows |= dict.fromkeys(changes.removed)
+    appended_to = {(it.id, it.partition) for it in changes.appended_to}
+    fingerprints = list(changes.fingerprints)
+    return Delta(changes.first_index, changes.last_term, fingerprints, rows, appended_to)
