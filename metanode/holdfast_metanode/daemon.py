@@ -123,6 +123,7 @@ class Metanode:
         self._appends = AppendNotifier()
         self._driver = HostDriver(self._fail)
         self._host = self._make_host()
+        self._host.applier.is_watched = self._appends.has_waiters
         deadline_ms = config.raft.command_deadline_ms
         self._proposer = Proposer(
             self._host,

@@ -16,6 +16,7 @@ from tests.simulation.invariants.applied_equal import AppliedEqual
 from tests.simulation.invariants.at_most_once import AtMostOnce
 from tests.simulation.invariants.epochs_monotonic import EpochsMonotonic
 from tests.simulation.invariants.one_leader_per_term import OneLeaderPerTerm
+from tests.simulation.invariants.states_equal import StatesEqual
 from tests.simulation.member import SimulatedMember
 from tests.simulation.mistakes import Operator
 from tests.simulation.network import Weather, Wires
@@ -40,12 +41,15 @@ class SimulatedCluster:
         self.wires = Wires(self.world)
         self.history = History()
         self.applied_equal = AppliedEqual()
+        self.states_equal = StatesEqual()
         self.at_most_once = AtMostOnce()
         self.epochs = EpochsMonotonic()
         self.leaders = OneLeaderPerTerm()
         initial_voters = list(range(1, members + 1))
         self.members = [
-            SimulatedMember(self.world, self.wires, number, initial_voters, self._applying)
+            SimulatedMember(
+                self.world, self.wires, number, initial_voters, self._applying, self.states_equal
+            )
             for number in initial_voters
         ]
         self.clients = [
@@ -178,6 +182,7 @@ class SimulatedCluster:
             duplicate=draw.uniform(0, 0.3),
             delay_ms_max=draw.choice((5, 50, 300)),
             slow=draw.uniform(0, 0.2),
+            wrong_rows=draw.uniform(0, 0.5),
         )
 
     def _calm(self) -> None:
@@ -257,7 +262,7 @@ class SimulatedCluster:
             step = ("remove", self.world.random.choice(voters))
         else:
             entering = SimulatedMember(
-                self.world, self.wires, len(self.members) + 1, [], self._applying
+                self.world, self.wires, len(self.members) + 1, [], self._applying, self.states_equal
             )
             self.members.append(entering)
             entering.start()

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 from holdfast_kvstore.errors import Busy
-from holdfast_metanode.commands.machine import Applied, StateMachine
+from holdfast_metanode.commands.machine import Applied, Delta, StateMachine
 from holdfast_metanode.raft.guard import LogGuard
 from holdfast_metanode.raft.host import HostConfig, RaftHost
 from holdfast_metanode.raft.interfaces import TurnReport
@@ -16,7 +16,6 @@ from holdfast_metanode.raft.requests import (
     MemberChange,
     Proposal,
     Read,
-    Received,
     Unreachable,
 )
 from holdfast_metanode.raft.snapshots import SnapshotLimits
@@ -24,6 +23,7 @@ from holdfast_metanode.raft.start import recover
 from holdfast_metanode.store import MemoryStore
 from holdfast_native import RaftConfig
 from tests.simulation.disk import CrashingLog, Disk, PowerLossError
+from tests.simulation.invariants.states_equal import StatesEqual
 from tests.simulation.network import MemberNetwork, Wires
 from tests.simulation.surveys import Surveys
 from tests.simulation.world import MemberClock, World
@@ -33,10 +33,14 @@ Applying = Callable[[int, Applied, bytes], None]
 
 
 class RecordingMachine(StateMachine):
-    """Tells `applying` (member id, entry, result) of everything that is applied."""
+    """Tells `applying` (member id, entry, result) of everything that is applied, and shows
+    `states` each new state."""
 
-    def __init__(self, store: MemoryStore, member_id: int, applying: Applying) -> None:
+    def __init__(
+        self, store: MemoryStore, member_id: int, applying: Applying, states: StatesEqual
+    ) -> None:
         super().__init__(store)
+        self._states = states
         self._member_id = member_id
         self._applying = applying
 
@@ -44,7 +48,13 @@ class RecordingMachine(StateMachine):
         results = super().apply(entries)
         for entry, result in zip(entries, results, strict=True):
             self._applying(self._member_id, entry, result)
+        self._states.see(self._member_id, self._store)
         return results
+
+    def copy(self, delta: Delta) -> bool:
+        is_copied = super().copy(delta)
+        self._states.see(self._member_id, self._store)
+        return is_copied
 
 
 class SimulatedMember:
@@ -57,12 +67,14 @@ class SimulatedMember:
         member_id: int,
         initial_voters: Sequence[int],
         applying: Applying,
+        states: StatesEqual,
     ) -> None:
         self.id = member_id
         self._world = world
         self._wires = wires
         self._initial_voters = initial_voters
         self._applying = applying
+        self._states = states
         self.clock = MemberClock(
             world, world.random.randint(-5_000, 5_000), world.random.choice((1, 1, 1.3))
         )
@@ -92,7 +104,7 @@ class SimulatedMember:
         self._life += 1
         life = self._life
         self.store = store = MemoryStore(disk.state)
-        machine = RecordingMachine(store, self.id, self._applying)
+        machine = RecordingMachine(store, self.id, self._applying, self._states)
         log = CrashingLog(
             disk.log, lambda: disk.is_full or self._world.random.random() < self.power_loss
         )
@@ -116,7 +128,7 @@ class SimulatedMember:
             address_of=lambda member: f"member-{member}",
             tell=TurnReport.tell,
         )
-        self._wires.attach(self.id, self._deliver, self._unreachable, store)
+        self._wires.attach(self.id, self.submit, self._unreachable, store)
         self._wires.members[self.id] = self
         self._tick(life)
         Surveys(self, self._world, self._wires, self._initial_voters).step()
@@ -187,9 +199,6 @@ class SimulatedMember:
 
     def after(self, delay_ms: int, event: Callable[[], None]) -> None:
         self._world.after(self._world.random.randint(1, delay_ms), event)
-
-    def _deliver(self, data: bytes) -> None:
-        self.submit(Received([data]))
 
     def _unreachable(self, member_id: int) -> None:
         self.submit(Unreachable(member_id))

@@ -7,10 +7,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from holdfast_kvstore.errors import Unavailable
+from holdfast_metanode.raft.requests import Item, Received, RowsReceived
 from holdfast_metanode.store.interface import Store
 from holdfast_native import RaftMessage
 from holdfast_proto import command_pb2 as records
 from tests.simulation.world import World
+from tests.simulation.wrong_rows import damaged, falsified
 
 
 @dataclass
@@ -22,6 +24,8 @@ class Weather:
     delay_ms_max: int = 5
     slow: float = 0.0
     """Share of messages that take up to twenty times as long."""
+    wrong_rows: float = 0.0
+    """Share of the messages with rows that are changed, half of them under a right checksum."""
 
 
 class Wires:
@@ -30,8 +34,10 @@ class Wires:
     def __init__(self, world: World) -> None:
         self._world = world
         self.weather = Weather()
+        self.route_rows: Callable[[int, int, bytes], None] = self.send_rows
+        """A test replaces it to lose or keep back rows, and not Raft's messages."""
         self._cut: set[frozenset[int]] = set()
-        self._deliver: dict[int, Callable[[bytes], None]] = {}
+        self._deliver: dict[int, Callable[[Item], object]] = {}
         self.members: dict[int, Any] = {}
         """Every `SimulatedMember` that has ever started."""
         self._streams: dict[tuple[int, int], tuple[object, object]] = {}
@@ -41,7 +47,7 @@ class Wires:
     def attach(
         self,
         member_id: int,
-        deliver: Callable[[bytes], None],
+        deliver: Callable[[Item], object],
         unreachable: Callable[[int], None],
         store: Store,
     ) -> None:
@@ -71,7 +77,16 @@ class Wires:
     def reaches(self, one: int, other: int) -> bool:
         return frozenset((one, other)) not in self._cut and other in self._deliver
 
+    def send_rows(self, sender: int, to: int, data: bytes) -> None:
+        random = self._world.random
+        if random.random() < self.weather.wrong_rows:
+            data = random.choice((damaged, falsified))(data, random)
+        self._carry(sender, to, RowsReceived(data))
+
     def send(self, sender: int, to: int, data: bytes) -> None:
+        self._carry(sender, to, Received([data]))
+
+    def _carry(self, sender: int, to: int, data: Item) -> None:
         draw = self._world.random.random
         if not self.reaches(sender, to) or draw() < self.weather.drop:
             if draw() < 0.3 and sender in self._unreachable:
@@ -84,7 +99,7 @@ class Wires:
                 delay_ms *= 20
             self._world.after(delay_ms, lambda: self._arrive(sender, to, data))
 
-    def _arrive(self, sender: int, to: int, data: bytes) -> None:
+    def _arrive(self, sender: int, to: int, data: Item) -> None:
         if self.reaches(sender, to) and self._greet(sender, to):
             self._deliver[to](data)
 
@@ -125,6 +140,10 @@ class MemberNetwork:
     def send(self, messages: Sequence[RaftMessage]) -> None:
         for message in messages:
             self._wires.send(self._member_id, message.to, message.data)
+
+    def send_rows(self, members: Sequence[int], data: bytes) -> None:
+        for member_id in members:
+            self._wires.route_rows(self._member_id, member_id, data)
 
     def fetch(self, descriptor: records.CheckpointDescriptor, offset: int = 0) -> Iterable[bytes]:
         store = self._wires.store_of(self._member_id, descriptor.member)

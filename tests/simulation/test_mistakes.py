@@ -66,6 +66,7 @@ class Scene:
     def __init__(self, seed, *, is_image_fresh):
         self.cluster = cluster = SimulatedCluster(seed, clients=0)
         cluster.applied_equal.see = cluster.epochs.see = cluster.leaders.see = lambda *_: None
+        cluster.states_equal.see = lambda *_: None
         cluster.found()
         self.members = self.intact, self.spoiled, self.outdated = cluster.members
         self.image = self.spoiled.disk.image()

@@ -138,13 +138,15 @@ class Appender:
         ready = [part for part in staged._parts if part.error is None]
         refilled = [part for part in ready if part.shape is not None]
         asked_s, spares = now_s(), self._namespace.spares
-        if refilled and not spares.is_run(staged._began_s, asked_s):
+        if (is_small := bool(refilled)) and not spares.is_run(staged._began_s, asked_s):
             refilled = []
         operations = [part.operation for part in ready] + list(map(_allocation, refilled))
         try:
             outcomes = self._namespace.write_all(operations)
         finally:
             staged.close()
+        if is_small:
+            spares.note_end(now_s())
         for part, outcome in zip(refilled, outcomes[len(ready) :], strict=True):
             if part.shape is not None and not isinstance(outcome, HoldfastError):
                 spares.add([part.shape], outcome, asked_s)

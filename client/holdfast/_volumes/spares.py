@@ -16,7 +16,7 @@ from holdfast_proto import namespace_pb2 as ns
 SPARE_BYTES_MAX = 256 << 10
 """A larger write allocates its own slices, which also refuses it before its upload."""
 _RUN_S = 0.25
-"""Small writes that are further apart than this get no spares."""
+"""A small write gets no spares if the one before had ended this long before it began."""
 _STOCK_MAX = 1024
 
 
@@ -59,6 +59,10 @@ class Spares:
         """Notes a small write, and returns whether it closely follows another."""
         is_close, self._used_at_s = began_s - self._used_at_s < _RUN_S, now_s
         return is_close
+
+    def note_end(self, now_s: float) -> None:
+        """Notes the end of a small write's commit. A slow one must not end a run."""
+        self._used_at_s = now_s
 
     def add(self, shapes: Sequence[Shape], result: ns.OperationResult, since_s: float) -> None:
         """Stocks the slices of a `refill`."""

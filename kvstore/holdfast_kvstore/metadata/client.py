@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 import weakref
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
+from contextlib import AbstractContextManager
 from functools import partial
 from threading import Event
 from typing import Any
@@ -54,6 +54,25 @@ _SIGNS_OF_TLS = (NEEDS_TLS, "Socket closed")
 _clients: weakref.WeakSet[MetadataClient] = weakref.WeakSet()
 
 
+class _Numbered:
+    """Lends a request one of the `free` client ids."""
+
+    __slots__ = ("_free", "_request")
+
+    def __init__(self, free: list[tuple[bytes, int]], request: Any) -> None:
+        self._free, self._request = free, request
+
+    def __enter__(self) -> None:
+        try:
+            client_id, last = self._free.pop()
+        except IndexError:
+            client_id, last = os.urandom(_CLIENT_ID_BYTES), 0
+        self._request.client_id, self._request.sequence = client_id, last + 1
+
+    def __exit__(self, *_: object) -> None:
+        self._free.append((self._request.client_id, self._request.sequence))
+
+
 class MetadataClient:
     """Makes calls as one caller. Thread-safe.
 
@@ -87,27 +106,23 @@ class MetadataClient:
         self._grpc_until_s: dict[str, float] = {}
         self._numberings: list[tuple[bytes, int]] = []
         """The client ids that are not in use, and the last sequence of each."""
+        self._read_numberings: list[tuple[bytes, int]] = []
         self._pauses: set[Signal] = set()
         self._is_closed = False
         _clients.add(self)
         weakref.finalize(self, self._pool.close).atexit = False
 
-    @contextmanager
-    def numbered(self, request: Any) -> Iterator[None]:
+    def numbered(self, request: Any) -> AbstractContextManager[None]:
         """Sets `client_id` and `sequence`, so that a command applies once however often it is sent.
 
         Members keep only the last few results of a client id, so the command has its id to itself
         in this context. It may raise its sequence to become a new command.
         """
-        try:
-            client_id, last = self._numberings.pop()
-        except IndexError:
-            client_id, last = os.urandom(_CLIENT_ID_BYTES), 0
-        request.client_id, request.sequence = client_id, last + 1
-        try:
-            yield
-        finally:
-            self._numberings.append((client_id, request.sequence))
+        return _Numbered(self._numberings, request)
+
+    def numbered_read(self, request: Any) -> AbstractContextManager[None]:
+        """As `numbered`, so that a read leaves its audit records once. `call` does this itself."""
+        return _Numbered(self._read_numberings, request)
 
     def change(self, method: Method[Reply], request: Message, deadline_s: float) -> Reply:
         """As `call`, for a command that must be numbered."""
@@ -122,6 +137,14 @@ class MetadataClient:
         Raises the cluster's error, or Closed once the client is closed or `cancelled` is set. If no
         member gives a final answer in time, it raises one of `RETRIED`, caused by the last failure.
         """
+        if not method.is_read:
+            return self._retry(method, request, deadline_s, cancelled)
+        with _Numbered(self._read_numberings, request):
+            return self._retry(method, request, deadline_s, cancelled)
+
+    def _retry(
+        self, method: Method[Reply], request: Any, deadline_s: float, cancelled: Event | None
+    ) -> Reply:
         wait_s = request.wait_ms / 1000 if method.is_read else 0.0
         wait_end_s = monotonic() + wait_s
         end_s, retries, redirected = wait_end_s + deadline_s, 0, False
@@ -268,6 +291,7 @@ def _after_fork_in_child() -> None:
     for client in list(_clients):
         client._pool.after_fork_in_child()
         client._numberings.clear()
+        client._read_numberings.clear()
 
 
 os.register_at_fork(after_in_child=_after_fork_in_child)

@@ -140,6 +140,10 @@ class AppendNotifier:
         self._waiting: Counter[int] = Counter()
         self._why_not = ""
 
+    def has_waiters(self) -> bool:
+        """Returns whether any read waits."""
+        return bool(self._events)
+
     def notify(self, partitions: Iterable[Partition] | None) -> None:
         """This member's state has new records in these partitions, or with None perhaps in all."""
         for partition in self._events if partitions is None else partitions:

@@ -235,7 +235,8 @@ class StateMachine:
         self._workspace = None
         try:
             with self._store.write() as writer:
-                if writer.fingerprint != delta.fingerprints[0]:
+                before = read_applied(writer).index + 1, writer.fingerprint
+                if before != (delta.first_index, delta.fingerprints[0]):
                     raise _OtherStateError
                 writer.copy(delta.rows)
                 position = read_applied(writer)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import structlog
 
@@ -16,8 +16,8 @@ _LOG = structlog.get_logger("raft")
 _GATHER_MS = 20
 """How long a follower gathers committed entries while no read waits for them. Applying each at once
 would take a transaction for each, and hold up the acknowledgement of the next."""
-_ROWS_WAIT_MS = 250
-"""How long it waits instead if it expects the leader's rows."""
+_ROWS_WAIT_MS = 300
+"""How long it waits instead if it expects the leader's rows, and nobody follows its changes."""
 
 
 class Applier:
@@ -36,15 +36,20 @@ class Applier:
         self.counts = {"run": 0, "copied": 0}
         """How many entries were applied in each way."""
         self.refused_deltas = 0
+        self.is_watched: Callable[[], bool] = lambda: False
+        """Whether a call waits at this member for records or changes."""
 
     def add(self, committed: Sequence[RaftEntry], now_ms: int) -> None:
         """Takes entries that have been committed."""
         if not self.unapplied:
-            is_expected = self._receiver.expects_rows(now_ms)
-            self.due_ms = now_ms + (_ROWS_WAIT_MS if is_expected else _GATHER_MS)
+            self.due_ms = now_ms + self._wait_ms(now_ms)
         self.unapplied += committed
         if any(entry.kind == "configuration" for entry in committed):
             self.due_ms = 0
+
+    def _wait_ms(self, now_ms: int) -> int:
+        waits_for_rows = self._receiver.expects_rows(now_ms) and not self.is_watched()
+        return _ROWS_WAIT_MS if waits_for_rows else _GATHER_MS
 
     def take_rows(self, data: bytes, now_ms: int) -> None:
         """Takes another member's `RowMessage`."""
@@ -83,7 +88,7 @@ class Applier:
             count_max, delta = min(count_max, delta.first_index - first), None
         if delta is not None and self._copy(delta):
             count = delta.last_index - first + 1
-            self.due_ms = self.due_ms and now_ms + _ROWS_WAIT_MS
+            self.due_ms = self.due_ms and now_ms + self._wait_ms(now_ms)
         else:
             count = nbytes = 0
             while count < count_max and nbytes < GROUP_BYTES_MAX:

@@ -258,7 +258,7 @@ class RaftHost:
                     self._step(data)
             case Proposal():
                 self._propose(item)
-            case RowsReceived():
+            case RowsReceived() if not self.guard.is_held:
                 self.applier.take_rows(item.data, self._clock.monotonic_ms())
             case Read() if self._holds_lease():
                 self._reads.serve_at(self._commit, item)

@@ -18,7 +18,7 @@ GROUP_BYTES_MAX = 128 << 10
 DELAY_MS = 20
 _EMPTY_APPEND_BYTES_MAX = 64
 """The core does not expose a message's entries, so an empty append is recognized by its size."""
-_SMALL_APPEND_BYTES_MAX = 4096
+_SMALL_APPEND_BYTES_MAX = 32 << 10
 _MESSAGES = (Received, RowsReceived)
 
 

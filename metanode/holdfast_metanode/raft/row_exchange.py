@@ -16,13 +16,14 @@ from google.protobuf.message import DecodeError
 from holdfast_kvstore.version import VERSION
 from holdfast_metanode.commands.machine import Delta, StateMachine
 from holdfast_metanode.raft.interfaces import Network
+from holdfast_metanode.raft.queues import DELAY_MS
 from holdfast_proto.members_pb2 import RowChanges, RowMessage
 
 _LOG = structlog.get_logger("raft")
 SAMPLE_ENTRIES = 101
 """Followers run one of so many entries themselves. All run the same one, so that they outvote a
 leader that has got it wrong."""
-_SEND_MS = 50
+_SEND_MS = 100
 """How long the leader gathers rows. A row that changes often is sent once in this time."""
 _SEND_BYTES = 512 << 10
 _DELTA_BYTES_MAX = 4 << 20
@@ -60,6 +61,8 @@ class RowSender:
         """Takes the machine's deltas."""
         if (deltas := self._machine.deltas) is None:
             return
+        # Followers wait for word of a change to the cluster too, and their watchers with them.
+        wait_ms = _SEND_MS if deltas and deltas[-1].last_index == applied else DELAY_MS
         for delta in deltas:
             nbytes = sum(map(len, delta.rows)) + sum(map(len, filter(None, delta.rows.values())))
             is_sampled = -delta.first_index % SAMPLE_ENTRIES <= delta.last_index - delta.first_index
@@ -70,12 +73,10 @@ class RowSender:
                 self._deltas[-1].extend(delta)
             else:
                 self._deltas.append(delta)
-        deltas.clear()
+        due_ms = now_ms if self._bytes >= _SEND_BYTES else now_ms + wait_ms
+        self.due_ms = due_ms if self.due_ms is None else min(self.due_ms, due_ms)
         self._applied = applied
-        if self._bytes >= _SEND_BYTES:
-            self.due_ms = now_ms
-        elif self.due_ms is None:
-            self.due_ms = now_ms + _SEND_MS
+        deltas.clear()
 
     def send(self) -> None:
         """Sends what has gathered."""

@@ -60,7 +60,10 @@ class Transaction(Writer, Protocol):
     """The writer of a store, whose changes another store with the same rows can take over."""
 
     def changes(self) -> Changes:
-        """Returns the present value of each row that this transaction has written."""
+        """Returns the present value of each row that this transaction has written.
+
+        The caller may keep it, but must write no more.
+        """
 
     def copy(self, changes: Changes) -> None:
         """Stores the changes of another store's transactions, for less than `put` costs.

@@ -65,6 +65,8 @@ class WriteBack:
         """The value that it had before."""
         self._stored_changes = 0
         """How many of them LMDB has."""
+        self._changes: Changes = {}
+        """The values that it has got by them."""
         self._checksum_sum = self._fingerprint_sum = 0
 
     def begin(self, view: View) -> None:
@@ -92,7 +94,7 @@ class WriteBack:
         del self._cache.view
         self._keys.clear()
         self._previous.clear()
-        self._stored_changes = 0
+        self._stored_changes, self._changes = 0, {}
         if not is_committed:
             self._cache.reset()
 
@@ -129,7 +131,8 @@ class WriteBack:
 
     def changes(self) -> Changes:
         """See `Transaction.changes`."""
-        return dict(zip(self._keys, map(self.get, self._keys), strict=True))
+        self._store_changes()
+        return self._changes
 
     def copy(self, changes: Changes) -> None:
         """See `Transaction.copy`. It bypasses the cache, and verifies each row that it replaces."""
@@ -185,11 +188,11 @@ class WriteBack:
 
     def _store(self, stored_values: dict[bytes, bytes | None]) -> None:
         """Verifies each row that it takes off the totals, since the cache has answered for it."""
-        cache, cursor = self._cache, self._cache.view.cursor
+        cache, cursor, changes = self._cache, self._cache.view.cursor, self._changes
         keys, values, added = [], [], []
         checksum_sum, fingerprint_sum = self._checksum_sum, self._fingerprint_sum
         for key, stored in stored_values.items():
-            value = cache[key]
+            value = changes[key] = cache[key]
             if stored is None:
                 if value is not None:
                     added.append(key)

@@ -11,6 +11,7 @@ import pytest
 
 import holdfast
 from holdfast._volumes import spares
+from holdfast._volumes.data import writing
 from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
@@ -251,6 +252,16 @@ def test_the_asyncio_forms(volume):
         assert len([change async for change in volume.aio.changes(after=10)]) == 20
 
     asyncio.run(use())
+
+
+def test_slow_commits_do_not_end_a_run_of_small_puts(in_process, monkeypatch):
+    volume, batches, apply = in_process.volume("slow", create=True), [], in_process.apply_batch
+    began_s = writing.now_s()
+    monkeypatch.setattr(writing, "now_s", lambda: began_s + 0.5 * len(batches))
+    monkeypatch.setattr(in_process, "apply_batch", lambda each: batches.append(each) or apply(each))
+    for number in range(10):
+        volume.put(f"file-{number}", bytes(4096))
+    assert len(batches) == 10 + 2
 
 
 def test_a_run_of_small_puts_takes_one_round_trip_each(in_process, monkeypatch):

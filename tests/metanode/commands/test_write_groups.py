@@ -1,4 +1,4 @@
-"""Groups and caches change no result and no row."""
+"""Groups, caches and copied rows change no result and no row."""
 
 import random
 from contextlib import closing
@@ -15,6 +15,7 @@ from holdfast_metanode.state.accounting import owners
 from holdfast_metanode.state.namespace import editor
 from holdfast_metanode.store import LmdbStore, MemoryStore
 from holdfast_metanode.store.interface import APPLIED
+from holdfast_native import EncryptionKey
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.namespace_pb2 import WriteOperation
@@ -97,6 +98,39 @@ def test_groups_give_the_results_and_rows_of_single_entries(log, tmp_path, reope
 def test_a_machine_that_is_opened_again_gives_the_same_results_and_rows(log, tmp_path):
     with closing(LmdbStore(tmp_path, 1 << 28)) as store:
         check_replay(log, store, log.commands, reopens=True)
+
+
+@pytest.mark.parametrize("level", [levels.VOLUMES, levels.LEVEL_MAX])
+def test_a_member_that_copies_rows_ends_like_one_that_runs_every_command(level, tmp_path):
+    log, draw, copied = random_log(level), random.Random(2), 0
+    entries = [Applied(n, 1, it.SerializeToString()) for n, it in enumerate(log.commands, 2)]
+    key = EncryptionKey(bytes(32))
+    with (
+        closing(LmdbStore(tmp_path / "leader", 1 << 28)) as leading,
+        closing(LmdbStore(tmp_path / "follower", 1 << 28, data_key=key)) as store,
+    ):
+        leader, follower = StateMachine(leading), StateMachine(store)
+        for machine in (leader, follower):
+            machine.start_at(1, 1, b"")
+        while entries:
+            taken, leader.deltas = entries[: draw.randint(1, 4)], []
+            del entries[: len(taken)]
+            for entry in taken:
+                leader.apply([entry])
+            if len(leader.deltas) < len(taken) or draw.random() < 0.3:
+                follower.apply(taken)
+                continue
+            for later in leader.deltas[1:]:
+                leader.deltas[0].extend(later)
+            assert follower.copy(leader.deltas[0])
+            assert not follower.copy(leader.deltas[0])
+            copied += len(taken)
+        assert copied > len(log.commands) // 3
+        assert rows_of(store) == rows_of(log.store)
+        assert follower.fingerprints == leader.fingerprints
+        assert follower.appended_to == leader.appended_to
+        assert follower.cluster_changes == leader.cluster_changes
+        store.verify()
 
 
 def part(log, kind, path, client=b"c"):

@@ -375,3 +375,24 @@ def test_readers_that_have_ended_leave_room_for_others(open_store: Opener) -> No
             assert reader.get(b"key") == b"value"
         ended.append(reader)
     store.close()
+
+
+def test_a_store_that_copies_the_changes_of_another_has_its_rows(open_store: Opener, monkeypatch):
+    monkeypatch.setattr(write_back, "_CACHED_ROWS_MAX", 30)
+    store, follower, model, draw = open_store("a"), open_store("b"), {}, random.Random(1)
+    for _ in range(200):
+        with suppress(KeyError), store.write() as writer:
+            change_at_random(writer, changed := dict(model), draw)
+            changes, expected, model = writer.changes(), writer.fingerprint, changed
+            with suppress(KeyError), follower.write() as copier:
+                copier.copy(dict.fromkeys(changes, b"undone"))
+                raise KeyError
+            with follower.write() as copier:
+                assert all(copier.get(key) != b"undone" for key in changes)
+                copier.copy(changes)
+                assert copier.fingerprint == expected
+                assert {key: copier.get(key) for key in changes} == changes
+                assert list(copier.scan(b"same")) == sorted(model.items())
+    follower.verify()
+    store.close()
+    follower.close()

@@ -130,6 +130,8 @@ class Writer:
                     spares.add(shapes, refilled, asked_s)
             else:
                 outcomes = self.namespace.write_all(ready)
+            if shapes:
+                spares.note_end(now_s())
         finally:
             lease.release()
         committed = iter(outcomes)

@@ -80,7 +80,8 @@ class Home:
         batch = ns.ReadBatch(operations=operations)
         if self.location.is_local:
             return self._noted(self._local.read_here(batch))
-        return self._noted(self.forward(pb.SiteCall(read=batch)).batch)
+        with self._local.session.metadata.numbered_read(batch):
+            return self._noted(self.forward(pb.SiteCall(read=batch)).batch)
 
     def _noted(self, reply: ns.BatchResults) -> ns.BatchResults:
         self.leases.grace_s = reply.grace_ms / 1000 or self.leases.grace_s

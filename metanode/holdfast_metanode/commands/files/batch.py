@@ -43,6 +43,7 @@ BUGS = (ArithmeticError, AssertionError, LookupError, TypeError, ValueError, str
 # Importing a module of this package declares its operations.
 for _module in pkgutil.iter_modules(files.__path__):
     importlib.import_module(f"{files.__name__}.{_module.name}")
+_APPEND_RECORDS = ns.WriteOperation.APPEND_RECORDS
 _WORK_PER_RECORD = 4
 _WORK_THAT_ENDS_A_BATCH = 1 << 30
 """The client sends the rest again, and is then told to wait for room in the log."""
@@ -76,34 +77,39 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
     outcome = records.Result()
     reply, messages = outcome.batch, command.operations
     reply.grace_ms = command.grace_ms
-    results, count, audit = reply.results, len(messages), None
-    gate = SharingGate(batch) if batch.change.hot.is_site else None
-    leases = LeaseGate(batch) if batch.change.hot.level >= levels.RECOVERY else None
-    batch.change.is_result_plain = gate is None
-    while (done := len(results)) < count and (not done or batch.work <= _WORK_MAX):
-        message, result = messages[done], results.add()
+    results, change, audit = reply.results, batch.change, None
+    gate = SharingGate(batch) if change.hot.is_site else None
+    leases = LeaseGate(batch) if (level := change.hot.level) >= levels.RECOVERY else None
+    change.is_result_plain = gate is None
+    for done, message in enumerate(messages):
+        if done and batch.work > _WORK_MAX:
+            break
+        result, kind = results.add(), message.kind
         try:
-            declared = FILE_OPERATIONS.get(message.kind)
-            if declared is None or (declared.level and batch.change.hot.level < declared.level):
-                raise InvalidArgument(f"file operation {message.kind} is not known")
+            declared = FILE_OPERATIONS.get(kind)
+            if declared is None or level < declared.level:
+                raise InvalidArgument(f"file operation {kind} is not known")
             operation = translate(message, declared.read)
             if not _admit(batch, gate, declared, operation, result):
                 continue
-            run = partial(_run, batch, declared, operation, result)
             if leases is None:
-                run()
+                _run(batch, declared, operation, result)
             elif not message.HasField("deferred"):
-                leases.apply(operation, bool(declared.needs), run)
-            elif not leases.apply_deferred(operation, message.deferred, result, run):
-                continue
+                leases.before(operation, bool(declared.needs))
+                _run(batch, declared, operation, result)
+                leases.after(operation)
+            else:
+                run = partial(_run, batch, declared, operation, result)
+                if not leases.apply_deferred(operation, message.deferred, result, run):
+                    continue
         except HoldfastError as error:
             if gate is not None:
                 gate.note_failure(message.volume, error)
             set_error(result, error)
-            batch.change.is_result_plain = False
+            change.is_result_plain = False
         else:
-            if result.appended:
-                batch.change.is_result_plain = False
+            if kind == _APPEND_RECORDS and result.appended:
+                change.is_result_plain = False
             if batch.is_audited and declared.is_audited:
                 audit = audit or BatchAudit(batch, command.caller)
                 copy_paths_back(operation, message)
@@ -112,7 +118,7 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
         leases.save()
     if (gate is not None and gate.held_back) or (leases is not None and leases.held_back):
         # Sent on its own, the rest of a batch could overtake what was held back.
-        while len(results) < count:
+        while len(results) < len(messages):
             set_error(results.add(), not_now("the batch was too much work"))
     if audit is not None:
         audit.save()
@@ -180,7 +186,7 @@ class BatchAudit:
     ) -> None:
         """Records an operation that succeeded. A copy is also a read of its source volume."""
         batch = self._batch
-        if operation.kind == ns.WriteOperation.APPEND_RECORDS:
+        if operation.kind == _APPEND_RECORDS:
             topic = topics.find_topic(batch.writer, batch.caller.tenant_number, operation.path)
             if topic is not None and topic.audit:
                 for record in append_records(self._caller, operation, result):

@@ -81,16 +81,15 @@ class Batch:
         work = self.other_work + self.slices.touched
         for editor in self._editors.values():
             work += editor.tree.lookups * editor.work_per_lookup
-        for locks in self._locks.values():
-            work += locks.work
-        for leases in self._leases.values():
-            work += leases.work
+        if self._locks or self._leases:
+            work += sum([it.work for it in self._locks.values()])
+            work += sum([it.work for it in self._leases.values()])
         return work
 
     def check_room(self) -> None:
         """Raises StorageFull or QuotaExceeded if the tenant's metadata must not grow."""
-        self.check_store()
-        if self._allowance.is_full(self.writer.pending_bytes()):
+        if self._is_store_full or self._allowance.is_full(self.writer.pending_bytes()):
+            self.check_store()
             raise self._allowance.refusal()
 
     def check_store(self) -> None:

@@ -38,21 +38,15 @@ class LeaseGate:
         self._own: dict[tuple[int, int], tuple[LeaseName, ns.SubtreeLease]] = {}
         """By volume and id: the delegations under which deferred changes were applied."""
 
-    def apply(self, operation: ops.Operation, is_on_path: bool, apply: Callable[[], None]) -> None:
-        """Calls `apply` for an operation that is not deferred, unless it must wait."""
-        if self._own:  # The operation may concern those delegations.
-            self.save()
-        if is_on_path:
-            self._check(operation)
-        apply()
-        if type(operation) in _HIDDEN:
-            self._batch.editor(operation.target.volume).volume.hidden_changes += 1
-
-    def _check(self, operation: ops.Operation) -> None:
-        """Raises `in_use` unless the operation may be applied.
+    def before(self, operation: ops.Operation, is_on_path: bool) -> None:
+        """Raises `in_use` unless an operation that is not deferred may be applied.
 
         It also recalls leases behind a held-back operation, so that all of them end together.
         """
+        if self._own:  # The operation may concern those delegations.
+            self.save()
+        if not is_on_path:
+            return
         batch, target, kind = self._batch, operation.target, type(operation)
         if batch.editor(target.volume).volume.leases:
             self._check_target(operation)
@@ -62,6 +56,11 @@ class LeaseGate:
                 self._require(operation, source.volume, [DELEGATION], source.path, False)
         if self.held_back and target.volume in self.held_back:
             raise self.held_back[target.volume]
+
+    def after(self, operation: ops.Operation) -> None:
+        """Follows `before`, once the operation has been applied."""
+        if type(operation) in _HIDDEN:
+            self._batch.editor(operation.target.volume).volume.hidden_changes += 1
 
     def _check_target(self, operation: ops.Operation) -> None:
         target, kind = operation.target, type(operation)

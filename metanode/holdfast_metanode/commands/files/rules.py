@@ -120,23 +120,31 @@ def find_regular_file(editor: Editor, target: Target) -> Node:
 
 def set_attributes(inode: ns.Inode, update: ns.AttributeUpdate) -> None:
     """Copies the fields that are present. Raises before it changes `inode`."""
-    if update.mode > _MODE_MAX:
-        raise InvalidArgument(f"mode {update.mode:#o} is not valid: the limit is {_MODE_MAX:#o}")
-    if update.set_metadata:
+    if (mode := update.mode) > _MODE_MAX:
+        raise InvalidArgument(f"mode {mode:#o} is not valid: the limit is {_MODE_MAX:#o}")
+    if sets_metadata := update.set_metadata:
         check_metadata(update.metadata)
-    if update.set_tags:
+    if sets_tags := update.set_tags:
         check_metadata(update.tags, "the set of tags")
     if update.xattrs or update.removed_xattrs:
         _set_xattrs(inode, update)
-    if update.set_metadata:
+    if sets_metadata:
         inode.metadata.clear()
         inode.metadata.update(update.metadata)
-    if update.set_tags:
+    if sets_tags:
         inode.tags.clear()
         inode.tags.update(update.tags)
-    for field in ("mode", "uid", "gid", "mtime_ns", "atime_ns"):
-        if update.HasField(field):
-            setattr(inode, field, getattr(update, field))
+    has_field = update.HasField
+    if mode or has_field("mode"):
+        inode.mode = mode
+    if (uid := update.uid) or has_field("uid"):
+        inode.uid = uid
+    if (gid := update.gid) or has_field("gid"):
+        inode.gid = gid
+    if (mtime_ns := update.mtime_ns) or has_field("mtime_ns"):
+        inode.mtime_ns = mtime_ns
+    if has_field("atime_ns"):
+        inode.atime_ns = update.atime_ns
 
 
 def _set_xattrs(inode: ns.Inode, update: ns.AttributeUpdate) -> None:

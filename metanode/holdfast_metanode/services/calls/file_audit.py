@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import hashlib
+import hmac
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
-from holdfast_kvstore.errors import PermissionDenied
+from holdfast_kvstore.errors import Busy, FailedPrecondition, PermissionDenied
 from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.services.calls.callers import authenticate
 from holdfast_metanode.services.calls.refusals import count_event
 from holdfast_metanode.state.audit.bounds import Bounds
 from holdfast_metanode.state.audit.files import audit_level, file_record
@@ -15,6 +19,10 @@ from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto.command_pb2 import AppendAudit, Command
+from holdfast_proto.streams_pb2 import FetchRequest
+
+_HASH_BYTES = 3
 
 
 def read_records(
@@ -43,6 +51,33 @@ def read_records(
             records.append(file_record(caller, audited[operation.volume], operation, result))
             nbytes += records[-1].ByteSize()
     return records
+
+
+async def store_reads(
+    member: MemberContext,
+    request: ns.ReadBatch | FetchRequest,
+    found: Sequence[audit.AuditRecord],
+    disclosed: bytes = b"",
+) -> None:
+    """Stores the records of a read, unless an earlier attempt of it has. Raises NotLeader, Busy.
+
+    A client could give any read the number of an earlier one. So the command's sequence ends with a
+    keyed hash of the records, and of what the response discloses beyond them.
+    """
+    member.require_leader()
+    append = AppendAudit(records=found)
+    if request.client_id and 0 < request.sequence < 1 << 64 - 8 * _HASH_BYTES:
+        content = append.SerializeToString(deterministic=True) + disclosed
+        hashed = hmac.digest(member.secret.reveal(), b"audited read\0" + content, "sha256")
+        sequence = request.sequence << 8 * _HASH_BYTES | int.from_bytes(hashed[:_HASH_BYTES])
+        owner = authenticate(member)[1].session_prefix
+        client_id = hashlib.sha256(b"read" + owner + request.client_id).digest()
+        # The number may belong to other records, or to an attempt for which the log had no room.
+        with suppress(FailedPrecondition, Busy):
+            command = Command(append_audit=append, is_only_open=True)
+            await member.proposer.propose(command, client_id, sequence)
+            return
+    await member.proposer.propose(Command(append_audit=append))
 
 
 def count_denied(

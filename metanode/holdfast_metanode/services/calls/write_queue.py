@@ -44,7 +44,9 @@ from holdfast_proto import namespace_pb2 as ns
 
 WRITE = "/holdfast.v1.Namespace/Write"
 _SWEEP_S = 0.05
-"""How often deadlines are checked. A slow round holds up the next for at most twice that."""
+"""How often deadlines are checked."""
+_HELD_S_MAX = 0.25
+"""A round that does not end, as at a leader that is cut off, holds up the next for this long."""
 
 
 class Origin(Protocol):
@@ -252,6 +254,6 @@ class WriteQueue:
         if not self.is_idle:
             self._timer = self._loop.call_later(_SWEEP_S, self._sweep, context=self._context)
             oldest = [it.arrived_s for it in (*self._arrived[:1], *self._started[:1])]
-            if oldest and now_s - min(oldest) > _SWEEP_S:
+            if oldest and now_s - min(oldest) > _HELD_S_MAX:
                 self._is_overdue = True
                 self._schedule()

@@ -34,7 +34,7 @@ from holdfast_metanode.services.calls.callers import (
     authenticate_writer,
     tenant_number,
 )
-from holdfast_metanode.services.calls.file_audit import count_denied, read_records
+from holdfast_metanode.services.calls.file_audit import count_denied, read_records, store_reads
 from holdfast_metanode.services.calls.reading import read
 from holdfast_metanode.services.calls.recalls import Blockers, recall_and_wait
 from holdfast_metanode.services.calls.redaction import redact_volume
@@ -127,9 +127,8 @@ class NamespaceService(NamespaceServicer):
                     break
                 reply, audited_reads, _ = await read(member, run, has_read_point=True)
         if audited_reads:
-            self._member.require_leader()
-            append = records.AppendAudit(records=audited_reads)
-            await self._member.proposer.propose(records.Command(append_audit=append))
+            disclosed = reply.SerializeToString(deterministic=True)
+            await store_reads(member, request, audited_reads, disclosed)
         count_denied(self._member, request.operations, reply)
         return reply
 

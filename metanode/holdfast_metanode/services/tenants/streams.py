@@ -21,6 +21,7 @@ from holdfast_metanode.services.calls.callers import (
     authenticate_writer,
     tenant_number,
 )
+from holdfast_metanode.services.calls.file_audit import store_reads
 from holdfast_metanode.services.calls.reading import read
 from holdfast_metanode.services.calls.refusals import count_event
 from holdfast_metanode.services.tenants.new_space import (
@@ -168,9 +169,7 @@ class StreamsService(StreamsServicer):
         if not any(topic.audit == "all" for topic in fetch.topics.values()):
             return
         if found := list(fetch_records(CALL.get().record(), fetch.topics, request, fetch.reply)):
-            self._member.require_leader()
-            append = records.AppendAudit(records=found)
-            await self._member.proposer.propose(records.Command(append_audit=append))
+            await store_reads(self._member, request, found)
 
     def _pass(self, request: pb.FetchRequest, view: StateView, caller: Caller) -> FetchPass:
         fetch = FetchPass(view.reader, caller, request)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import struct
-from functools import partial
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting import owners
+from holdfast_metanode.state.accounting.owners import plain_row_bytes
 from holdfast_metanode.store.interface import Reader, Savepoint, Writer
 from holdfast_proto import command_pb2 as records
 
@@ -15,7 +15,6 @@ _ACCOUNT = struct.Struct(">QQ")
 _OWNER = struct.Struct(">IQ")
 """The tenant of an id, and the number of rows that keep the id."""
 _LAYER_ROWS, _SLICES, _VOLUMES = map(ord, (tables.LAYER_ROWS, tables.SLICES, tables.VOLUMES))
-_layer_row_bytes = partial(owners.row_bytes, cast(owners.Rule, owners.RULES[tables.LAYER_ROWS]))
 _KNOWN_IDS_MAX = 4096
 
 
@@ -120,9 +119,9 @@ class Ledger:
         previous = self._writer.put(key, value)
         table = key[0]
         if table == _LAYER_ROWS and self._is_complete:  # Most rows are of this table.
-            nbytes = _layer_row_bytes(key, value)
+            nbytes = plain_row_bytes(len(key) + len(value))
             if previous is not None:
-                nbytes -= _layer_row_bytes(key, previous)
+                nbytes -= plain_row_bytes(len(key) + len(previous))
             unsettled, number = self._unsettled, int.from_bytes(key[1:9])
             unsettled.id_bytes[number] = unsettled.id_bytes.get(number, 0) + nbytes
             unsettled.limited_bytes += nbytes
@@ -153,6 +152,11 @@ class Ledger:
     def delete(self, key: bytes) -> bytes | None:
         """See `Writer.delete`."""
         previous = self._writer.delete(key)
+        if key[0] == _LAYER_ROWS and self._is_complete and previous is not None:
+            nbytes = plain_row_bytes(len(key) + len(previous))
+            _add(self._unsettled.id_bytes, int.from_bytes(key[1:9]), -nbytes)
+            self._unsettled.limited_bytes -= nbytes
+            return previous
         if key[0] == _VOLUMES:
             self.written_volumes.add(tables.u64_of(key))
         is_counted = previous is not None and (self._is_complete or key < self._counted_below)

@@ -157,11 +157,19 @@ def rule_of(key: bytes) -> Rule | None:
 
 
 def row_bytes(rule: Rule, key: bytes, value: bytes) -> int:
-    """Returns what a row is charged. LMDB gives a row of over half a page whole pages."""
-    nbytes = len(key) + len(value) + _ROW_OVERHEAD_BYTES
-    if nbytes > _PAGE_BYTES // 2:
-        nbytes += -nbytes % _PAGE_BYTES
+    """Returns what a row is charged."""
+    nbytes = plain_row_bytes(len(key) + len(value))
     return nbytes + rule.extra_bytes(value) if rule.extra_bytes else nbytes
+
+
+@lru_cache(maxsize=_PAGE_BYTES)
+def plain_row_bytes(length: int) -> int:
+    """Returns what a row without companions is charged for its key and value.
+
+    LMDB gives a row of over half a page whole pages.
+    """
+    nbytes = length + _ROW_OVERHEAD_BYTES
+    return nbytes + -nbytes % _PAGE_BYTES if nbytes > _PAGE_BYTES // 2 else nbytes
 
 
 def slice_bytes(value: bytes) -> int:

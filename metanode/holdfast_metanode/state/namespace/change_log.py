@@ -20,6 +20,7 @@ class ChangeLog:
         self._volume = volume
         self.now_ms = now_ms
         self.prefix = rows_prefix(volume.private_rows) + CHANGE
+        self._etag_format = f"{volume.id:x}-%x"
         self.origin = 0
         """Is recorded with the next changes."""
         self.hops = 0
@@ -29,18 +30,20 @@ class ChangeLog:
 
     def next_etag(self) -> str:
         """Returns the ETag of the content that the next change writes. It is never reused."""
-        return self.chosen_etag or f"{self._volume.id:x}-{self._volume.position + 1:x}"
+        return self.chosen_etag or self._etag_format % (self._volume.position + 1)
 
     def append(self, kind: str, node: Node | None = None, source: str = "") -> None:
         """Records one change. `node` is as the change left it, or as a delete found it."""
         position = self._volume.position = self._volume.position + 1
-        record = ns.ChangeRecord(kind=kind, source=source, time_ms=self.now_ms, origin=self.origin)
-        if self.hops:
-            record.hops = self.hops
+        record = ns.ChangeRecord()  # Assignments cost less than keyword arguments.
+        record.kind, record.time_ms = kind, self.now_ms
+        if source or self.origin or self.hops:
+            record.source, record.origin, record.hops = source, self.origin, self.hops
         if node is not None:
-            record.path, record.inode = node.path.decode(), node.number
+            path, record.inode, inode = node
+            record.path = path.decode()
             if kind != "delete":
-                record.etag, record.size = node.inode.etag, size_of(node.inode)
+                record.etag, record.size = inode.etag, size_of(inode)
         self._writer.put(self.prefix + position.to_bytes(8, "big"), record.SerializeToString())
 
     def trim(self, rows_max: int) -> None:
@@ -48,10 +51,11 @@ class ChangeLog:
         volume = self._volume
         if volume.position - volume.position_dropped <= volume.changes_kept:
             return
-        last = dropped_position(volume)
-        for _ in range(min(rows_max, count_changes(volume, volume.position_dropped, last))):
-            volume.position_dropped = next_position(volume, volume.position_dropped)
-            self._writer.delete(self.prefix + volume.position_dropped.to_bytes(8, "big"))
+        position, has_gaps = volume.position_dropped, bool(volume.gaps)
+        for _ in range(min(rows_max, count_changes(volume, position, dropped_position(volume)))):
+            position = next_position(volume, position) if has_gaps else position + 1
+            self._writer.delete(self.prefix + position.to_bytes(8, "big"))
+        volume.position_dropped = position
 
 
 def skip_positions(volume: ns.VolumeRecord, count: int, state_of_ms: int) -> None:

@@ -6,7 +6,7 @@ quota first, and only then edits, so that a refused operation changes nothing.
 
 from __future__ import annotations
 
-from functools import cached_property
+from functools import cached_property, lru_cache
 
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.namespace import catalog
@@ -31,16 +31,22 @@ from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
 
 _TRIMMED_CHANGES_MAX = 1024
+_parse_inode = ns.Inode.FromString
 
 
 def new_inode(kind: ns.InodeKind.ValueType, now_ms: int) -> ns.Inode:
     """Returns an empty inode with default attributes."""
-    now_ns = now_ms * 1_000_000
-    mode = 0o644 if kind == FILE else 0o755 if kind == DIRECTORY else 0o777
-    inode = ns.Inode()  # Assignments cost less than keyword arguments.
-    inode.kind, inode.mode, inode.links = kind, mode, 1
-    inode.mtime_ns = inode.ctime_ns = inode.atime_ns = now_ns
-    return inode
+    return _parse_inode(_empty_inode(kind, now_ms))
+
+
+@lru_cache(maxsize=4)
+def _empty_inode(kind: ns.InodeKind.ValueType, now_ms: int) -> bytes:
+    """Parsing an inode costs less than setting its fields."""
+    inode = ns.Inode()
+    inode.kind, inode.links = kind, 1
+    inode.mode = 0o644 if kind == FILE else 0o755 if kind == DIRECTORY else 0o777
+    inode.mtime_ns = inode.ctime_ns = inode.atime_ns = now_ms * 1_000_000
+    return inode.SerializeToString()
 
 
 def bytes_freed(inode: ns.Inode) -> int:
@@ -104,8 +110,8 @@ class Editor:
 
     def next_number(self) -> int:
         """Returns a new number for an inode or a version. Clones continue the sequence."""
-        self.volume.inode_last += 1
-        return self.volume.inode_last
+        number = self.volume.inode_last = self.volume.inode_last + 1
+        return number
 
     def save(self) -> None:
         """Writes what was held back, except for the tenant's usage."""
@@ -160,7 +166,8 @@ class Editor:
     def attach(self, path: bytes, number: int, replaced: Node | None = None) -> None:
         """Points `path` at an inode, and creates the missing parents as implicit directories."""
         parent_path, name = split(path)
-        parent = self.make_directories(parent_path, implicit=True)
+        parent = self.tree.known_directories.get(parent_path)
+        parent = parent or self.make_directories(parent_path, implicit=True)
         put_entry(self.rows, parent, name, number, replaced is None)
         self._count_entries(parent, name, replaced is None)
         if replaced is not None:
@@ -202,14 +209,10 @@ class Editor:
             self.tree.lookups += 4
         return number
 
-    def changed_directory(self, number: int) -> ns.Inode:
-        """Returns the inode of a directory whose entries change now. `save` writes it."""
-        inode = self.tree.unsaved[number] = self.tree.inode(number)
-        inode.mtime_ns = inode.ctime_ns = self.changed_at_ns or self.now_ms * 1_000_000
-        return inode
-
     def _count_entries(self, directory: int, name: bytes, change: int) -> ns.Inode:
-        inode = self.changed_directory(directory)
+        """Returns the directory's inode. `save` writes it."""
+        inode = self.tree.unsaved[directory] = self.tree.inode(directory)
+        inode.mtime_ns = inode.ctime_ns = self.changed_at_ns or self.now_ms * 1_000_000
         inode.size += change
         if name.endswith(b"/"):
             inode.subdirectories += change

@@ -16,19 +16,20 @@ _PART_BYTES = 448
 _MARKER = b"\0"
 
 
-def short_entry_key(directory: int, name: bytes) -> bytes | None:
-    """Returns the key of a name's only row, or None if the name has several parts."""
-    return ENTRY + directory.to_bytes(8) + name if len(name) <= _PART_BYTES else None
-
-
 def find_entry(rows: Rows, directory: int, name: bytes) -> int | None:
     """Returns the inode number of a name, or None."""
-    value = rows.get(short_entry_key(directory, name) or _keys(directory, name)[-1])
+    if len(name) <= _PART_BYTES:
+        value = rows.get(ENTRY + directory.to_bytes(8) + name)
+    else:
+        value = rows.get(_keys(directory, name)[-1])
     return None if value is None else int.from_bytes(value, "big")
 
 
 def put_entry(rows: WritableRows, directory: int, name: bytes, number: int, is_new: bool) -> None:
     """Points a name at an inode. `is_new` says that the name did not exist."""
+    if len(name) <= _PART_BYTES:
+        rows.put(ENTRY + directory.to_bytes(8) + name, number.to_bytes(8))
+        return
     keys = _keys(directory, name)
     rows.put(keys.pop(), number.to_bytes(8, "big"))
     if is_new:

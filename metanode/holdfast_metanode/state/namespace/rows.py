@@ -224,7 +224,8 @@ class WritableRows(Rows):
     def put_inode(self, key: bytes, inode: ns.Inode, *, is_new: bool = False) -> None:
         """Sets an inode. `is_new` promises that the key has no row."""
         before = b"" if is_new else extents_in(key, self._writer.get(self._top + key))
-        self._slices.exchange(before, inode.extents, self._owner)
+        if (after := inode.extents) != before:
+            self._slices.exchange(before, after, self._owner)
         self.put(key, inode.SerializeToString(deterministic=True))
 
     def delete(self, key: bytes) -> None:

@@ -51,7 +51,7 @@ def inode_key(number: int) -> bytes:
 
 def split(path: bytes) -> tuple[bytes, bytes]:
     """Returns the path of the parent directory, and the name within it."""
-    cut = path.rfind(b"/", 0, len(path) - 1) + 1
+    cut = path.rfind(b"/", 0, -1) + 1
     return path[:cut], path[cut:]
 
 
@@ -110,7 +110,7 @@ class Tree:
         if not path:
             return Node(path, ROOT, self.inode(ROOT))
         parent_path, name = split(path)
-        parent = self.directory(parent_path)
+        parent = self.known_directories.get(parent_path) or self.directory(parent_path)
         self.lookups += 1
         number = None if parent is None else find_entry(self.rows, parent, name)
         return None if number is None else Node(path, number, self.inode(number))
