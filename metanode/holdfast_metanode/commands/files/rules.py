@@ -148,23 +148,28 @@ def set_attributes(inode: ns.Inode, update: ns.AttributeUpdate) -> None:
 
 
 def _set_xattrs(inode: ns.Inode, update: ns.AttributeUpdate) -> None:
-    xattrs, removed = dict(inode.xattrs), set(update.removed_xattrs)
-    if update.xattrs_must_be_new and (found := xattrs.keys() & set(update.xattrs)):
+    stored, given, removed = inode.xattrs, update.xattrs, update.removed_xattrs
+    xattrs = {name: stored[name] for name in stored} if stored else {}
+    if update.xattrs_must_be_new and (found := xattrs.keys() & set(given)):
         raise AlreadyExists(f"the extended attribute {shortened(min(found))} already exists")
-    if update.xattrs_must_exist and (missing := (removed | set(update.xattrs)) - xattrs.keys()):
+    if update.xattrs_must_exist and (missing := {*removed, *given} - xattrs.keys()):
         raise NotFound(
             f"the extended attribute {shortened(min(missing))} does not exist",
             reason=Reason.NO_XATTR,
         )
-    xattrs = {name: xattrs[name] for name in xattrs.keys() - removed} | dict(update.xattrs)
-    total = sum(len(name.encode()) + len(value) for name, value in xattrs.items())
+    for name in removed or ():
+        xattrs.pop(name, None)
+    for name in given:
+        xattrs[name] = given[name]
+    total = sum([len(name.encode()) + len(value) for name, value in xattrs.items()])
     if total > XATTR_BYTES_MAX or "" in xattrs:
         raise InvalidArgument(
             f"extended attributes must have names, and at most {XATTR_BYTES_MAX} bytes together",
             reason=Reason.XATTRS_FULL,
         )
-    inode.xattrs.clear()
-    inode.xattrs.update(xattrs)
+    stored.clear()
+    for name, value in xattrs.items():  # The methods of a mapping are slow in protobuf.
+        stored[name] = value
 
 
 def checked_etag(etag: str) -> str:
