@@ -9,7 +9,13 @@ from holdfast._volumes.batcher import Outcome
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Layout, Reader, release_all
 from holdfast._volumes.data.writing import Writer
-from holdfast._volumes.operations import Attributes, checked_paths, converted, write_operation
+from holdfast._volumes.operations import (
+    Attributes,
+    checked_path,
+    checked_paths,
+    converted,
+    write_operation,
+)
 from holdfast._volumes.values import Entry, entry_of
 from holdfast.errors import HoldfastError, InvalidArgument
 from holdfast_kvstore.checks import check_integer
@@ -49,9 +55,17 @@ class VolumeBatch:
         A file is (path, data), or (path, data, attributes) to override the shared `attributes`.
         """
         items, kind = [], ns.WriteOperation.PUT
+        shared = write_operation(
+            kind, self._id, "", if_absent, None, attributes
+        ).SerializeToString()
         for file in files.items() if isinstance(files, Mapping) else files:
-            own = attributes | file[2] if len(file) == 3 else attributes
-            items.append((write_operation(kind, self._id, file[0], if_absent, None, own), file[1]))
+            if len(file) == 3:
+                own = attributes | file[2]
+                operation = write_operation(kind, self._id, file[0], if_absent, None, own)
+            else:
+                operation = ns.WriteOperation.FromString(shared)
+                operation.path = checked_path(file[0])
+            items.append((operation, file[1]))
         outcomes: list[Outcome] = []
         for group in _groups([_size_of(data) for _, data in items]):
             outcomes += self._writer.commit_all(items[group])

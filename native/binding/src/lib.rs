@@ -22,6 +22,7 @@ mod rdma_memory;
 mod rdma_ports;
 mod records;
 mod region;
+mod row_cache;
 mod rows;
 mod segments;
 mod tls;
@@ -87,6 +88,8 @@ mod _native {
     };
     #[pymodule_export]
     use crate::region::Region;
+    #[pymodule_export]
+    use crate::row_cache::RowCache;
     #[pymodule_export]
     use crate::rows::encode_rows;
     #[pymodule_export]

@@ -534,6 +534,44 @@ class RaftMemoryLog:
 
 # --- rows of the metadata store ------------------------------------------------------------------
 
+@final
+class RowCache:
+    """The verified rows that the store's writer has read or changed. For one thread."""
+
+    def __new__(cls) -> RowCache: ...
+    def begin(
+        self, find: Callable[[bytes], bytes | tuple[bytes, bytes]], cursor: object | None
+    ) -> None:
+        """Starts a transaction. `find` returns a value, or the two keys that enclose an absent one.
+
+        With an LMDB `cursor` on plain values, `find` is called only if a row seems damaged."""
+
+    def end(self) -> None:
+        """Ends it, and keeps the rows. `clear` must follow unless it has committed."""
+
+    def get(self, key: bytes, /) -> bytes | None: ...
+    def put(self, key: bytes, value: bytes | None = None, /) -> bytes | None:
+        """Sets or removes a row, and returns its previous value."""
+
+    @property
+    def change_count(self) -> int: ...
+    def undo(self, kept: int) -> None:
+        """Reverses all but the first `kept` changes of the transaction."""
+
+    def take_unstored(
+        self, changes: dict[bytes, bytes | None]
+    ) -> tuple[list[tuple[bytes, bytes, bytes | None]], list[bytes], list[bytes]] | None:
+        """Returns what the caller must now store, or None, and adds it to `changes`.
+
+        That is each stored row that changes with its old and new value, then the sorted keys of
+        the new rows, and their values."""
+
+    def limit(self, rows_max: int, bytes_max: int) -> None:
+        """As `clear`, if it holds more than that."""
+
+    def clear(self) -> None:
+        """Forgets all rows. No change may be unstored."""
+
 def encode_rows(
     keys: list[bytes], values: list[bytes], stored: list[bytes], uncounted: Sequence[bytes]
 ) -> tuple[list[bytes], int, int]:

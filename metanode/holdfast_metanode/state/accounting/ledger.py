@@ -15,6 +15,7 @@ _ACCOUNT = struct.Struct(">QQ")
 _OWNER = struct.Struct(">IQ")
 """The tenant of an id, and the number of rows that keep the id."""
 _LAYER_ROWS, _SLICES, _VOLUMES = map(ord, (tables.LAYER_ROWS, tables.SLICES, tables.VOLUMES))
+_layer_of = struct.Struct(">xQ").unpack_from
 _KNOWN_IDS_MAX = 4096
 
 
@@ -122,7 +123,7 @@ class Ledger:
             nbytes = plain_row_bytes(len(key) + len(value))
             if previous is not None:
                 nbytes -= plain_row_bytes(len(key) + len(previous))
-            unsettled, number = self._unsettled, int.from_bytes(key[1:9])
+            unsettled, (number,) = self._unsettled, _layer_of(key)
             unsettled.id_bytes[number] = unsettled.id_bytes.get(number, 0) + nbytes
             unsettled.limited_bytes += nbytes
             return previous
@@ -154,7 +155,7 @@ class Ledger:
         previous = self._writer.delete(key)
         if key[0] == _LAYER_ROWS and self._is_complete and previous is not None:
             nbytes = plain_row_bytes(len(key) + len(previous))
-            _add(self._unsettled.id_bytes, int.from_bytes(key[1:9]), -nbytes)
+            _add(self._unsettled.id_bytes, _layer_of(key)[0], -nbytes)
             self._unsettled.limited_bytes -= nbytes
             return previous
         if key[0] == _VOLUMES:

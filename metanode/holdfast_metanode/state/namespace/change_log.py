@@ -20,6 +20,9 @@ class ChangeLog:
         self._volume = volume
         self.now_ms = now_ms
         self.prefix = rows_prefix(volume.private_rows) + CHANGE
+        self._record = ns.ChangeRecord()
+        self._shared: tuple[str, str, int, int, int] | None = None
+        """The fields of the last record that the next one usually has too."""
         self._etag_format = f"{volume.id:x}-%x"
         self.origin = 0
         """Is recorded with the next changes."""
@@ -35,10 +38,11 @@ class ChangeLog:
     def append(self, kind: str, node: Node | None = None, source: str = "") -> None:
         """Records one change. `node` is as the change left it, or as a delete found it."""
         position = self._volume.position = self._volume.position + 1
-        record = ns.ChangeRecord()  # Assignments cost less than keyword arguments.
-        record.kind, record.time_ms = kind, self.now_ms
-        if source or self.origin or self.hops:
-            record.source, record.origin, record.hops = source, self.origin, self.hops
+        record, shared = self._record, (kind, source, self.now_ms, self.origin, self.hops)
+        if shared != self._shared or node is None:
+            self._shared = shared
+            record.Clear()
+            record.kind, record.source, record.time_ms, record.origin, record.hops = shared
         if node is not None:
             path, record.inode, inode = node
             record.path = path.decode()

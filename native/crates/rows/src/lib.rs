@@ -14,6 +14,13 @@ pub fn checksums(key: &[u8], stored: &[u8]) -> u64 {
     u64::from(of_key) << 32 | u64::from(hasher.finalize())
 }
 
+/// Returns the value of a stored row, or `None` if the row does not match its checksums.
+#[must_use]
+pub fn checked<'a>(key: &[u8], row: &'a [u8]) -> Option<&'a [u8]> {
+    let (stored, sums) = row.split_last_chunk::<8>()?;
+    (u64::from_be_bytes(*sums) == checksums(key, stored)).then_some(stored)
+}
+
 /// A row's part of the store's fingerprint, from its [`checksums`] and its plain value.
 #[must_use]
 pub fn fingerprint(checksums: u64, value: &[u8]) -> u64 {
@@ -29,6 +36,23 @@ mod tests {
     #[test]
     fn the_second_checksum_continues_the_first() {
         assert_eq!(checksums(b"1234", b"56789"), 0x9be3_e0a3_cbf4_3926);
+    }
+
+    #[test]
+    fn a_row_with_any_other_byte_or_key_is_not_accepted() {
+        let row = [
+            b"value".as_slice(),
+            &checksums(b"key", b"value").to_be_bytes(),
+        ]
+        .concat();
+        assert_eq!(checked(b"key", &row), Some(b"value".as_slice()));
+        assert_eq!(checked(b"kez", &row), None);
+        assert_eq!(checked(b"key", &row[..7]), None);
+        for at in 0..row.len() {
+            let mut damaged = row.clone();
+            damaged[at] ^= 1;
+            assert_eq!(checked(b"key", &damaged), None);
+        }
     }
 
     #[test]
