@@ -78,6 +78,8 @@ _LOG = structlog.get_logger("daemon")
 _SWITCH_INTERVAL_S = 0.0005
 _GC_ALLOCATIONS = 20_000
 _BACKGROUND_JOBS_MAX = 2
+_THREADS_MAX = 32
+"""Jobs may wait long for data nodes. In a small machine's default pool, calls queue behind them."""
 _HAND_OVER_S = 1.0
 _AUDIT_DRAIN_S = 0.5
 _REPAIRS_MAX = 8
@@ -397,6 +399,7 @@ def _write_whole(path: Path, text: str) -> None:
 async def serve(config: MetanodeConfig) -> None:
     """Runs one member until SIGTERM or SIGINT. Raises what it cannot survive."""
     loop = asyncio.get_running_loop()
+    loop.set_default_executor(ThreadPoolExecutor(_THREADS_MAX, "job"))
     wanted = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, wanted.set)
