@@ -123,7 +123,7 @@ class Metanode:
         self._machine = StateMachine(self._store)
         self._notifier = WatchNotifier(self._machine)
         self._appends = AppendNotifier()
-        self._driver = HostDriver(self._fail)
+        self._driver = HostDriver(self._fatal)  # In order: behind the damage that caused it.
         self._host = self._make_host()
         self._host.applier.is_watched = self._appends.has_waiters
         deadline_ms = config.raft.command_deadline_ms

@@ -76,6 +76,23 @@ def read(local, path="pay.json"):
 
 
 @pytest.mark.full
+def test_members_repair_a_damaged_row_that_a_write_replaces():
+    with holdfast.local(arena_mib=16, flash_mib=64, metadata_nodes=3) as local:
+        fill(local, verify_interval_s=2)
+        lead(local, 1)
+        for member_id in (2, 1):
+            member = local.members[member_id - 1]
+            wait_until("the file", lambda it=member: RIGHT in files(it, "live")[0].read_bytes())
+            pid = member.pid
+            flip(files(member, "live")[0], RIGHT)
+            with connect(local) as client:
+                client.volume("data").put("pay.json", RIGHT)
+            wait_for_repair(local, f"member {member_id} has repaired itself: its live state")
+            assert member.running and member.pid == pid
+        assert read(local) == RIGHT
+
+
+@pytest.mark.full
 def test_members_repair_themselves():
     layout = holdfast.LocalLayout(arena_mib=32, durable_flash=True, metadata_nodes=3)
     with holdfast.LocalCluster(layout) as local:

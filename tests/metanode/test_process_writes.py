@@ -146,6 +146,18 @@ def test_writes_beyond_the_depth_of_the_gate_wait_or_are_not_applied(writers):
     assert done == set(itertools.chain(*paths))
 
 
+def test_the_writes_of_callers_that_have_left_are_counted(local, writers):
+    def counted():
+        total = scrape(local.metrics[writers.leader])
+        return total("holdfast_metanode_requests_total", method=WRITE) or 0
+
+    callers, before = [writers.open() for _ in range(50)], counted()
+    for number, caller in enumerate(callers):
+        caller.send(WRITE, writers.puts(*(f"{number}/{file}" for file in range(50))))
+        caller.socket.close()
+    wait_until("the count of all writes", lambda: counted() >= before + len(callers))
+
+
 def test_followers_copy_rows_and_say_so(local, writers):
     def total(name, **labels):
         return [scrape(it)(f"holdfast_metanode_{name}", **labels) for it in local.metrics]

@@ -244,8 +244,6 @@ class FramedConnection(asyncio.Protocol):
     def dispatch(self, route: Route, body: bytes) -> None:
         """Lets the dispatcher run a call."""
         self._has_queued_write = False
-        if self.is_closed:
-            return
         self.is_streaming = route.sends_stream or route.receives_stream
         if route.receives_stream:
             self._requests, self._until_s = deque(), math.inf  # TCP notices a lost member.

@@ -5,6 +5,7 @@ import pytest
 import holdfast
 from holdfast_kvstore.metadata.pool import Pool
 from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto.streams_pb2 import FetchReply, FetchRequest
 from tests.support.metanode.framed_caller import Caller
 
 
@@ -36,21 +37,38 @@ def test_a_read_and_a_fetch_whose_replies_are_lost_are_recorded_once(tenant, los
     assert [it.action for it in tenant.records(category="read")] == ["Open", "Open", "Fetch"]
 
 
-def test_a_number_that_is_used_again_hides_no_other_read(tenant, audited_cluster):
-    volume, paths = tenant.cluster.volume("v", create=True, audit="all"), list("abcdefgh")
-    volume.batch.put(dict.fromkeys(paths, b"1"))
+@pytest.fixture
+def caller(tenant, audited_cluster):
     leader = audited_cluster.members.index(audited_cluster.leader())
     headers = {"holdfast-tenant": tenant.name, "holdfast-key": tenant.key}
-    with Caller(audited_cluster.address.split(",")[leader], headers) as caller:
-        described = caller.call("Namespace/DescribeVolume", ns.VolumeRequest(name="v"))
+    with Caller(audited_cluster.address.split(",")[leader], headers) as opened:
+        yield opened
 
-        def read(path):
-            request = ns.ReadBatch(client_id=b"always the same", sequence=1)
-            volume_id = ns.VolumeRecord.FromString(described).id
-            request.operations.add(kind="OPEN", volume=volume_id, path=path)
-            return caller.read(request).entry.inode.inline
 
-        assert list(map(read, paths)) == [b"1"] * len(paths)
-        volume.put("h", b"2")
-        assert read("h") == b"2"
+def test_a_number_that_is_used_again_hides_no_other_read(tenant, caller):
+    volume, paths = tenant.cluster.volume("v", create=True, audit="all"), list("abcdefgh")
+    volume.batch.put(dict.fromkeys(paths, b"1"))
+    described = caller.call("Namespace/DescribeVolume", ns.VolumeRequest(name="v"))
+
+    def read(path):
+        request = ns.ReadBatch(client_id=b"always the same", sequence=1)
+        request.operations.add(kind="OPEN", volume=ns.VolumeRecord.FromString(described).id)
+        request.operations[0].path = path
+        return caller.read(request).entry.inode.inline
+
+    assert list(map(read, paths)) == [b"1"] * len(paths)
+    volume.put("h", b"2")
+    assert read("h") == b"2"
     assert [it.path for it in tenant.records(category="read")] == [*paths, "h"]
+
+
+def test_a_number_that_is_used_again_hides_no_fetch_from_a_new_topic(tenant, caller):
+    request = FetchRequest(client_id=b"always the same", sequence=1, max_bytes=1 << 20)
+    request.items.add(topic="events", max_bytes=1 << 20)
+    for content in (b"a", b"b", b"c"):
+        topic = tenant.cluster.topic("events", create=True, partitions=1)
+        topic.configure(audit="all")
+        topic.produce_many([holdfast.Record(content)])
+        assert FetchReply.FromString(caller.call("Streams/Fetch", request)).items[0].segments
+        topic.delete()
+    assert len(tenant.records(action="Fetch")) == 3

@@ -66,6 +66,7 @@ _CATEGORY_OF_SERVICE = {
     "SiteLink": Category.AUTHENTICATION,
     "TokenExchange": Category.AUTHENTICATION,
 }
+_CANCELLED = "cancelled"
 TENANT = "holdfast-tenant"
 KEY = "holdfast-key"
 
@@ -130,7 +131,7 @@ class Dispatcher:
 
     async def call(self, route: Route, body: bytes, connection: Connection) -> bytes:
         """Runs a unary call."""
-        started_s, code = time.monotonic(), "cancelled"
+        started_s, code = time.monotonic(), _CANCELLED
         call, target = _begin(connection), None
         try:
             self._check(route, call, body)
@@ -171,6 +172,10 @@ class Dispatcher:
         code = OK if refusal is None else refusal.code
         self._metrics.observe(route.operation, code, time.monotonic() - started_s)
         return refusal
+
+    def cancel(self, route: Route, started_s: float) -> None:
+        """Counts a unary call whose caller has left before it was run."""
+        self._metrics.observe(route.operation, _CANCELLED, time.monotonic() - started_s)
 
     async def stream(
         self, route: Route, body: bytes, connection: Connection
@@ -266,7 +271,7 @@ class Dispatcher:
     ) -> HoldfastError:
         """Returns what the caller is told. `target` is None unless the call is audited."""
         if not isinstance(error, HoldfastError):
-            _LOG.exception("request failed", method=route.path)
+            _LOG.error("request failed", method=route.path, exc_info=error)
             return Internal(
                 "internal error in the metadata member: see its log, and report the bug"
             )

@@ -57,7 +57,7 @@ async def store_reads(
     member: MemberContext,
     request: ns.ReadBatch | FetchRequest,
     found: Sequence[audit.AuditRecord],
-    disclosed: bytes = b"",
+    disclosed: bytes,
 ) -> None:
     """Stores the records of a read, unless an earlier attempt of it has. Raises NotLeader, Busy.
 

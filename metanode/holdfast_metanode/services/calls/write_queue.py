@@ -142,13 +142,17 @@ class WriteQueue:
     # ------------------------------------------------------------------------ admission
 
     def _admit(self, write: _Write) -> None:
-        if write.origin.is_closed:
-            return
         try:
-            is_admitted = self._enter(write)
+            is_admitted = not write.origin.is_closed and self._enter(write)
         except Exception:  # The dispatcher meets the same error, and reports it.
             is_admitted = False
         if not is_admitted:
+            self._hand_over(write)
+
+    def _hand_over(self, write: _Write) -> None:
+        if write.origin.is_closed:
+            self._dispatcher.cancel(self._route, write.arrived_s)
+        else:
             write.origin.dispatch(self._route, write.body)
 
     def _enter(self, write: _Write) -> bool:
@@ -197,7 +201,7 @@ class WriteQueue:
                 self._in_flight += 1
             else:
                 self._leave(write, write.counted)
-                write.origin.dispatch(self._route, write.body)
+                self._hand_over(write)
 
     def _propose(self, write: _Write, stamp: bytes, deadline_ms: int) -> None:
         """The key is checked again, since it may have been revoked while the call waited."""

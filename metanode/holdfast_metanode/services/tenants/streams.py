@@ -169,7 +169,9 @@ class StreamsService(StreamsServicer):
         if not any(topic.audit == "all" for topic in fetch.topics.values()):
             return
         if found := list(fetch_records(CALL.get().record(), fetch.topics, request, fetch.reply)):
-            await store_reads(self._member, request, found)
+            segments = (segment for item in fetch.reply.items for segment in item.segments)
+            disclosed = b"".join([it.SerializeToString(deterministic=True) for it in segments])
+            await store_reads(self._member, request, found, disclosed)
 
     def _pass(self, request: pb.FetchRequest, view: StateView, caller: Caller) -> FetchPass:
         fetch = FetchPass(view.reader, caller, request)
