@@ -19,6 +19,7 @@ import uvloop
 
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Unavailable
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.allocator import keep_freed_memory
 from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_kvstore.runtime.metrics_server import MetricsServer
 from holdfast_kvstore.runtime.request_metrics import RequestMetrics
@@ -447,6 +448,7 @@ def run(config: MetanodeConfig) -> int:
     configure_logging(config.log_level, member=config.member.id)
     identity.make_files_private()
     raise_descriptor_limit()
+    keep_freed_memory()
     # Calls leave few cycles, and a full collection over the modules would delay all of them.
     gc.freeze()
     gc.set_threshold(_GC_ALLOCATIONS)

@@ -9,7 +9,7 @@ import typer
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.gateway import Gateway
 from holdfast_gateways.runtime.options import Advertise, ConnectionsMax
-from holdfast_gateways.runtime.process import keep_freed_memory
+from holdfast_kvstore.runtime.allocator import keep_freed_memory
 
 BufferMib = Annotated[
     int, typer.Option(help="Memory for requests and responses in progress.", min=64, max=1 << 20)

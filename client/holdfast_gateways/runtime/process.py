@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import mmap
 import resource
 from collections.abc import Callable, Sequence
@@ -12,21 +11,6 @@ from pathlib import Path
 
 from holdfast_kvstore.runtime.forking.client import fork
 from holdfast_kvstore.runtime.logs import configure_logging
-
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
-
-
-def keep_freed_memory() -> None:
-    """Makes glibc reuse buffers of some MiB. Call it before threads are started.
-
-    By default it returns them to the kernel, which then clears and maps each page again for the
-    next request. That costs more than copying the data. Other C libraries are left as they are.
-    """
-    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
-    if mallopt is not None:
-        mallopt(_M_ARENA_MAX, 1)  # Under the interpreter's lock, threads hardly compete for it.
-        mallopt(_M_MMAP_THRESHOLD, 32 << 20)
-        mallopt(_M_TRIM_THRESHOLD, 256 << 20)
 
 
 class WorkerProcess:

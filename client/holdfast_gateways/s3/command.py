@@ -9,8 +9,8 @@ import typer
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.gateway import Gateway
 from holdfast_gateways.runtime.options import ConnectionsMax
-from holdfast_gateways.runtime.process import keep_freed_memory
 from holdfast_gateways.s3.config import DEFAULT_REGION, S3Config
+from holdfast_kvstore.runtime.allocator import keep_freed_memory
 
 Domains = Annotated[
     list[str] | None,

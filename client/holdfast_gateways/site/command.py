@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.gateway import Gateway
-from holdfast_gateways.runtime.process import keep_freed_memory
+from holdfast_kvstore.runtime.allocator import keep_freed_memory
 
 
 def create(config: GatewayConfig) -> Gateway:

@@ -124,6 +124,8 @@ class Caller:
         if key is not None:
             self._rules = list(key.scope.rules) or [key.scope]
         self._rights: dict[int, VolumeRights] = {}
+        self._covered_volume: str | None = None
+        """The last volume that the key was found to be valid for."""
 
     @classmethod
     def of(cls, reader: Reader, principal: records.Principal, now_ms: int) -> Caller:
@@ -272,7 +274,11 @@ class Caller:
 
     def covers_volume(self, name: str) -> bool:
         """Returns whether the key is valid for a volume and its snapshots."""
-        return (self.key is None and not self.site) or bool(self._rules_on(name))
+        if (self.key is None and not self.site) or name == self._covered_volume:
+            return True
+        if is_covered := bool(self._rules_on(name)):
+            self._covered_volume = name
+        return is_covered
 
     def covers(self, volume: ns.VolumeRecord) -> bool:
         """Returns whether a volume is the tenant's, and the key is valid for it."""
