@@ -70,5 +70,5 @@ def test_a_number_that_is_used_again_hides_no_fetch_from_a_new_topic(tenant, cal
         topic.configure(audit="all")
         topic.produce_many([holdfast.Record(content)])
         assert FetchReply.FromString(caller.call("Streams/Fetch", request)).items[0].segments
-        tenant.cluster.topics.delete("events")
+        tenant.cluster.streams.delete("events")
     assert len(tenant.records(action="Fetch")) == 3
