@@ -7,9 +7,11 @@ from itertools import count
 
 import pytest
 
+from holdfast_metanode.commands.machine import CHANGE_LOG
 from holdfast_metanode.raft.requests import LeaderTransfer, Proposal, Read, RowsReceived
 from holdfast_metanode.raft.row_exchange import SAMPLE_ENTRIES
 from holdfast_metanode.state import tables
+from holdfast_metanode.state.namespace.subtree_leases import wakeup_key
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.members_pb2 import RowMessage
@@ -137,6 +139,21 @@ def test_the_leader_changes_between_an_entry_and_its_rows(cluster, change, delay
     cluster.world.run_until(cluster.world.now_ms + delay_ms)
     cluster.check_equal()
     assert all(copied for copied, _ in cluster.applied_by(lambda: cluster.write(40)))
+
+
+def test_copied_rows_wake_those_who_wait_for_a_lease_with_the_largest_id(cluster, monkeypatch):
+    follower, woken = cluster.followers()[0].machine, set()
+    copy, key = follower.copy, wakeup_key(cluster.volume_ids["main"], 2**64 - 1)
+    monkeypatch.setattr(follower, "copy", lambda it: woken.update(it.appended_to) or copy(it))
+    for _ in range(3):
+        for kind in ("ACQUIRE_LEASE", "RELEASE_LEASE"):
+            operation = ns.WriteOperation(kind=kind, volume=key[0], lease=2**64 - 1)
+            files = records.WriteFiles(principal=PRINCIPAL, operations=[operation])
+            data = records.Command(write_files=files).SerializeToString()
+            cluster.leader().submit(Proposal(data, cluster.world.now_ms + 2000, lambda _: None))
+            cluster.write(5)
+    cluster.check_equal()
+    assert {key, (key[0], CHANGE_LOG)} <= woken
 
 
 def test_a_read_at_a_follower_does_not_wait_for_rows(cluster):

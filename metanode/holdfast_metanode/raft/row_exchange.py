@@ -157,8 +157,8 @@ def _encoded(delta: Delta) -> bytes:
         values=list(rows.values()),  # type: ignore[arg-type]
         removed=removed,
     )
-    for number, partition in delta.appended_to:
-        changes.appended_to.add(id=number, partition=partition)
+    for number, part in delta.appended_to:  # The ids of leases take all 64 bits.
+        changes.appended_to.add(id=number, part=abs(part), is_volume=part < 0)
     return changes.SerializeToString()
 
 
@@ -168,6 +168,6 @@ def _decoded(data: bytes) -> Delta:
         raise ValueError("the rows belong to no entry")
     rows: dict[bytes, bytes | None] = dict(zip(changes.keys, changes.values, strict=True))
     rows |= dict.fromkeys(changes.removed)
-    appended_to = {(it.id, it.partition) for it in changes.appended_to}
+    appended_to = {(it.id, -it.part if it.is_volume else it.part) for it in changes.appended_to}
     fingerprints = list(changes.fingerprints)
     return Delta(changes.first_index, changes.last_term, fingerprints, rows, appended_to)
