@@ -142,7 +142,7 @@ class Sessions:
         self._writer.delete(oldest)
         return max(floor, int.from_bytes(oldest[-8:]))
 
-    def is_none_due(self, sessions: int, now_ms: int) -> bool:
+    def _is_none_due(self, sessions: int, now_ms: int) -> bool:
         """Returns whether `expire` has nothing to do. What is cached only saves the search."""
         if now_ms >= self._none_due_until_ms:
             if (first := next(self._writer.scan(tables.SESSION_ORDER), None)) is None:
@@ -153,7 +153,7 @@ class Sessions:
 
     def expire(self, sessions: int, now_ms: int) -> int:
         """Forgets some sessions that are due. `sessions`: how many there are. Returns how many."""
-        if self.is_none_due(sessions, now_ms):
+        if self._is_none_due(sessions, now_ms):
             return 0
         gone = 0
         due: list[tuple[int, bytes]] = []

@@ -19,7 +19,7 @@ class ChangeLog:
         self._writer = writer
         self._volume = volume
         self.now_ms = now_ms
-        self.prefix = rows_prefix(volume.private_rows) + CHANGE
+        self._prefix = rows_prefix(volume.private_rows) + CHANGE
         self._record = ns.ChangeRecord()
         self._shared: tuple[str, str, int, int, int] | None = None
         """The fields of the last record that the next one usually has too."""
@@ -48,7 +48,7 @@ class ChangeLog:
             record.path = path.decode()
             if kind != "delete":
                 record.etag, record.size = inode.etag, size_of(inode)
-        self._writer.put(self.prefix + position.to_bytes(8, "big"), record.SerializeToString())
+        self._writer.put(self._prefix + position.to_bytes(8, "big"), record.SerializeToString())
 
     def trim(self, rows_max: int) -> None:
         """Drops up to `rows_max` changes beyond the retention limit."""
@@ -58,7 +58,7 @@ class ChangeLog:
         position, has_gaps = volume.position_dropped, bool(volume.gaps)
         for _ in range(min(rows_max, count_changes(volume, position, dropped_position(volume)))):
             position = next_position(volume, position) if has_gaps else position + 1
-            self._writer.delete(self.prefix + position.to_bytes(8, "big"))
+            self._writer.delete(self._prefix + position.to_bytes(8, "big"))
         volume.position_dropped = position
 
 
