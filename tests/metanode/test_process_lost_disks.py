@@ -1,6 +1,8 @@
 """Metadata nodes that come back with an empty disk, or with an old image of it."""
 
 import shutil
+import time
+from contextlib import ExitStack
 
 import pytest
 
@@ -8,7 +10,7 @@ import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_proto import meta_pb2 as meta
 from tests.support.metanode.backups import FILES, check_files, cluster, problems, run, used
-from tests.support.metanode.lost_disks import state_of
+from tests.support.metanode.lost_disks import paused, state_of
 from tests.support.metanode.member_processes import Members, wait_until
 from tests.support.patience import PATIENT
 
@@ -188,6 +190,22 @@ def test_emptied_members_form_no_new_cluster_if_one_has_backups(tmp_path, count)
         assert not local.admin.status().cluster_id
 
 
+def wait_for_scans(local, span_ms):
+    end_ms = wait_until("a scan", local.admin.scan).summary.ended_at_ms + span_ms
+    wait_for("further scans", lambda: local.admin.scan().summary.started_at_ms > end_ms, 60)
+
+
+def recover_from(local, state):
+    (member,) = local.members
+    member.stop()
+    shutil.rmtree(state_of(member))
+    shutil.move(state, state_of(member))
+    run(local, "member", "recover", "--config", member.config_path, "--force")
+    member.start()
+    wait_until("the reports", lambda: not local.admin.status().recovery.awaits_nodes)
+    local.wait_for_nodes(1)
+
+
 @pytest.mark.full
 def test_an_old_image_of_the_only_member_deletes_nothing(tmp_path):
     with cluster() as local:
@@ -206,21 +224,41 @@ def test_an_old_image_of_the_only_member_deletes_nothing(tmp_path):
         member.start()
         wait_until("the alarm", lambda: "metadata_rolled_back" in problems(local))
         assert "Old disk images" in run(local, "status", status=6)
-        first = wait_until("a scan", local.admin.scan).summary
-        wait_for(
-            "two grace periods",
-            lambda: local.admin.scan().summary.started_at_ms > first.ended_at_ms + 7_000,
-            60,
-        )
-        member.stop()
-        shutil.rmtree(state_of(member))
-        shutil.move(tmp_path / "new", state_of(member))
-        run(local, "member", "recover", "--config", member.config_path, "--force")
-        member.start()
-        wait_until("the reports", lambda: not local.admin.status().recovery.awaits_nodes)
-        local.wait_for_nodes(1)
+        wait_for_scans(local, 7_000)  # two grace periods
+        recover_from(local, tmp_path / "new")
         with local.connect(timeouts=PATIENT) as client:
             check_files(client.volume("data"))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("restarts", [False, True])
+def test_an_old_image_deletes_no_data_whose_commit_it_has_lost(tmp_path, restarts):
+    """To the image, the data is garbage that is overdue when the data node comes back."""
+    contents = [bytes([n]) * size for n, size in enumerate((3_000, 14_000, 60_000, 250_000, 2**20))]
+    with cluster(down_after_ms=20_000) as local:
+        (member,), (node,) = local.members, local.data_nodes
+        with local.connect(timeouts=PATIENT) as client, ExitStack() as stack:
+            volume = client.volume("data", create=True)
+            file = holdfast.FileRef("file", volume.put("file", b"").inode)
+            staged = [stack.enter_context(volume.posix.stage("file", it)) for it in contents]
+            with paused(member):
+                shutil.copytree(state_of(member), tmp_path / "old")
+            volume.posix.update(file, [holdfast.FileWrite(None, it) for it in staged]).close()
+        wait_for_scans(local, 7_000)
+        node.kill() if restarts else node.pause()
+        member.stop()
+        shutil.move(state_of(member), tmp_path / "new")
+        shutil.move(tmp_path / "old", state_of(member))
+        member.start()
+        local.wait_for_members()
+        end_s = time.monotonic() + 1.5
+        wait_until("time for garbage collection to begin", lambda: time.monotonic() > end_s)
+        node.start() if restarts else node.resume()
+        wait_until("the alarm", lambda: "metadata_rolled_back" in problems(local))
+        wait_for_scans(local, 5_000)
+        recover_from(local, tmp_path / "new")
+        with local.connect(timeouts=PATIENT) as client:
+            assert client.volume("data").get("file") == b"".join(contents)
 
 
 @pytest.mark.full

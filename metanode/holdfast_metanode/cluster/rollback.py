@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import structlog
 
+from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state import history, levels
-from holdfast_metanode.state.recovery import recovery_of
+from holdfast_metanode.state.recovery import is_recovering, recovery_of
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import command_pb2 as records
 from holdfast_proto.members_pb2 import Witness
@@ -49,6 +50,21 @@ def _is_lost(view: StateView, witness: Witness) -> bool:
     is_ahead = witness.position.index > known[-1].index
     is_own = witness.cluster_id == view.cluster().cluster_id
     return is_own and (is_ahead or not history.are_compatible(known, [witness.position]))
+
+
+def may_delete_chunks(member: MemberContext, view: StateView) -> bool:
+    """Returns whether the leader may send deletes under the cluster map of `view`.
+
+    Every data node that would accept them must have had its witness checked. A node that returns
+    later gets a newer map, and then refuses the deletes of this one.
+    """
+    detector, cluster_map = member.detector, view.map()
+    is_unheard = any(
+        node.state is NodeState.UP and detector.heard_from(node.id) is None
+        for node in cluster_map.nodes
+    )
+    is_awaited = bool(detector.awaited(cluster_map, member.clock.monotonic_ms()))
+    return not (is_unheard or is_awaited or is_recovering(view.reader))
 
 
 async def begin_recovery(member: MemberContext, generation: int, cause: str) -> None:

@@ -14,6 +14,7 @@ from holdfast_kvstore.errors import HoldfastError
 from holdfast_kvstore.reasons import Reason, reason_of
 from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.rollback import may_delete_chunks
 from holdfast_metanode.commands.limited import keeps_accounts
 from holdfast_metanode.commands.volumes.collect_garbage import has_work
 from holdfast_metanode.controller.reencoding.reencoder import Reencoder
@@ -158,11 +159,15 @@ class Collector:
         with self._member.machine.view() as view:
             if next(due_slices(view.reader, self._member.clock.unix_ms()), None) is None:
                 return False
+            if not may_delete_chunks(self._member, view):
+                return False
             garbage, without_chunks = self._due_garbage(view)
         deleted: list[bytes] = []
         postponed: list[bytes] = []
         for each in garbage:
             with self._member.machine.view() as view:
+                if not may_delete_chunks(self._member, view):  # A node may have returned meanwhile.
+                    break
                 chunks = Chunks(view.map(), self._member.node_ca())
             try:
                 done = set(await asyncio.to_thread(_delete, chunks, each))

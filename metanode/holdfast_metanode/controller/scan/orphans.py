@@ -19,6 +19,7 @@ import structlog
 
 from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.rollback import may_delete_chunks
 from holdfast_metanode.controller.scan.comparison import (
     COUNTED,
     Counted,
@@ -93,6 +94,9 @@ class Orphans:
     def _delete(self, found: Differences, number: int, blocks: Counted) -> None:
         self._pause()
         chunks, space = self._open(found, number)
+        with self._member.machine.view() as view:
+            if not may_delete_chunks(self._member, view):  # Later scans find them again.
+                return
         ids = np.stack([blocks["head"], blocks["tail"]], axis=1).tobytes()
         with chunks:
             statuses = chunks.delete_seen(space, ids, blocks["stamp"].tobytes())
