@@ -160,6 +160,30 @@ def test_a_founder_does_not_lead_alone_from_an_image_of_before_the_growth(tmp_pa
 
 
 @pytest.mark.full
+def test_a_founder_from_an_image_of_before_the_growth_elects_no_outdated_member(tmp_path):
+    with Members(tmp_path, 1, RAFT) as members:
+        (founder,) = members.members
+        create_tenant(members, "early")
+        founder.stop()
+        shutil.copytree(founder.data, tmp_path / "image")
+        founder.start()
+        outdated, intact = grow(members)
+        outdated.kill()
+        create_tenant(members, "acknowledged")
+        founder.kill()
+        intact.kill()
+        (outdated.data / "peers.json").unlink(missing_ok=True)  # It is stored only every second.
+        shutil.rmtree(founder.data)
+        shutil.move(tmp_path / "image", founder.data)
+        name_later_members(founder, [outdated, intact])
+        outdated.start()
+        founder.start()
+        wait_for_problem(members, founder, "member_empty")
+        intact.start()
+        wait_for_tenants(members, founder, 2)
+
+
+@pytest.mark.full
 def test_a_new_node_with_the_id_of_a_running_member_is_refused(tmp_path):
     with Members(tmp_path, 3, RAFT) as members:
         create_tenant(members, "first")

@@ -7,6 +7,7 @@ nodes remember a recent position, so that the guard notices these cases:
 |---|---|---|
 | Is empty | | No part until the cluster is known to be new, or a checkpoint has replaced it |
 | Is an old image | A peer has seen this member further | No part; the daemon sets the log aside |
+| Is an old image of a sole voter | A peer has applied later entries | Likewise |
 | Lacks committed entries | A peer or a data node has seen them | The member does not campaign |
 | Contradicts a peer's | Their committed entries differ | The two ignore each other |
 """
@@ -184,8 +185,23 @@ class LogGuard:
                 f"its data folder was an old image, which ended at entry {own.last.index}, "
                 f"although member {report.id} has seen it at entry {report.mark.index}"
             )
+        elif self._has_lost_own_entries(own, report):
+            self.outdated = (
+                f"its data folder was an old image, which ended at entry {own.last.index} with "
+                f"no other voter, although member {report.id} has applied later entries"
+            )
         elif report.history:
             self._note_progress(report, own.generation)
+
+    def _has_lost_own_entries(self, own: MemberReport, report: MemberReport) -> bool:
+        """Nothing is committed without a sole voter, so no peer can be ahead of its log."""
+        applied = self._machine.applied()
+        if not (self.is_asking and report.history) or applied.index < own.last.index:
+            return False
+        configuration = RaftConfiguration.decode(applied.configuration)
+        is_alone = configuration.voters == (self._member_id,) and not configuration.joint
+        is_ahead = report.history[-1].index > applied.index
+        return is_alone and is_ahead and report.generation == own.generation
 
     def _is_former(self, member_id: int) -> bool:
         with self._machine.view() as view:
