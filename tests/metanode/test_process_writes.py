@@ -32,6 +32,9 @@ _numbers = itertools.count()
 @pytest.fixture(scope="module")
 def local(daemons):
     with holdfast.local(metadata_nodes=3, arena_mib=16, flash_mib=64) as running:
+        for member in running.members:  # Raw callers do not follow a change of leader.
+            with member.config_path.open("a") as config:
+                config.write("\n[raft]\nelection_ticks = 30\n")
         running.metrics = serve_metrics(running)[:3]
         yield running
 

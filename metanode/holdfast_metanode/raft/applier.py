@@ -16,6 +16,8 @@ _LOG = structlog.get_logger("raft")
 _GATHER_MS = 20
 """How long a follower gathers committed entries while no read waits for them. Applying each at once
 would take a transaction for each, and hold up the acknowledgement of the next."""
+_AWAITED_BYTES_MAX = 4 << 10
+"""Awaited entries share a transaction only up to this size, since each may be a full group."""
 _ROWS_WAIT_MS = 300
 """How long it waits instead if it expects the leader's rows, and nobody follows its changes."""
 
@@ -91,7 +93,8 @@ class Applier:
             self.due_ms = self.due_ms and now_ms + self._wait_ms(now_ms)
         else:
             count = nbytes = 0
-            while count < count_max and nbytes < GROUP_BYTES_MAX:
+            nbytes_max = _AWAITED_BYTES_MAX if needs_results else GROUP_BYTES_MAX
+            while count < count_max and nbytes < nbytes_max:
                 nbytes += len(unapplied[count].data)
                 count += 1
             entries = [applied_entry(self._core, entry) for entry in unapplied[:count]]

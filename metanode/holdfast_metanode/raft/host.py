@@ -109,7 +109,7 @@ class RaftHost:
         self._outbox = Outbox(network)
         self._address_of = address_of
         self._tell = tell
-        self._applied = self._commit = machine.applied().index
+        self._applied = self._applied_before_turn = self._commit = machine.applied().index
         self._core = RaftCore(config.raft, recovered, applied=self._applied, seed=seed)
         self.inbox = Inbox(config.inbox_items_max)
         self._entries = EntryWaiters()
@@ -201,7 +201,7 @@ class RaftHost:
         It yields to let others run, and must be resumed only once the work that it has given to
         `syncs` is done. It raises what makes it impossible to go on: the process must end.
         """
-        writes = []
+        writes, self._applied_before_turn = [], self._applied
         for item in items:
             if isinstance(item, Proposal) and item.writes_files and self._are_members_current:
                 writes.append(item)
@@ -444,8 +444,12 @@ class RaftHost:
     def _must_apply(self) -> bool:
         if not self.applier.unapplied:
             return False
+        now_ms, has_applied = self._clock.monotonic_ms(), self._applied > self._applied_before_turn
+        is_tick_due = now_ms >= self._ticked_at_ms + self._config.tick_ms
+        if has_applied and is_tick_due and self.applier.due_ms:
+            return False  # The next turn begins at once, and sends heartbeats first.
         is_awaited = self._core.is_leader or self._entries or self._reads.await_entries
-        return bool(is_awaited) or self.applier.is_due(self._clock.monotonic_ms())
+        return bool(is_awaited) or self.applier.is_due(now_ms)
 
     def _apply_some(self) -> None:
         cluster_changes, now_ms = self._machine.cluster_changes, self._clock.monotonic_ms()

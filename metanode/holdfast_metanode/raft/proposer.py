@@ -90,9 +90,11 @@ class Proposer:
         command.sequence = sequence
         self._stamp(command)
         data, writes_files = command.SerializeToString(), name == "write_files"
+        operations = len(command.write_files.operations)
         return result_of(
             await self._ask(
-                lambda done: Proposal(data, self._deadline(), done, writes_files), outcome_unknown
+                lambda done: Proposal(data, self._deadline(), done, writes_files, operations),
+                outcome_unknown,
             )
         )
 

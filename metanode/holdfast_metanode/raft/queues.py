@@ -14,7 +14,8 @@ from holdfast_native import RaftEffects, RaftMessage, RaftStatus
 from holdfast_proto import command_pb2 as records
 
 GROUP_BYTES_MAX = 128 << 10
-"""A group is applied without a break, so this bounds how long it holds up reads and heartbeats."""
+_GROUP_OPERATIONS_MAX = 512
+"""A group is applied without a break, so these bound how long it holds up reads and heartbeats."""
 DELAY_MS = 20
 _EMPTY_APPEND_BYTES_MAX = 64
 """The core does not expose a message's entries, so an empty append is recognized by its size."""
@@ -62,12 +63,12 @@ class Inbox:
 
 def grouped(writes: Sequence[Proposal]) -> Iterator[Proposal]:
     """Merges one turn's file writes, whoever has sent them, into shared proposals, in order."""
-    first = nbytes = 0
+    first = nbytes = operations = 0
     for index, write in enumerate(writes):
-        if index > first and nbytes + len(write.data) > GROUP_BYTES_MAX:
+        nbytes, operations = nbytes + len(write.data), operations + write.operations
+        if index > first and (nbytes > GROUP_BYTES_MAX or operations > _GROUP_OPERATIONS_MAX):
             yield _merged(writes[first:index])
-            first, nbytes = index, 0
-        nbytes += len(write.data)
+            first, nbytes, operations = index, len(write.data), write.operations
     if writes:
         yield _merged(writes[first:])
 

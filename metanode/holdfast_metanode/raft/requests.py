@@ -24,6 +24,7 @@ class Proposal:
     done: Done
     writes_files: bool = False
     """Whether it is a `write_files`, which may share a command with others."""
+    operations: int = 1
 
 
 @dataclass(slots=True)

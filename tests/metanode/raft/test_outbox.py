@@ -2,7 +2,7 @@
 
 import pytest
 
-from holdfast_metanode.raft.queues import DELAY_MS
+from holdfast_metanode.raft.queues import DELAY_MS, grouped
 from holdfast_metanode.raft.requests import Proposal, Read
 from holdfast_metanode.store import MemoryStore
 from holdfast_proto import command_pb2 as records
@@ -69,3 +69,28 @@ def test_a_stopped_follower_delays_commits_only_until_the_next_tick(members, sto
     second = propose(members[0])
     run(members)
     assert [type(outcome) for outcome in second] == [bytes]
+
+
+def test_a_leader_sends_heartbeats_while_it_applies_a_long_burst(members):
+    leader, *followers = members
+    term, outcomes = leader.host.role_status.term, []
+
+    def take_three_ticks(outcome):
+        outcomes.append(outcome)
+        for _ in range(3):
+            leader.now_ms += TICK_MS
+            run(followers, TICK_MS)
+
+    for number in range(20):
+        command = records.Command.FromString(COMMAND)
+        command.client_id, command.sequence = b"%d" % number * 5000, 1
+        leader.host.submit(Proposal(command.SerializeToString(), NEVER_MS, take_three_ticks))
+    for _ in range(5):
+        run(members)
+    assert [type(outcome) for outcome in outcomes] == [bytes] * 20
+    assert {member.host.role_status.term for member in members} == {term}
+
+
+def test_a_group_of_writes_is_bounded_by_operations_as_well_as_by_bytes():
+    writes = [Proposal(b"x", NEVER_MS, print, True, count) for count in (250, 250, 250, 1000, 1, 1)]
+    assert [it.data == b"x" for it in grouped(writes)] == [False, True, True, False]

@@ -212,7 +212,8 @@ class WriteQueue:
         command.tenant_number, command.sequence = tenant.number, request.sequence
         command.client_id = session_id(write.caller, request.client_id)
         done = partial(self._end, write)
-        member.host.submit(Proposal(command.SerializeToString(), deadline_ms, done, True))
+        data, operations = command.SerializeToString(), len(request.operations)
+        member.host.submit(Proposal(data, deadline_ms, done, True, operations))
         write.is_proposed = True
 
     # ------------------------------------------------------------------------ responses
