@@ -96,6 +96,8 @@ _MERGED = {
     "set_signing_key",
     "holdfast_metanode.commands.cluster.members": "forget_member register_member",
     "holdfast_metanode.commands.files.batch": "audit",
+    "holdfast_metanode.commands.files.names": "link mkdir rename",
+    "holdfast_metanode.commands.files.write": "set_attributes",
     "holdfast_metanode.commands.nodes.placement": "moves_done set_placement split_groups",
     "holdfast_metanode.commands.nodes.states": "drain_node set_node_state set_weight undrain_node",
     "holdfast_metanode.commands.spaces.manage": "create_space delete_space",
@@ -196,6 +198,12 @@ MOVED = {
     "holdfast_metanode.services.member_context": "holdfast_metanode.cluster.context",
     "holdfast_metanode.state.machine": "holdfast_metanode.commands.machine",
     "holdfast_metanode.store.seam": "holdfast_metanode.store.interface",
+    "holdfast_metanode.commands.files.operations": "holdfast_kvstore.namespace.operations",
+    "holdfast_metanode.commands.files.translation": "holdfast_kvstore.namespace.translation",
+    "holdfast_metanode.state.namespace.entries": "holdfast_kvstore.namespace.entries",
+    "holdfast_metanode.state.namespace.links": "holdfast_kvstore.namespace.links",
+    "holdfast_metanode.state.namespace.objects": "holdfast_kvstore.namespace.objects",
+    "holdfast_metanode.state.namespace.tree": "holdfast_kvstore.namespace.tree",
 } | {
     f"{group.rpartition('.')[0]}.{name}": f"{group}.{name}"
     for group, names in _GROUPS.items()

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from itertools import islice
 from typing import NamedTuple
 
+from holdfast_kvstore.namespace.tree import DIRECTORY, Tree
 from holdfast_kvstore.objects.limits import STORED_PATH_BYTES_MAX
 from holdfast_kvstore.triggers import EVENT_TYPE_PREFIX, next_tick_ms
 from holdfast_metanode.state.namespace.change_log import (
@@ -18,7 +19,6 @@ from holdfast_metanode.state.namespace.change_log import (
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.listing import list_page
 from holdfast_metanode.state.namespace.rows import Rows
-from holdfast_metanode.state.namespace.tree import DIRECTORY, Tree
 from holdfast_metanode.state.triggers import volume_of
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns

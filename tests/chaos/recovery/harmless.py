@@ -15,7 +15,7 @@ import lmdb
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from holdfast_metanode.state.namespace.rows import INODE
+from holdfast_kvstore.namespace.rows import INODE
 from tests.chaos.recovery.scene import BLOCKS, KEYS, Scene, require
 from tests.chaos.recovery.user import CODED, LIFETIME_S, REPLICATED
 from tests.chaos.world import HEAL_DEADLINE_S

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 import holdfast
+from holdfast_kvstore.namespace.rows import INODE
 from holdfast_kvstore.objects.extents import slice_ids
 from holdfast_kvstore.objects.slices import slice_id_of
 from holdfast_metanode.config import ScanSection, VolumesSection
@@ -17,7 +18,7 @@ from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace import catalog, slice_users
 from holdfast_metanode.state.namespace.extent_pages import flattened
 from holdfast_metanode.state.namespace.layers import stack_of
-from holdfast_metanode.state.namespace.rows import INODE, Rows, extents_in
+from holdfast_metanode.state.namespace.rows import Rows, extents_in
 from holdfast_metanode.state.namespace.slice_copies import copies_of, queued_owners
 from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_proto import command_pb2 as records

@@ -11,6 +11,8 @@ import structlog
 
 from holdfast_kvstore.cluster.sites import not_now
 from holdfast_kvstore.errors import HoldfastError, Internal, InvalidArgument, to_wire
+from holdfast_kvstore.namespace.operations import Operation
+from holdfast_kvstore.namespace.translation import copy_paths_back, translate
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_kvstore.security.audit import Category
@@ -19,9 +21,7 @@ from holdfast_metanode.commands.files import permissions
 from holdfast_metanode.commands.files.context import FILE_OPERATIONS, Batch, FileOperation
 from holdfast_metanode.commands.files.lease_gate import LeaseGate
 from holdfast_metanode.commands.files.open_volumes import OpenVolumes
-from holdfast_metanode.commands.files.operations import Operation
 from holdfast_metanode.commands.files.sharing import SharingGate
-from holdfast_metanode.commands.files.translation import copy_paths_back, translate
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.audit.bounds import Bounds

@@ -9,23 +9,23 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from holdfast_kvstore.errors import FailedPrecondition, StorageFull
+from holdfast_kvstore.namespace import operations as ops
+from holdfast_kvstore.namespace.translation import Read
+from holdfast_kvstore.namespace.tree import Tree
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.reasons import Reason
-from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files.open_volumes import OpenVolumes
-from holdfast_metanode.commands.files.translation import Read
 from holdfast_metanode.state.accounting.ledger import Ledger
 from holdfast_metanode.state.accounting.owners import stored_chunk_bytes
 from holdfast_metanode.state.audit.files import audit_level
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
-from holdfast_metanode.state.namespace.editor import Editor
+from holdfast_metanode.state.namespace.editor import VolumeEditor
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.locks import Locks
 from holdfast_metanode.state.namespace.rows import Rows
 from holdfast_metanode.state.namespace.slice_copies import SliceOwner
 from holdfast_metanode.state.namespace.subtree_leases import WritableLeases
-from holdfast_metanode.state.namespace.tree import Tree
 from holdfast_metanode.state.namespace.uploads import WritableUploads
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
@@ -72,7 +72,7 @@ class Batch:
         self._locks: dict[int, Locks] = {}
         self._leases: dict[int, WritableLeases] = {}
         self.usage = volumes.usage(self.caller.tenant_number)
-        self._editors: dict[int, Editor] = {}
+        self._editors: dict[int, VolumeEditor] = {}
         self._snapshots: dict[int, Tree] = {}
 
     @property
@@ -130,7 +130,7 @@ class Batch:
         self._ids += 1
         return hashlib.blake2b(self._ids.to_bytes(8), key=self._seed, digest_size=16).digest()
 
-    def editor(self, volume_id: int) -> Editor:
+    def editor(self, volume_id: int) -> VolumeEditor:
         """Returns a volume for writing. Raises NotFound, PermissionDenied, FailedPrecondition."""
         editor = self._editors.get(volume_id)
         if editor is None:
@@ -140,7 +140,7 @@ class Batch:
         editor.log.origin, editor.log.hops = self.origin, self.hops
         return editor
 
-    def _open_editor(self, volume_id: int) -> Editor:
+    def _open_editor(self, volume_id: int) -> VolumeEditor:
         editor = self._open_editors.get(volume_id)
         if editor is not None and self.caller.covers(editor.volume):
             editor.begin_command(self.now_ms)
@@ -152,7 +152,9 @@ class Batch:
                 "get a writable copy",
                 reason=Reason.READ_ONLY,
             )
-        editor = Editor(self.writer, volume, self.usage, self.slices, self.now_ms)
+        editor = VolumeEditor(
+            self.writer, volume, self.usage, self.slices, self.now_ms, self.change.hot.level
+        )
         self._open_editors[volume_id] = editor
         return editor
 

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from holdfast_kvstore.errors import ConditionFailed, Unsupported
+from holdfast_kvstore.namespace import links, rules
+from holdfast_kvstore.namespace import operations as ops
+from holdfast_kvstore.namespace.editor import new_inode
+from holdfast_kvstore.namespace.objects import as_file
+from holdfast_kvstore.namespace.translation import copied_source
+from holdfast_kvstore.namespace.tree import SYMLINK
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_literal, shortened
 from holdfast_kvstore.reasons import Reason
-from holdfast_metanode.commands.files import operations as ops
-from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import link_limit
-from holdfast_metanode.commands.files.translation import copied_source
-from holdfast_metanode.state.namespace import links
-from holdfast_metanode.state.namespace.editor import new_inode
-from holdfast_metanode.state.namespace.objects import as_file
-from holdfast_metanode.state.namespace.tree import SYMLINK
+from holdfast_metanode.commands.files.rules import describe
 from holdfast_metanode.state.namespace.versions import find_version
 from holdfast_metanode.state.sites.residency import check_copy
 from holdfast_proto import namespace_pb2 as ns
@@ -44,7 +44,8 @@ def copy(batch: Batch, operation: ops.Copy, result: ns.OperationResult) -> None:
         tree = batch.tree(operation.source.volume)
         link = tree.find_file(operation.source.path.encode())
         limits = [links.limit_of(tree, link), link_limit(batch, operation.target)]
-    node = rules.store_file(editor, operation.target, operation.etag, inode, replaced, result)
+    node = rules.store_file(editor, operation.target, operation.etag, inode, replaced)
+    describe(editor.tree, operation.target, node, result)
     links.confine(editor, node, *limits)
 
 

@@ -2,37 +2,25 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.errors import ConditionFailed, InvalidArgument, IsADirectory, NotEmpty
+from holdfast_kvstore.errors import ConditionFailed, InvalidArgument
+from holdfast_kvstore.namespace import links, names, objects, rules
+from holdfast_kvstore.namespace import operations as ops
+from holdfast_kvstore.namespace.translation import read_delete
+from holdfast_kvstore.namespace.tree import DIRECTORY, SYMLINK, Node
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_literal, shortened
-from holdfast_metanode.commands.files import operations as ops
-from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import link_limit
+from holdfast_metanode.commands.files.rules import describe
 from holdfast_metanode.state import levels
-from holdfast_metanode.state.namespace import links, objects, orphans, versions
-from holdfast_metanode.state.namespace.editor import Editor, bytes_freed, has_level
-from holdfast_metanode.state.namespace.tree import DIRECTORY, SYMLINK, Node
+from holdfast_metanode.state.namespace import orphans, versions
+from holdfast_metanode.state.namespace.editor import VolumeEditor
 from holdfast_proto import namespace_pb2 as ns
 
 _SWEPT_AT_ONCE = 1000
 
 
-def _read_delete(
-    message: ns.WriteOperation, target: ops.Target, context: ops.Context
-) -> ops.Delete:
-    return ops.Delete(
-        target,
-        context,
-        message.recursive,
-        message.if_size if message.HasField("if_size") else None,
-        message.if_mtime_s if message.HasField("if_mtime_s") else None,
-        message.if_ctime_ns,
-        message.if_noncurrent,
-    )
-
-
-@declare(ops.Delete, _read_delete, needs=(Action.DELETE_CURRENT,), grows=False, makes_version=True)
+@declare(ops.Delete, read_delete, needs=(Action.DELETE_CURRENT,), grows=False, makes_version=True)
 def delete(batch: Batch, operation: ops.Delete, result: ns.OperationResult) -> None:
     """A tree disappears at once. Garbage collection then removes or archives a large one."""
     editor, path = batch.editor(operation.target.volume), encode_literal(operation.target.path)
@@ -44,27 +32,14 @@ def delete(batch: Batch, operation: ops.Delete, result: ns.OperationResult) -> N
         else:
             _delete_version(batch, operation, operation.target.version, result)
         return
-    node = editor.tree.find_guarded(path, operation.target.inode)
-    rules.check_conditions(operation.target, node)
+    node = names.find_deleted(editor, operation)
     inode = node.inode
-    if operation.target.parent and node.path != path:
-        raise IsADirectory(f"{node.quoted} is a directory")
     is_tree = inode.kind == DIRECTORY and inode.size > 0
-    if is_tree and not operation.recursive:
-        raise NotEmpty(f"directory {node.quoted} is not empty: delete it recursively")
     is_kept = editor.keeps_trees
     limit = links.limit_of(editor.tree, node) if is_tree and is_kept else None
     if (editor.volume.versioning and inode.etag) or (is_kept and not inode.implicit):
         versions.add_delete_marker(editor, node.path, node)
-    editor.count(-bytes_freed(inode), -(not inode.implicit))
-    editor.detach(node.path, keep_parent=operation.target.parent != 0)
-    remaining = inode.links - 1
-    editor.unlink(node.number, inode)
-    editor.log.append("delete", node)
-    node.describe(result.entry)
-    if operation.target.parent:
-        result.entry.inode.ctime_ns = batch.now_ms * 1_000_000
-    result.entry.inode.links = remaining
+    names.delete(editor, operation, node, result.entry)
     if is_tree:
         if is_kept:
             orphans.keep_versions(editor, node, limit)
@@ -141,27 +116,27 @@ def _delete_version(
         if operation.if_noncurrent:
             raise ConditionFailed(f"this version of {current.quoted} is the current one")
         _check_conditions(editor, operation, current)
-        rules.describe(editor.tree, operation.target, current, result)
+        describe(editor.tree, operation.target, current, result)
         _remove(editor, current)
     elif archived := versions.find_archived(editor.tree, key, version):
         _check_conditions(editor, operation, archived.node)
-        rules.describe(editor.tree, operation.target, archived.node, result)
+        describe(editor.tree, operation.target, archived.node, result)
         versions.drop_archived(editor, archived)
     if result.entry.is_latest and (restored := versions.restore_newest(editor, key)):
         editor.log.append("put", restored)
 
 
-def _remove(editor: Editor, node: Node) -> None:
+def _remove(editor: VolumeEditor, node: Node) -> None:
     # In the change log, the delete of a path with a final "/" stands for the whole tree.
     stays = node.inode.kind == DIRECTORY and node.inode.size > 0
     objects.remove_object(editor, node)
     editor.log.append("attributes" if stays else "delete", node)
 
 
-def _check_conditions(editor: Editor, operation: ops.Delete, node: Node) -> None:
+def _check_conditions(editor: VolumeEditor, operation: ops.Delete, node: Node) -> None:
     rules.check_conditions(operation.target, node)
     file = objects.as_file(node.inode)
-    if operation.if_mtime_s is not None and has_level(editor.writer, levels.RECOVERY):
+    if operation.if_mtime_s is not None and editor.level >= levels.RECOVERY:
         file.mtime_ns = objects.ObjectTimes(editor.tree).modified_ns(node)
     if (
         operation.if_size not in (None, file.size)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, InvalidArgument
+from holdfast_kvstore.namespace import operations as ops
+from holdfast_kvstore.namespace import rules
 from holdfast_kvstore.objects.names import encode_literal
-from holdfast_metanode.commands.files import operations as ops
-from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.state.namespace.rows import DELEGATION, LAPSED_DELEGATION
 from holdfast_metanode.state.namespace.subtree_leases import HELD, LeaseName, in_use, lost
@@ -113,12 +113,12 @@ class LeaseGate:
         is_within = all(encode_literal(it).startswith(name.prefix) for it in paths)
         if not is_within or target.by_number or type(operation) in (*_UNSEEN, *_COPYING):
             raise InvalidArgument("a deferred change must be one of a file in its delegation")
-        editor.log.chosen_etag = rules.checked_etag(deferred.etag)
+        editor.chosen_etag = rules.checked_etag(deferred.etag)
         editor.changed_at_ns, editor.granted_inode = deferred.ctime_ns, deferred.inode
         try:
             apply()
         finally:
-            editor.log.chosen_etag, editor.changed_at_ns, editor.granted_inode = "", 0, 0
+            editor.chosen_etag, editor.changed_at_ns, editor.granted_inode = "", 0, 0
         editor.volume.hidden_changes += type(operation) in _HIDDEN
         lease.steps, lease.inode_next = deferred.step, max(lease.inode_next, deferred.inode + 1)
         self._own[target.volume, name.id] = own

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from holdfast_kvstore.errors import InvalidArgument
+from holdfast_kvstore.namespace import operations as ops
+from holdfast_kvstore.namespace.rules import check_file_size, check_growth, find_replaced
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.slices import (
     SLICE_CHUNKS_MAX,
@@ -12,12 +14,9 @@ from holdfast_kvstore.objects.slices import (
     WRITE_SECRET_BYTES,
     slice_id_of,
 )
-from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files.context import Batch, declare
-from holdfast_metanode.commands.files.rules import check_growth, find_replaced
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.slice_copies import SliceOwner, find_reencoding
-from holdfast_metanode.state.namespace.slices import check_file_size
 from holdfast_proto import namespace_pb2 as ns
 
 ALLOCATED_MAX = 16_385

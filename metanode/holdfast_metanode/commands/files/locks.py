@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from holdfast_kvstore.errors import InvalidArgument
+from holdfast_kvstore.namespace import operations as ops
+from holdfast_kvstore.namespace.tree import inode_key
 from holdfast_kvstore.objects.access import Action
-from holdfast_metanode.commands.files import operations as ops
-from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import rights_of
-from holdfast_metanode.state.namespace.tree import inode_key
+from holdfast_metanode.commands.files.rules import find_target
 from holdfast_proto import namespace_pb2 as ns
 
 _LEASE_MS_MAX = 600_000
@@ -68,7 +68,7 @@ def lock(batch: Batch, operation: ops.Lock, result: ns.OperationResult) -> None:
             rights.require("", Action.WRITE)
     tree, number = batch.editor(operation.target.volume).tree, operation.target.inode
     if not 0 < number <= tree.volume.inode_last or tree.rows.get(inode_key(number)):
-        node = rules.find_target(tree, operation.target)
+        node = find_target(tree, operation.target)
         node.describe(result.entry)
         number = node.number
     if (conflict := locks.conflict(number, wanted)) is not None:

@@ -3,22 +3,23 @@
 from __future__ import annotations
 
 from holdfast_kvstore.errors import InvalidArgument, Unsupported
+from holdfast_kvstore.namespace import operations as ops
+from holdfast_kvstore.namespace import rules
+from holdfast_kvstore.namespace.editor import new_inode
+from holdfast_kvstore.namespace.rules import check_file_size
+from holdfast_kvstore.namespace.translation import copied_source, part_of
+from holdfast_kvstore.namespace.tree import FILE, Node
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.objects.limits import EXTENTS_MAX, PARTS_MAX
 from holdfast_kvstore.reasons import Reason
-from holdfast_metanode.commands.files import operations as ops
-from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.copy import find_source
 from holdfast_metanode.commands.files.permissions import creator_of
-from holdfast_metanode.commands.files.translation import copied_source, part_of
-from holdfast_metanode.state.namespace.editor import new_inode
+from holdfast_metanode.commands.files.rules import describe, packed
 from holdfast_metanode.state.namespace.extent_pages import flattened, is_paged
 from holdfast_metanode.state.namespace.extent_tree import check_extent_count, count_extents
-from holdfast_metanode.state.namespace.slices import check_file_size
-from holdfast_metanode.state.namespace.tree import FILE, Node
 from holdfast_proto import namespace_pb2 as ns
 
 _UPLOAD_BYTES_MAX = 48 << 10
@@ -102,7 +103,7 @@ def _store_part(
     if attributes.ByteSize() > _PART_XATTR_BYTES_MAX:
         raise InvalidArgument(f"the attributes of a part exceed {_PART_XATTR_BYTES_MAX} bytes")
     part = new_inode(FILE, batch.now_ms)
-    part.extents, part.size = rules.packed(extents), size
+    part.extents, part.size = packed(extents), size
     part.etag = rules.checked_etag(operation.part.etag) or batch.new_id().hex()
     part.xattrs.update(attributes.xattrs)
     uploads.put_part(upload, number, part)
@@ -132,12 +133,13 @@ def complete_upload(
         size += part.size
         check_file_size(size)
     inode = new_inode(FILE, batch.now_ms)
-    inode.extents, inode.size = rules.packed(extents), size
+    inode.extents, inode.size = packed(extents), size
     rules.set_attributes(inode, upload.attributes)
     rules.set_attributes(inode, operation.attributes)
     released = sum(part.size for part in stored.values())
     # The file takes its references before the parts give up theirs.
-    rules.store_file(editor, operation.target, operation.etag, inode, replaced, result, released)
+    node = rules.store_file(editor, operation.target, operation.etag, inode, replaced, released)
+    describe(editor.tree, operation.target, node, result)
     uploads.remove(upload)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from holdfast_metanode.state.namespace import catalog
-from holdfast_metanode.state.namespace.editor import Editor
+from holdfast_metanode.state.namespace.editor import VolumeEditor
 from holdfast_metanode.state.namespace.slices import Slices
 from holdfast_metanode.store.interface import Writer
 from holdfast_proto import meta_pb2 as meta
@@ -21,7 +21,7 @@ class OpenVolumes:
     def __init__(self, writer: Writer) -> None:
         self._writer = writer
         self.slices = _SharedSlices(writer, 0, 0)
-        self.editors: dict[int, Editor] = {}
+        self.editors: dict[int, VolumeEditor] = {}
         """By the id of the volume."""
         self._usages: dict[int, meta.VolumeUsage] = {}
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from holdfast_kvstore.errors import AlreadyExists
+from holdfast_kvstore.namespace import links, objects
+from holdfast_kvstore.namespace import operations as ops
+from holdfast_kvstore.namespace.tree import Tree, is_directory_path
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_literal, shortened
-from holdfast_metanode.commands.files import operations as ops
-from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, FileOperation
-from holdfast_metanode.state.namespace import links, objects, versions
-from holdfast_metanode.state.namespace.tree import Tree, is_directory_path
+from holdfast_metanode.commands.files.rules import find_target
+from holdfast_metanode.state.namespace import versions
 from holdfast_metanode.state.rights import VolumeRights
 from holdfast_proto import namespace_pb2 as ns
 
@@ -102,7 +103,7 @@ def _check_own_file(
     batch: Batch, rights: VolumeRights, tree: Tree, operation: ops.Operation
 ) -> None:
     """What has been stored stays as it is: the creator can only add to the end."""
-    node = rules.find_target(tree, operation.target)
+    node = find_target(tree, operation.target)
     starts = []
     if isinstance(operation, ops.Update):
         starts = [written.offset for written in operation.ranges if not written.at_end]

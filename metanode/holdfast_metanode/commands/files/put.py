@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import stat
-
-from holdfast_kvstore.errors import InvalidArgument
+from holdfast_kvstore.namespace import operations as ops
+from holdfast_kvstore.namespace import rules
+from holdfast_kvstore.namespace.editor import new_inode
+from holdfast_kvstore.namespace.tree import FILE
 from holdfast_kvstore.objects.access import Action
-from holdfast_metanode.commands.files import operations as ops
-from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
-from holdfast_metanode.commands.files.permissions import creator_of
-from holdfast_metanode.state.namespace.editor import new_inode
-from holdfast_metanode.state.namespace.tree import FILE
+from holdfast_metanode.commands.files.rules import describe, packed
 from holdfast_proto import namespace_pb2 as ns
 
 
@@ -38,24 +35,6 @@ def put(batch: Batch, operation: ops.Put, result: ns.OperationResult) -> None:
         inode.inline, inode.size = inline, len(inline)
     elif data.pieces:
         extents = batch.slices.extents_of(data.pieces, target.volume, 0)
-        inode.extents, inode.size = rules.packed(extents), extents[-1].end
-    rules.store_file(editor, target, operation.etag, inode, replaced, result)
-
-
-@declare(
-    ops.Create,
-    lambda m, t, c: ops.Create(t, c, m.attributes, m.etag, m.special, m.device),
-    needs=(Action.CREATE,),
-    makes_version=True,
-)
-def create(batch: Batch, operation: ops.Create, result: ns.OperationResult) -> None:
-    """Creates an empty or special file, unless a file or directory has its name."""
-    editor = batch.editor(operation.target.volume)
-    rules.free_path(editor, operation.target)
-    if operation.special not in (0, stat.S_IFIFO, stat.S_IFSOCK, stat.S_IFCHR, stat.S_IFBLK):
-        raise InvalidArgument(f"{operation.special:#o} is not the type of a special file")
-    inode = new_inode(FILE, batch.now_ms)
-    inode.special, inode.device, inode.edited = operation.special, operation.device, True
-    inode.creator = creator_of(batch, operation.target)
-    rules.set_attributes(inode, operation.attributes)
-    rules.store_file(editor, operation.target, operation.etag, inode, None, result)
+        inode.extents, inode.size = packed(extents), extents[-1].end
+    node = rules.store_file(editor, target, operation.etag, inode, replaced)
+    describe(editor.tree, target, node, result)

@@ -1,94 +1,17 @@
-"""Checks and steps that several file operations share."""
+"""The steps that several file operations share, and that need versions or extents."""
 
 from __future__ import annotations
 
-from holdfast_kvstore.errors import (
-    AlreadyExists,
-    ConditionFailed,
-    FailedPrecondition,
-    InvalidArgument,
-    IsADirectory,
-    NotFound,
-)
+from holdfast_kvstore.namespace.operations import Target
+from holdfast_kvstore.namespace.rules import check_conditions
+from holdfast_kvstore.namespace.tree import Node, Tree
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.extents import Extent
-from holdfast_kvstore.objects.limits import (
-    ETAG_CHARACTERS_MAX,
-    INLINE_BYTES_MAX,
-    XATTR_BYTES_MAX,
-)
-from holdfast_kvstore.objects.names import (
-    check_metadata,
-    encode_file_path,
-    encode_literal,
-    shortened,
-)
-from holdfast_kvstore.reasons import Reason
-from holdfast_metanode.commands.files.operations import Data, Target
-from holdfast_metanode.state.namespace import catalog, objects, versions
-from holdfast_metanode.state.namespace.editor import Editor, bytes_freed
+from holdfast_kvstore.objects.names import encode_literal
+from holdfast_metanode.state.namespace import versions
 from holdfast_metanode.state.namespace.extent_tree import check_extent_count
 from holdfast_metanode.state.namespace.listing import describe_object
-from holdfast_metanode.state.namespace.tree import DIRECTORY, FILE, SYMLINK, Node, Tree
 from holdfast_proto import namespace_pb2 as ns
-
-_MODE_MAX = 0o7777
-
-# ---------------------------------------------------------------------------- finding
-
-
-def check_conditions(target: Target, found: Node | None) -> None:
-    """Raises AlreadyExists or ConditionFailed unless `if_absent` and `if_match` hold.
-
-    The ETag "*" matches whatever exists.
-    """
-    if found is not None and target.if_absent:
-        raise AlreadyExists(f"{found.quoted} already exists")
-    if not (wanted := target.if_match):
-        return
-    etag = "" if found is None else objects.as_file(found.inode).etag
-    if found is None or wanted not in (etag, "*"):
-        actual = "it does not exist" if found is None else f"its ETag is {etag!r}"
-        raise ConditionFailed(
-            f"{shortened(target.path)} does not match the ETag {shortened(wanted)}: {actual}",
-            etag=etag,
-        )
-
-
-def new_path(target: Target) -> bytes:
-    """Returns the path of a new file or object. Raises InvalidArgument."""
-    is_key = target.as_object and target.path
-    return encode_literal(target.path) if is_key else encode_file_path(target.path)
-
-
-def find_replaced(editor: Editor, target: Target) -> tuple[bytes, Node | None]:
-    """Returns the path of a new file and what it replaces, if the conditions hold."""
-    path = new_path(target)
-    replaced = objects.find_object(editor.tree, path)
-    if replaced is None and target.as_object and editor.confines_links:
-        _check_not_below_link(editor, path)
-    if replaced is not None or target.if_match:
-        check_conditions(target, replaced)
-    return path, replaced
-
-
-def _check_not_below_link(editor: Editor, key: bytes) -> None:
-    """A new directory with the name of a symbolic link would hide all that the link leads to."""
-    found, _ = editor.tree.deepest_directory(key[: key.rfind(b"/") + 1])
-    name, slash, _ = key[len(found) :].partition(b"/")
-    link = editor.tree.exact(found + name) if name and slash else None
-    if link is not None and link.inode.kind == SYMLINK:
-        raise FailedPrecondition(
-            f"{link.quoted} is a symbolic link: write to where it leads, or delete it first"
-        )
-
-
-def free_path(editor: Editor, target: Target) -> bytes:
-    """Returns the path of a new file. Raises AlreadyExists, also for a directory of that name."""
-    path = encode_file_path(target.path)
-    if found := editor.tree.exact(path) or editor.tree.exact(path + b"/"):
-        raise AlreadyExists(f"{found.quoted} already exists")
-    return path
 
 
 def find_target(tree: Tree, target: Target) -> Node:
@@ -102,135 +25,10 @@ def find_target(tree: Tree, target: Target) -> Node:
     return node
 
 
-def find_regular_file(editor: Editor, target: Target) -> Node:
-    """Returns the file that an operation changes in place, if its guard and conditions hold."""
-    path = encode_literal(target.path)
-    node = editor.tree.find_guarded(path, target.inode, target.by_number)
-    if node.inode.kind == DIRECTORY:
-        raise IsADirectory(f"{node.quoted} is a directory")
-    if node.inode.kind != FILE or node.inode.special:
-        what = "special file" if node.inode.special else "symbolic link"
-        raise InvalidArgument(f"{node.quoted} is a {what}, not a regular file")
-    check_conditions(target, node)
-    return node
-
-
-# ---------------------------------------------------------------------------- checking
-
-
-def set_attributes(inode: ns.Inode, update: ns.AttributeUpdate) -> None:
-    """Copies the fields that are present. Raises before it changes `inode`."""
-    if (mode := update.mode) > _MODE_MAX:
-        raise InvalidArgument(f"mode {mode:#o} is not valid: the limit is {_MODE_MAX:#o}")
-    if sets_metadata := update.set_metadata:
-        check_metadata(update.metadata)
-    if sets_tags := update.set_tags:
-        check_metadata(update.tags, "the set of tags")
-    if update.xattrs or update.removed_xattrs:
-        _set_xattrs(inode, update)
-    if sets_metadata:
-        inode.metadata.clear()
-        inode.metadata.update(update.metadata)
-    if sets_tags:
-        inode.tags.clear()
-        inode.tags.update(update.tags)
-    has_field = update.HasField
-    if mode or has_field("mode"):
-        inode.mode = mode
-    if (uid := update.uid) or has_field("uid"):
-        inode.uid = uid
-    if (gid := update.gid) or has_field("gid"):
-        inode.gid = gid
-    if (mtime_ns := update.mtime_ns) or has_field("mtime_ns"):
-        inode.mtime_ns = mtime_ns
-    if has_field("atime_ns"):
-        inode.atime_ns = update.atime_ns
-
-
-def _set_xattrs(inode: ns.Inode, update: ns.AttributeUpdate) -> None:
-    stored, given, removed = inode.xattrs, update.xattrs, update.removed_xattrs
-    xattrs = {name: stored[name] for name in stored} if stored else {}
-    if update.xattrs_must_be_new and (found := xattrs.keys() & set(given)):
-        raise AlreadyExists(f"the extended attribute {shortened(min(found))} already exists")
-    if update.xattrs_must_exist and (missing := {*removed, *given} - xattrs.keys()):
-        raise NotFound(
-            f"the extended attribute {shortened(min(missing))} does not exist",
-            reason=Reason.NO_XATTR,
-        )
-    for name in removed or ():
-        xattrs.pop(name, None)
-    for name in given:
-        xattrs[name] = given[name]
-    total = sum([len(name.encode()) + len(value) for name, value in xattrs.items()])
-    if total > XATTR_BYTES_MAX or "" in xattrs:
-        raise InvalidArgument(
-            f"extended attributes must have names, and at most {XATTR_BYTES_MAX} bytes together",
-            reason=Reason.XATTRS_FULL,
-        )
-    stored.clear()
-    for name, value in xattrs.items():  # The methods of a mapping are slow in protobuf.
-        stored[name] = value
-
-
-def checked_etag(etag: str) -> str:
-    """Returns the ETag that the caller chose, which may be empty. Raises InvalidArgument."""
-    if (
-        len(etag) > ETAG_CHARACTERS_MAX
-        or not (etag.isascii() and etag.isprintable())
-        or '"' in etag
-    ):
-        raise InvalidArgument(
-            f"an ETag has at most {ETAG_CHARACTERS_MAX} printable ASCII characters, and no quotes"
-        )
-    return etag
-
-
-def check_inline(data: Data, offset: int) -> None:
-    """Raises InvalidArgument unless the inline data may be written at `offset`."""
-    if data.pieces or offset + len(data.inline) > INLINE_BYTES_MAX:
-        raise InvalidArgument(
-            f"inline data must lie within the first {INLINE_BYTES_MAX} bytes, without other data"
-        )
-
-
 def packed(extents: list[Extent]) -> bytes:
     """Returns the stored form of a file's extents. Raises InvalidArgument if there are too many."""
     check_extent_count(len(extents))
     return layout.pack(extents)
-
-
-def check_growth(editor: Editor, size: int, replaced: Node | None) -> None:
-    """Raises QuotaExceeded unless a new file of `size` bytes fits in place of `replaced`."""
-    if replaced is None or versions.is_retained(editor, replaced):
-        catalog.check_quotas(editor.volume, editor.usage, size, 1)
-    else:
-        catalog.check_quotas(editor.volume, editor.usage, size - bytes_freed(replaced.inode), 0)
-
-
-# ---------------------------------------------------------------------------- storing
-
-
-def store_file(
-    editor: Editor,
-    target: Target,
-    etag: str,
-    inode: ns.Inode,
-    replaced: Node | None,
-    result: ns.OperationResult,
-    counted_bytes: int = 0,
-) -> Node:
-    """Creates or replaces the file at the target's path. Raises before it changes anything.
-
-    `counted_bytes` are part of the usage now, and the caller is about to release them.
-    """
-    path, etag = target.path.encode(), etag and checked_etag(etag)
-    check_growth(editor, inode.size - counted_bytes, replaced)
-    inode.etag, inode.stored_at_ms = etag or editor.log.next_etag(), editor.now_ms
-    inode.version = versions.begin_version(editor, path, replaced)
-    node = objects.set_object(editor, path, inode, replaced)
-    describe(editor.tree, target, node, result)
-    editor.log.append("put", node)
-    return node
 
 
 def describe(tree: Tree, target: Target, node: Node, result: ns.OperationResult) -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from holdfast_kvstore.cluster.sites import not_now
 from holdfast_kvstore.errors import Expired, HoldfastError, PermissionDenied, Unsupported
+from holdfast_kvstore.namespace import operations as ops
 from holdfast_kvstore.reasons import ROUTES, Reason
-from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.commands.files.leases import ALLOCATED_MAX, check_shapes, lease_slices
 from holdfast_metanode.state.namespace import catalog

@@ -13,6 +13,8 @@ from holdfast_kvstore.errors import (
     StorageFull,
     to_wire,
 )
+from holdfast_kvstore.namespace import operations as ops
+from holdfast_kvstore.namespace.translation import data_of
 from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.extents import Extent
@@ -20,10 +22,8 @@ from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams import limits
 from holdfast_kvstore.streams.batches import CONTENTS, SUMMARY, Contents, Summary, holds_records
 from holdfast_kvstore.streams.settings import LOG_APPEND_TIME, is_compacted
-from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.leases import check_shapes, lease_slices
-from holdfast_metanode.commands.files.translation import data_of
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.streams import memberships, offsets, producers, topics
 from holdfast_metanode.state.streams.log import TopicLog

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from holdfast_kvstore.errors import InvalidArgument
+from holdfast_kvstore.namespace import operations as ops
+from holdfast_kvstore.namespace.tree import is_directory_path
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import GRANTED_INODES, LEASED_PREFIX_BYTES_MAX, LEASES_MAX
 from holdfast_kvstore.objects.names import encode_literal
-from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import rights_of
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace.rows import DELEGATION, LAPSED_DELEGATION, READ_LEASE
 from holdfast_metanode.state.namespace.subtree_leases import HELD, LeaseName, in_use, lost
-from holdfast_metanode.state.namespace.tree import is_directory_path
 from holdfast_proto import namespace_pb2 as ns
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from holdfast_kvstore.cluster.sites import IMPORT_GRACE_MS
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
+from holdfast_kvstore.namespace.rows import INODE
+from holdfast_kvstore.namespace.tree import INODE_KEY_BYTES
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.objects.names import check_volume_name
@@ -20,10 +22,9 @@ from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.extent_pages import END, is_paged
 from holdfast_metanode.state.namespace.extent_tree import ExtentTree
-from holdfast_metanode.state.namespace.rows import INODE, WritableRows
+from holdfast_metanode.state.namespace.rows import WritableRows
 from holdfast_metanode.state.namespace.slice_copies import has_changes, retired_key
 from holdfast_metanode.state.namespace.slices import Slices, find_record, find_slice
-from holdfast_metanode.state.namespace.tree import INODE_KEY_BYTES
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import command_pb2

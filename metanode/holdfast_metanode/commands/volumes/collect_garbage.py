@@ -14,7 +14,7 @@ from holdfast_metanode.state import backups, levels, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.change_log import dropped_position
-from holdfast_metanode.state.namespace.editor import Editor, queue_orphans
+from holdfast_metanode.state.namespace.editor import VolumeEditor, queue_orphans
 from holdfast_metanode.state.namespace.layer_index import index_beneath, tenant_of_layer
 from holdfast_metanode.state.namespace.layer_sweep import drop_if_hidden, sweep_layer
 from holdfast_metanode.state.namespace.orphans import sweep_orphans
@@ -116,7 +116,7 @@ def _resume_orphans(change: Change) -> None:
             queue_orphans(change.writer, volume)
 
 
-def _must_pause(change: Change, editor: Editor) -> bool:
+def _must_pause(change: Change, editor: VolumeEditor) -> bool:
     """A sweep adds rows if it hides the files of a snapshot or clone, or keeps versions.
 
     In the second case it goes on whenever the tenant has deleted the versions that it can see.
@@ -136,7 +136,8 @@ def _sweep_orphans(change: Change, slices: Slices, volume_id: int, budget: int) 
         writer.delete(queue_key)
         return 0
     usage = catalog.usage_of(writer, volume.tenant_number)
-    editor, touched = Editor(writer, volume, usage, slices, change.now_ms), slices.touched
+    editor = VolumeEditor(writer, volume, usage, slices, change.now_ms, change.hot.level)
+    touched = slices.touched
     if keeps_accounts(change) and _must_pause(change, editor):
         paused = tables.u64_key(tables.PAUSED_ORPHANS, change.now_ms + _POSTPONED_MS)
         writer.put(tables.u64_key(paused, volume_id), b"")

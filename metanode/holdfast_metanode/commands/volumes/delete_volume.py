@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from holdfast_kvstore.errors import FailedPrecondition, NotEmpty
+from holdfast_kvstore.namespace.tree import ROOT, Tree
 from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites.copies import forget_sharing
@@ -13,7 +14,6 @@ from holdfast_metanode.state import key_history, levels, tables, triggers
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.rows import DELEGATION, Rows
-from holdfast_metanode.state.namespace.tree import ROOT, Tree
 from holdfast_metanode.state.sites import diverged
 from holdfast_metanode.state.sites.gate import require_exclusive
 from holdfast_metanode.state.sites.records import get_shared

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.errors import InvalidArgument
+from holdfast_kvstore.namespace.editor import new_inode
+from holdfast_kvstore.namespace.tree import DIRECTORY, ROOT, inode_key
 from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_kvstore.objects.slices import STANDARD_CLASSES
 from holdfast_metanode.commands.limited import keeps_accounts
@@ -24,10 +26,9 @@ from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.catalog import update_settings
-from holdfast_metanode.state.namespace.editor import new_inode, queue_orphans
+from holdfast_metanode.state.namespace.editor import queue_orphans
 from holdfast_metanode.state.namespace.rows import rows_prefix
 from holdfast_metanode.state.namespace.slice_copies import describe_reencoding
-from holdfast_metanode.state.namespace.tree import DIRECTORY, ROOT, inode_key
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 

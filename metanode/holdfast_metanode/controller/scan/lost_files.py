@@ -6,6 +6,9 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from functools import partial
 
+from holdfast_kvstore.namespace.entries import scan_entries
+from holdfast_kvstore.namespace.rows import INODE
+from holdfast_kvstore.namespace.tree import ROOT, inode_key
 from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.objects.names import version_id
@@ -16,10 +19,8 @@ from holdfast_metanode.state import tables
 from holdfast_metanode.state.audit import archive
 from holdfast_metanode.state.audit.logs import read_head
 from holdfast_metanode.state.namespace import catalog, layers
-from holdfast_metanode.state.namespace.entries import scan_entries
 from holdfast_metanode.state.namespace.extent_pages import flattened, is_paged
-from holdfast_metanode.state.namespace.rows import INODE, Rows, ancestors, extents_in
-from holdfast_metanode.state.namespace.tree import ROOT, inode_key
+from holdfast_metanode.state.namespace.rows import Rows, ancestors, extents_in
 from holdfast_metanode.state.namespace.uploads import UPLOAD_ID_CHARACTERS, Uploads
 from holdfast_metanode.state.namespace.versions import ARCHIVE
 from holdfast_metanode.state.sites.records import replica_of

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from holdfast_kvstore.errors import Expired, InvalidArgument
+from holdfast_kvstore.namespace.tree import Node, size_of
 from holdfast_kvstore.triggers import BACKLOG_MAX
 from holdfast_metanode.state.namespace.rows import CHANGE, rows_prefix
-from holdfast_metanode.state.namespace.tree import Node, size_of
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import namespace_pb2 as ns
 
@@ -28,12 +28,10 @@ class ChangeLog:
         """Is recorded with the next changes."""
         self.hops = 0
         """Is recorded with the next changes."""
-        self.chosen_etag = ""
-        """During a deferred change: the ETag that its mount gave the new content."""
 
     def next_etag(self) -> str:
         """Returns the ETag of the content that the next change writes. It is never reused."""
-        return self.chosen_etag or self._etag_format % (self._volume.position + 1)
+        return self._etag_format % (self._volume.position + 1)
 
     def append(self, kind: str, node: Node | None = None, source: str = "") -> None:
         """Records one change. `node` is as the change left it, or as a delete found it."""

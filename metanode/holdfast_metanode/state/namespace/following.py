@@ -11,14 +11,14 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from holdfast_kvstore.errors import NotFound, PermissionDenied
+from holdfast_kvstore.namespace.entries import scan_entries
+from holdfast_kvstore.namespace.links import limit_of
+from holdfast_kvstore.namespace.objects import ObjectTimes, find_object
+from holdfast_kvstore.namespace.tree import SYMLINK, Node, Tree
 from holdfast_kvstore.objects.access import Action, link_destination
 from holdfast_kvstore.objects.limits import PATH_BYTES_MAX
 from holdfast_kvstore.objects.names import shortened
-from holdfast_metanode.state.namespace.entries import scan_entries
-from holdfast_metanode.state.namespace.links import limit_of
 from holdfast_metanode.state.namespace.listing import describe_object
-from holdfast_metanode.state.namespace.objects import ObjectTimes, find_object
-from holdfast_metanode.state.namespace.tree import SYMLINK, Node, Tree
 from holdfast_metanode.state.namespace.versions import find_version
 from holdfast_metanode.state.rights import VolumeRights
 from holdfast_proto import namespace_pb2 as ns

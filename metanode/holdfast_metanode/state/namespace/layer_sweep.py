@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import islice
 
+from holdfast_kvstore.namespace.rows import INODE
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace.layers import (
     child_key,
@@ -14,7 +15,6 @@ from holdfast_metanode.state.namespace.layers import (
     stack_of,
 )
 from holdfast_metanode.state.namespace.rows import (
-    INODE,
     WritableRows,
     extents_in,
     rows_prefix,

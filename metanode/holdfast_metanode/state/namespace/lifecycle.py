@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from itertools import islice
 
 from holdfast_kvstore.errors import NotFound, PermissionDenied
+from holdfast_kvstore.namespace.objects import ObjectTimes
+from holdfast_kvstore.namespace.tree import Tree
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace.catalog import settings_of, volume_of_id
@@ -18,9 +20,7 @@ from holdfast_metanode.state.namespace.editor import has_level
 from holdfast_metanode.state.namespace.following import Follower
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.listing import list_page
-from holdfast_metanode.state.namespace.objects import ObjectTimes
 from holdfast_metanode.state.namespace.rows import Rows
-from holdfast_metanode.state.namespace.tree import Tree
 from holdfast_metanode.state.namespace.uploads import Uploads
 from holdfast_metanode.state.namespace.versions import archived_versions
 from holdfast_metanode.store.interface import Reader

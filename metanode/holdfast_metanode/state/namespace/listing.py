@@ -6,10 +6,10 @@ import heapq
 from collections.abc import Iterator
 from itertools import chain
 
+from holdfast_kvstore.namespace.entries import scan_entries
+from holdfast_kvstore.namespace.objects import as_file, find_object
+from holdfast_kvstore.namespace.tree import FILE, Node, Tree
 from holdfast_metanode.state.namespace import version_cursors, versions
-from holdfast_metanode.state.namespace.entries import scan_entries
-from holdfast_metanode.state.namespace.objects import as_file, find_object
-from holdfast_metanode.state.namespace.tree import FILE, Node, Tree
 from holdfast_proto import namespace_pb2 as ns
 
 _VISITED_MAX = 5000

@@ -9,20 +9,21 @@ from __future__ import annotations
 
 from itertools import islice
 
+from holdfast_kvstore.namespace.editor import bytes_freed, new_inode
+from holdfast_kvstore.namespace.entries import delete_entry, scan_entries
+from holdfast_kvstore.namespace.links import Limit, narrowed
+from holdfast_kvstore.namespace.tree import DIRECTORY, FILE, Node, inode_key
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace import versions
-from holdfast_metanode.state.namespace.editor import Editor, bytes_freed, new_inode
-from holdfast_metanode.state.namespace.entries import delete_entry, scan_entries
-from holdfast_metanode.state.namespace.links import Limit, narrowed
+from holdfast_metanode.state.namespace.editor import VolumeEditor
 from holdfast_metanode.state.namespace.rows import ORPHAN
-from holdfast_metanode.state.namespace.tree import DIRECTORY, FILE, Node, inode_key
 from holdfast_proto import namespace_pb2 as ns
 
 _ARCHIVING_WEIGHT = 4
 _ROW_NAME_BYTES = 448
 
 
-def keep_versions(editor: Editor, directory: Node, limit: Limit) -> None:
+def keep_versions(editor: VolumeEditor, directory: Node, limit: Limit) -> None:
     """Makes the sweep archive what lies in a directory that has just been deleted.
 
     `limit` is what has bound the links in it.
@@ -36,7 +37,7 @@ def keep_versions(editor: Editor, directory: Node, limit: Limit) -> None:
     editor.update(directory.number, note)
 
 
-def sweep_orphans(editor: Editor, budget: int) -> int:
+def sweep_orphans(editor: VolumeEditor, budget: int) -> int:
     """Deletes some of what lies in deleted directories, and returns the work done.
 
     The row of an orphan holds the name to continue at. Finished orphans may leave whiteouts,
@@ -67,7 +68,7 @@ def sweep_orphans(editor: Editor, budget: int) -> int:
 
 
 def _sweep_directory(
-    editor: Editor, key: bytes, start: bytes, count: int, note: ns.Inode | None
+    editor: VolumeEditor, key: bytes, start: bytes, count: int, note: ns.Inode | None
 ) -> int:
     rows, directory = editor.rows, int.from_bytes(key, "big")
     entries = list(islice(scan_entries(rows, directory, start), count + 1))
@@ -88,7 +89,7 @@ def _sweep_directory(
         # While versioning is suspended, null versions are not kept.
         if note is not None and not inode.implicit and (inode.version or not note.edited):
             versions.archive_deleted(editor, node, note.version, note.mtime_ns)
-        editor.charge(-bytes_freed(inode), -(not inode.implicit))
+        editor.count(-bytes_freed(inode), -(not inode.implicit))
         delete_entry(rows, directory, name)
         editor.unlink(number, inode)
         if note is not None and inode.kind == DIRECTORY and inode.size:

@@ -13,6 +13,9 @@ from holdfast_kvstore.errors import (
     InvalidArgument,
     PermissionDenied,
 )
+from holdfast_kvstore.namespace import links
+from holdfast_kvstore.namespace.objects import ObjectTimes
+from holdfast_kvstore.namespace.tree import SYMLINK, Node, Tree
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import EXTENTS_MAX, PAGE_MAX, PARTS_MAX
@@ -20,7 +23,6 @@ from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.audit.files import audit_level
-from holdfast_metanode.state.namespace import links
 from holdfast_metanode.state.namespace.catalog import spaces_holding
 from holdfast_metanode.state.namespace.change_log import (
     changes_after,
@@ -32,11 +34,9 @@ from holdfast_metanode.state.namespace.extent_pages import END, flattened, is_pa
 from holdfast_metanode.state.namespace.following import Follower
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.listing import describe_object, list_page
-from holdfast_metanode.state.namespace.objects import ObjectTimes
 from holdfast_metanode.state.namespace.rows import DELEGATION, Rows
 from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_metanode.state.namespace.subtree_leases import LeaseName, SubtreeLeases, in_use
-from holdfast_metanode.state.namespace.tree import SYMLINK, Node, Tree
 from holdfast_metanode.state.namespace.uploads import Uploads
 from holdfast_metanode.state.namespace.versions import find_version
 from holdfast_metanode.state.rights import VolumeRights

@@ -13,16 +13,13 @@ from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from holdfast_kvstore.namespace.rows import INODE
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace.slices import Slices
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
-ENTRY = b"d"
-LONG_ENTRY = b"D"
-INODE = b"i"
-"""The only kind of row that refers to slices. The parts of uploads are inodes too."""
 ORPHAN = b"o"
 CHANGE = b"c"
 UPLOAD = b"u"

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from holdfast_kvstore.namespace.rows import INODE
 from holdfast_kvstore.objects import extents
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.extent_pages import flattened
-from holdfast_metanode.state.namespace.rows import INODE, ancestors, rows_prefix
+from holdfast_metanode.state.namespace.rows import ancestors, rows_prefix
 from holdfast_metanode.state.namespace.slice_copies import SliceOwner
 from holdfast_metanode.state.sites.records import replica_of
 from holdfast_metanode.state.streams import topics

@@ -20,9 +20,9 @@ from functools import cached_property
 from itertools import islice
 
 from holdfast_kvstore.errors import Expired, InvalidArgument
+from holdfast_kvstore.namespace.rules import check_file_size
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.extents import Extent
-from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, SLICE_ID_BYTES, chunks_for
 from holdfast_metanode.state import backups, tables
 from holdfast_metanode.state.namespace.extent_pages import Pages, flattened, is_paged
@@ -409,11 +409,3 @@ class Slices:
     def _put(self, slice_id: bytes, record: records.SliceRecord) -> None:
         self.touched += 1
         self._writer.put(tables.SLICES + slice_id, record.SerializeToString())
-
-
-def check_file_size(size: int) -> None:
-    """Raises InvalidArgument if a file cannot have this size."""
-    if size > FILE_BYTES_MAX:
-        raise InvalidArgument(
-            f"the file would have {size} bytes, and the limit is {FILE_BYTES_MAX} (1 TiB)"
-        )

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from holdfast_kvstore.errors import NotFound
+from holdfast_kvstore.namespace.rows import INODE
 from holdfast_kvstore.objects.limits import UPLOAD_LIFE_MS
 from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace import catalog
-from holdfast_metanode.state.namespace.rows import INODE, UPLOAD, Rows, WritableRows
+from holdfast_metanode.state.namespace.rows import UPLOAD, Rows, WritableRows
 from holdfast_metanode.state.namespace.slices import Slices
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import meta_pb2 as meta

@@ -13,9 +13,9 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import NamedTuple
 
+from holdfast_kvstore.namespace.objects import find_object
+from holdfast_kvstore.namespace.tree import Tree
 from holdfast_metanode.state.namespace import versions
-from holdfast_metanode.state.namespace.objects import find_object
-from holdfast_metanode.state.namespace.tree import Tree
 from holdfast_proto import namespace_pb2 as ns
 
 _RANK_BYTES = 8

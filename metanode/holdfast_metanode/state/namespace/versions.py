@@ -11,18 +11,18 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from holdfast_kvstore.errors import NotFound
-from holdfast_kvstore.objects.names import shortened, version_id
-from holdfast_kvstore.reasons import Reason
-from holdfast_metanode.state.namespace.editor import Editor, new_inode
-from holdfast_metanode.state.namespace.entries import (
+from holdfast_kvstore.namespace.editor import Editor, new_inode
+from holdfast_kvstore.namespace.entries import (
     delete_entry,
     find_entry,
     put_entry,
     scan_entries,
 )
-from holdfast_metanode.state.namespace.links import limit_of
-from holdfast_metanode.state.namespace.objects import as_file, find_object, set_object
-from holdfast_metanode.state.namespace.tree import FILE, SYMLINK, Node, Tree, inode_key
+from holdfast_kvstore.namespace.links import limit_of
+from holdfast_kvstore.namespace.objects import as_file, find_object, set_object
+from holdfast_kvstore.namespace.tree import FILE, SYMLINK, Node, Tree, inode_key
+from holdfast_kvstore.objects.names import shortened, version_id
+from holdfast_kvstore.reasons import Reason
 from holdfast_proto import namespace_pb2 as ns
 
 ARCHIVE = 0

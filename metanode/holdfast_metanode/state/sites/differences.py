@@ -6,13 +6,14 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice, takewhile
 
 from holdfast_kvstore.errors import FailedPrecondition
+from holdfast_kvstore.namespace.rows import INODE
+from holdfast_kvstore.namespace.tree import INODE_KEY_BYTES
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.limits import EXTENTS_MAX
 from holdfast_metanode.state.namespace.extent_pages import is_paged, leaves
 from holdfast_metanode.state.namespace.extent_tree import count_extents
 from holdfast_metanode.state.namespace.layers import stack_of
-from holdfast_metanode.state.namespace.rows import CHANGE, INODE, Rows, ancestors, extents_in
-from holdfast_metanode.state.namespace.tree import INODE_KEY_BYTES
+from holdfast_metanode.state.namespace.rows import CHANGE, Rows, ancestors, extents_in
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb

@@ -7,10 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from holdfast_metanode.state import levels
-from holdfast_metanode.state.namespace.editor import Editor, bytes_freed, has_level, new_inode
-from holdfast_metanode.state.namespace.entries import find_entry
-from holdfast_metanode.state.namespace.tree import DIRECTORY, FILE, ROOT, SYMLINK, Node, Tree, split
+from holdfast_kvstore.namespace.editor import MOVES_LEVEL, Editor, bytes_freed, new_inode
+from holdfast_kvstore.namespace.entries import find_entry
+from holdfast_kvstore.namespace.tree import DIRECTORY, FILE, ROOT, SYMLINK, Node, Tree, split
 from holdfast_proto import namespace_pb2 as ns
 
 _EMPTY_MD5 = "d41d8cd98f00b204e9800998ecf8427e"
@@ -78,7 +77,7 @@ class ObjectTimes:
 
 def note_move(editor: Editor, inode: ns.Inode) -> bool:
     """Notes that `inode` has just got a path. Returns whether that has changed it."""
-    if has_level(editor.writer, levels.RECOVERY):
+    if editor.level >= MOVES_LEVEL:
         inode.moved_at_ms = editor.now_ms
         return True
     return False

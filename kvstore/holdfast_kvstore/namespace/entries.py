@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator
 
-from holdfast_metanode.state.namespace.rows import ENTRY, LONG_ENTRY, Rows, WritableRows
+from holdfast_kvstore.namespace.rows import ENTRY, LONG_ENTRY, Rows, WritableRows
 
 _PART_BYTES = 448
 _MARKER = b"\0"

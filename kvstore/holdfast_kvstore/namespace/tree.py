@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from holdfast_kvstore.errors import IsADirectory, NotFound
+from holdfast_kvstore.namespace.entries import find_entry
+from holdfast_kvstore.namespace.rows import INODE, Rows
 from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.reasons import Reason
-from holdfast_metanode.state.namespace.entries import find_entry
-from holdfast_metanode.state.namespace.rows import INODE, Rows
 from holdfast_proto import namespace_pb2 as ns
 
 ROOT = 1
@@ -61,12 +61,18 @@ def is_directory_path(path: bytes) -> bool:
 
 
 class Tree:
-    """Lookups within one transaction."""
+    """Lookups within one transaction.
 
-    def __init__(self, rows: Rows, volume: ns.VolumeRecord) -> None:
+    `top` is the path and number of the directory at which they start. All paths must lie in it.
+    """
+
+    def __init__(
+        self, rows: Rows, volume: ns.VolumeRecord, top: tuple[bytes, int] = (b"", ROOT)
+    ) -> None:
         self.rows = rows
         self.volume = volume
-        self.known_directories = {b"": ROOT}
+        self._top_path, self._top = top
+        self.known_directories = {self._top_path: self._top}
         """Inode numbers by path. Whoever removes or moves a directory must reset it."""
         self.unsaved: dict[int, ns.Inode] = {}
         """Changed directory inodes, which are written once at the end of a command."""
@@ -74,6 +80,10 @@ class Tree:
         """Rows read so far, as a measure of work."""
         self.followed: set[bytes] = set()
         """Where symbolic links have led the present read."""
+
+    def reset_directories(self) -> None:
+        """Forgets the paths of all directories."""
+        self.known_directories = {self._top_path: self._top}
 
     def inode(self, number: int) -> ns.Inode:
         """Returns an inode that an entry refers to."""
@@ -89,7 +99,7 @@ class Tree:
         """Returns the longest leading part of a directory's path that exists, and its number."""
         if (number := self.known_directories.get(path)) is not None:
             return path, number
-        done, number = 0, ROOT
+        done, number = len(self._top_path), self._top
         while done < len(path):
             end = path.index(b"/", done) + 1
             self.lookups += 1
@@ -107,8 +117,8 @@ class Tree:
 
     def exact(self, path: bytes) -> Node | None:
         """Returns what has exactly this path, or None."""
-        if not path:
-            return Node(path, ROOT, self.inode(ROOT))
+        if path == self._top_path:
+            return Node(path, self._top, self.inode(self._top))
         parent_path, name = split(path)
         parent = self.known_directories.get(parent_path) or self.directory(parent_path)
         self.lookups += 1

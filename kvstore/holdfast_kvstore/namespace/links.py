@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from holdfast_metanode.state.namespace.editor import Editor
-from holdfast_metanode.state.namespace.entries import find_entry
-from holdfast_metanode.state.namespace.tree import DIRECTORY, ROOT, Node, Tree
+from holdfast_kvstore.namespace.editor import Editor
+from holdfast_kvstore.namespace.entries import find_entry
+from holdfast_kvstore.namespace.tree import DIRECTORY, ROOT, Node, Tree
 from holdfast_proto import namespace_pb2 as ns
 
 Limit = ns.LinkLimit | None

@@ -1,0 +1,197 @@
+"""Changes the tree of one volume.
+
+No method that edits raises an error for bad input. An operation checks its arguments and charges
+its quota first, and only then edits, so that a refused operation changes nothing.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+
+from holdfast_kvstore.namespace.entries import delete_entry, put_entry
+from holdfast_kvstore.namespace.rows import WritableRows
+from holdfast_kvstore.namespace.tree import DIRECTORY, FILE, Node, Tree, inode_key, size_of, split
+from holdfast_proto import namespace_pb2 as ns
+
+MOVES_LEVEL = 9
+"""The feature level from which inodes have the times of their moves, and the limits of links."""
+_parse_inode = ns.Inode.FromString
+
+
+def new_inode(kind: ns.InodeKind.ValueType, now_ms: int) -> ns.Inode:
+    """Returns an empty inode with default attributes."""
+    return _parse_inode(_empty_inode(kind, now_ms))
+
+
+@lru_cache(maxsize=4)
+def _empty_inode(kind: ns.InodeKind.ValueType, now_ms: int) -> bytes:
+    """Parsing an inode costs less than setting its fields."""
+    inode = ns.Inode()
+    inode.kind, inode.links = kind, 1
+    inode.mode = 0o644 if kind == FILE else 0o755 if kind == DIRECTORY else 0o777
+    inode.mtime_ns = inode.ctime_ns = inode.atime_ns = now_ms * 1_000_000
+    return inode.SerializeToString()
+
+
+def bytes_freed(inode: ns.Inode) -> int:
+    """Returns by how much usage falls when one name of `inode` is removed."""
+    return size_of(inode) if inode.links == 1 else 0
+
+
+class Editor:
+    """Edits the rows of a tree. `save` must be called at the end.
+
+    It keeps no usage, versions or change log. The metadata node's editor adds those, by overriding
+    the first group of methods. `rows` are those of `tree`, and `level` is the cluster's.
+    """
+
+    def __init__(self, tree: Tree, rows: WritableRows, now_ms: int, level: int) -> None:
+        self.tree = tree
+        self.rows = rows
+        self.volume = tree.volume
+        self.now_ms = now_ms
+        self.level = level
+        self.confines_links = False
+        """Whether it stores the limits of symbolic links, which needs the whole tree."""
+        self.changed_at_ns = 0
+        """During a deferred change: the time at which its mount made it."""
+        self.granted_inode = 0
+        """During a deferred change: the number that its mount gave the new inode."""
+        self.chosen_etag = ""
+        """During a deferred change: the ETag that its mount gave the new content."""
+
+    @property
+    def keeps_trees(self) -> bool:
+        """Whether a deleted tree stays as versions, with its directories and links."""
+        return bool(self.volume.versioning) and self.level >= MOVES_LEVEL
+
+    def next_number(self) -> int:
+        """Returns a new number for an inode or a version. Clones continue the sequence."""
+        number = self.volume.inode_last = self.volume.inode_last + 1
+        return number
+
+    def save(self) -> None:
+        """Writes the directories that were held back."""
+        for number, inode in self.tree.unsaved.items():
+            if inode.extents:
+                self.rows.put_inode(inode_key(number), inode)
+            else:
+                self.rows.put(inode_key(number), inode.SerializeToString(deterministic=True))
+        self.tree.unsaved.clear()
+
+    # ------------------------------------------------------------------------ what a cluster adds
+
+    def check_quotas(self, nbytes: int, files: int) -> None:
+        """Raises QuotaExceeded unless the volume and its tenant have room for this much more."""
+
+    def count(self, nbytes: int, files: int) -> None:
+        """Adds to the usage of the volume and its tenant, whatever their quotas."""
+
+    def record(self, kind: str, node: Node, source: str = "") -> None:
+        """Appends to the change log. `node` is as the change left it, or as a delete found it."""
+
+    def next_etag(self) -> str:
+        """Returns the ETag of the content that the next change writes. It is never reused."""
+        return self.chosen_etag
+
+    def is_retained(self, replaced: Node | None) -> bool:
+        """Returns whether the current version of a key stays when it is replaced or deleted."""
+        return False
+
+    def begin_version(self, key: bytes, replaced: Node | None) -> int:
+        """Archives `replaced` if it is retained. Returns the number of the version that follows."""
+        return 0
+
+    def add_orphan(self, number: int) -> None:
+        """Has the entries of a deleted directory removed."""
+
+    # ------------------------------------------------------------------------ inodes
+
+    def create(self, path: bytes, inode: ns.Inode, replaced: Node | None = None) -> Node:
+        """Gives a new inode its first name. `replaced` is what has that name now."""
+        number, self.granted_inode = self.granted_inode or self.next_number(), 0
+        if self.changed_at_ns:
+            inode.ctime_ns = self.changed_at_ns
+        self.rows.put_inode(inode_key(number), inode, is_new=True)
+        self.attach(path, number, replaced)
+        return Node(path, number, inode)
+
+    def update(self, number: int, inode: ns.Inode) -> None:
+        """Stores a changed inode."""
+        if self.changed_at_ns:
+            inode.ctime_ns = self.changed_at_ns
+        self.tree.unsaved.pop(number, None)
+        self.rows.put_inode(inode_key(number), inode)
+
+    def unlink(self, number: int, inode: ns.Inode) -> None:
+        """Counts one name less for an inode, and removes it with the last one.
+
+        A directory that still has entries becomes an orphan, which is emptied later.
+        """
+        if inode.links > 1:
+            inode.links -= 1
+            inode.ctime_ns = self.now_ms * 1_000_000
+            self.update(number, inode)
+            return
+        self.tree.unsaved.pop(number, None)
+        self.rows.delete(inode_key(number))
+        if inode.kind == DIRECTORY and inode.size:
+            self.add_orphan(number)
+
+    # ------------------------------------------------------------------------ names
+
+    def attach(self, path: bytes, number: int, replaced: Node | None = None) -> None:
+        """Points `path` at an inode, and creates the missing parents as implicit directories."""
+        parent_path, name = split(path)
+        parent = self.tree.known_directories.get(parent_path)
+        parent = parent or self.make_directories(parent_path, implicit=True)
+        put_entry(self.rows, parent, name, number, replaced is None)
+        self._count_entries(parent, name, replaced is None)
+        if replaced is not None:
+            self.unlink(replaced.number, replaced.inode)
+            if replaced.inode.kind == DIRECTORY:
+                self.tree.reset_directories()
+
+    def detach(self, path: bytes, *, keep_parent: bool = False) -> None:
+        """Removes a name, and the implicit directories that this leaves empty.
+
+        With `keep_parent`, such a directory stops being implicit instead, as POSIX expects.
+        """
+        while True:
+            parent_path, name = split(path)
+            parent = self.tree.directory(parent_path)
+            assert parent is not None, "a name that exists has a parent"
+            delete_entry(self.rows, parent, name)
+            inode = self._count_entries(parent, name, -1)
+            if name.endswith(b"/"):
+                self.tree.reset_directories()
+                self.tree.known_directories[parent_path] = parent
+            if inode.size or not inode.implicit:
+                return
+            if keep_parent:
+                inode.implicit = False
+                self.count(0, 1)
+                self.record("mkdir", Node(parent_path, parent, inode))
+                return
+            self.unlink(parent, inode)
+            path = parent_path
+
+    def make_directories(self, path: bytes, *, implicit: bool) -> int:
+        """Creates the missing directories of `path`, and returns the number of the last one."""
+        found, number = self.tree.deepest_directory(path)
+        while len(found) < len(path):
+            found = path[: path.index(b"/", len(found)) + 1]
+            inode = new_inode(DIRECTORY, self.now_ms)
+            inode.implicit = implicit
+            number = self.tree.known_directories[found] = self.create(found, inode).number
+            self.tree.lookups += 4
+        return number
+
+    def _count_entries(self, directory: int, name: bytes, change: int) -> ns.Inode:
+        """Returns the directory's inode. `save` writes it."""
+        inode = self.tree.unsaved[directory] = self.tree.inode(directory)
+        inode.mtime_ns = inode.ctime_ns = self.changed_at_ns or self.now_ms * 1_000_000
+        inode.size += change
+        if name.endswith(b"/"):
+            inode.subdirectories += change
+        return inode

@@ -1,0 +1,136 @@
+"""The handlers that change a file in place. Each raises before it changes anything."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from holdfast_kvstore.errors import InvalidArgument
+from holdfast_kvstore.namespace import operations as ops
+from holdfast_kvstore.namespace import rules
+from holdfast_kvstore.namespace.editor import MOVES_LEVEL, Editor
+from holdfast_kvstore.namespace.tree import Node
+from holdfast_kvstore.objects.limits import RANGES_MAX
+from holdfast_proto import namespace_pb2 as ns
+
+_S3_XATTR = "s3.content-type"
+"""Every object that the S3 gateway stores has it."""
+_CONTENT_METADATA = ("mtime", "md5chksum", "s3cmd-attrs", "md5", "sha1", "sha256", "checksum")
+"""The names under which sync tools and most programs keep the time or a hash of the content."""
+_CONTENT_XATTRS = ("s3.content", "s3.content-encoding")
+"""Where the S3 gateway keeps the checksums and the encoding of a file's bytes."""
+
+
+class Content(Protocol):
+    """A draft of one file's bytes: its layout in the cluster, or the bytes in a mount."""
+
+    def cut(self, size: int) -> None:
+        """Drops what lies beyond an offset."""
+
+    def write_inline(self, offset: int, data: bytes) -> None:
+        """Writes bytes that the operation carries itself."""
+
+    def open_data(self, operation: ops.Update) -> int:
+        """Returns the length of the data that the operation's ranges refer to."""
+
+    def write(self, start: int, end: int, data_offset: int) -> None:
+        """Fills a range from that data."""
+
+    def punch(self, start: int, end: int) -> None:
+        """Makes a range a hole."""
+
+    def finish(self, size: int) -> int:
+        """Puts the layout into the inode, and returns how many of the file's bytes are stored."""
+
+
+def set_attributes(editor: Editor, operation: ops.SetAttributes, node: Node) -> None:
+    """The ETag stays, because it identifies the content."""
+    inode = node.inode
+    rules.set_attributes(inode, operation.attributes)
+    inode.ctime_ns = editor.now_ms * 1_000_000
+    editor.update(node.number, inode)
+    editor.tree.lookups += len(inode.extents) >> 12
+    if not inode.archived_at_ms:
+        editor.record("attributes", node)
+
+
+def update(editor: Editor, operation: ops.Update, node: Node, content: Content) -> None:
+    """Cuts the file, writes ranges in order, and sets its size and attributes, all at once."""
+    if len(operation.ranges) > RANGES_MAX:
+        raise InvalidArgument(f"an update can write at most {RANGES_MAX} ranges")
+    size = node.inode.size
+    if operation.kept_bytes is not None:
+        content.cut(size := min(size, operation.kept_bytes))
+    is_rewritten = size == 0
+    if operation.data.inline:
+        rules.check_inline(operation.data, operation.inline_offset)
+        content.write_inline(operation.inline_offset, operation.data.inline)
+        size = max(size, operation.inline_offset + len(operation.data.inline))
+    size = _write_ranges(operation, content, size)
+    rules.check_file_size(size := max(size, operation.size_min))
+    if operation.new_size is not None:
+        rules.check_file_size(size := operation.new_size)
+        content.cut(size)
+    store_content(editor, node, content, size, operation.attributes, is_rewritten=is_rewritten)
+
+
+def _write_ranges(operation: ops.Update, content: Content, size: int) -> int:
+    """Returns the new size. A hole does not extend the file."""
+    data_bytes = content.open_data(operation)
+    for written in operation.ranges:
+        start = size if written.at_end else written.offset
+        rules.check_file_size(end := start + written.length)
+        if written.is_hole:
+            content.punch(start, end)
+        elif written.length:
+            if written.data_offset + written.length > data_bytes:
+                raise InvalidArgument("a range of the update lies beyond its data")
+            content.write(start, end, written.data_offset)
+            size = max(size, end)
+    return size
+
+
+def store_content(
+    editor: Editor,
+    node: Node,
+    content: Content,
+    size: int,
+    attributes: ns.AttributeUpdate | None = None,
+    *,
+    is_rewritten: bool = False,
+) -> None:
+    """Stores a file that was changed in place.
+
+    With versioning, the old content stays if it was put as a whole, or if none of it is left.
+    """
+    inode, stored_bytes = node.inode, content.finish(size)
+    inode.mtime_ns = inode.ctime_ns = editor.now_ms * 1_000_000
+    if (inode.metadata or inode.xattrs) and editor.level >= MOVES_LEVEL:
+        _drop_description(inode, is_rewritten and inode.size > 0)
+    if attributes is not None:
+        rules.set_attributes(inode, attributes)
+    old = None
+    if editor.volume.versioning and (not inode.edited or (is_rewritten and inode.size)):
+        old = node._replace(inode=editor.tree.inode(node.number))
+    retained = editor.is_retained(old)
+    editor.check_quotas(size - (0 if retained else inode.size), retained)
+    editor.count(size - inode.size, 0)
+    inode.version = editor.begin_version(node.path, old)
+    inode.size, inode.edited = size, True
+    inode.hole_bytes = max(0, size - stored_bytes)
+    inode.etag, inode.stored_at_ms = editor.next_etag(), editor.now_ms
+    editor.update(node.number, inode)
+    editor.record("write", node)
+
+
+def _drop_description(inode: ns.Inode, is_replaced: bool) -> None:
+    """Removes what described the old content.
+
+    In S3, metadata belongs to one content, and clients keep checksums in it under any name. The
+    labels that other programs have given a file stay, unless none of its content does.
+    """
+    if is_replaced or _S3_XATTR in inode.xattrs:
+        inode.metadata.clear()
+    for name in [it for it in inode.metadata if it.lower() in _CONTENT_METADATA]:
+        del inode.metadata[name]
+    for name in _CONTENT_XATTRS:
+        inode.xattrs.pop(name, None)

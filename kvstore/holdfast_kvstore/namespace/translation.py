@@ -1,0 +1,128 @@
+"""Translates `WriteOperation`, the form on the wire and in the log, into typed operations.
+
+Members of earlier releases apply the same log. So each kind gets every field that takes effect on
+it there, whether or not namespace.proto lists the field for that kind.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+from holdfast_kvstore.namespace import operations as ops
+from holdfast_kvstore.namespace.operations import Context, Data, Part, Source, Target
+from holdfast_proto import namespace_pb2 as ns
+
+_Message = ns.WriteOperation
+_Operation = TypeVar("_Operation", bound=ops.Operation)
+Read = Callable[[_Message, Target, Context], _Operation]
+"""Makes one kind of operation from the message, its target and its context."""
+
+
+def translate(message: _Message, read: Read[ops.Operation]) -> ops.Operation:
+    """Returns the typed operation, which `read` completes with the fields of its kind."""
+    target = Target(
+        message.volume,
+        message.path,
+        message.as_object,
+        message.version if message.HasField("version") else None,
+        message.inode,
+        message.parent,
+        message.by_number,
+        message.if_absent,
+        message.if_match,
+    )
+    context = Context(
+        message.session, message.origin, message.hops, message.source_volume, message.lease
+    )
+    return read(message, target, context)
+
+
+def copy_paths_back(operation: ops.Operation, message: _Message) -> None:
+    """Gives `message` the paths as the permission check has completed them."""
+    message.path = operation.target.path
+    if isinstance(operation, ops.FromSource):
+        message.source = operation.source.path
+
+
+def data_of(message: _Message) -> Data:
+    """Returns the new bytes."""
+    return Data(message.inline, message.pieces)
+
+
+def part_of(message: _Message) -> Part:
+    """Returns the new part of an upload."""
+    return Part(message.part, message.attributes, message.etag)
+
+
+def moved_source(message: _Message) -> Source:
+    """Returns the source of a link or a rename."""
+    return Source(message.volume, message.source, None, message.inode, message.source_parent, "")
+
+
+def copied_source(message: _Message, target: Target) -> Source:
+    """Returns the source of a copy, which may be in another volume."""
+    volume = message.source_volume or message.volume
+    return Source(volume, message.source, target.version, 0, 0, message.source_etag)
+
+
+# ---------------------------------------------------------------------------- the POSIX kinds
+
+
+def read_create(message: _Message, target: Target, context: Context) -> ops.Create:
+    """Is the `Read` of CREATE."""
+    attributes, etag = message.attributes, message.etag
+    return ops.Create(target, context, attributes, etag, message.special, message.device)
+
+
+def read_mkdir(message: _Message, target: Target, context: Context) -> ops.Mkdir:
+    """Is the `Read` of MKDIR."""
+    return ops.Mkdir(target, context, message.attributes)
+
+
+def read_symlink(message: _Message, target: Target, context: Context) -> ops.Symlink:
+    """Is the `Read` of SYMLINK."""
+    return ops.Symlink(target, context, message.source, message.attributes, message.etag)
+
+
+def read_link(message: _Message, target: Target, context: Context) -> ops.Link:
+    """Is the `Read` of LINK."""
+    return ops.Link(target, context, moved_source(message))
+
+
+def read_rename(message: _Message, target: Target, context: Context) -> ops.Rename:
+    """Is the `Read` of RENAME."""
+    return ops.Rename(target, context, moved_source(message))
+
+
+def read_delete(message: _Message, target: Target, context: Context) -> ops.Delete:
+    """Is the `Read` of DELETE."""
+    return ops.Delete(
+        target,
+        context,
+        message.recursive,
+        message.if_size if message.HasField("if_size") else None,
+        message.if_mtime_s if message.HasField("if_mtime_s") else None,
+        message.if_ctime_ns,
+        message.if_noncurrent,
+    )
+
+
+def read_set_attributes(message: _Message, target: Target, context: Context) -> ops.SetAttributes:
+    """Is the `Read` of SET_ATTRIBUTES."""
+    return ops.SetAttributes(target, context, message.attributes)
+
+
+def read_update(message: _Message, target: Target, context: Context) -> ops.Update:
+    """Is the `Read` of UPDATE."""
+    return ops.Update(
+        target,
+        context,
+        data_of(message),
+        message.offset,
+        message.ranges,
+        message.kept_bytes if message.HasField("kept_bytes") else None,
+        message.new_size if message.HasField("new_size") else None,
+        message.size_min,
+        message.attributes,
+    )
