@@ -76,7 +76,7 @@ _EXPORTS = {
     "._volumes.posix.cached": "CachedPosix",
     "._volumes.posix.locks": "FileLock LockSession",
     "._volumes.posix.posix": "Posix",
-    "._volumes.posix.values": "FileRef FileStat FileWrite NameRef StagedData",
+    "._volumes.posix.values": "EntryRef FileRef FileStat FileWrite NameRef StagedData",
     "._volumes.prefetch": "PrefetchReport",
     "._volumes.reencoding": "Reencoding",
     "._volumes.roles": "Role Roles TokenExchange",
@@ -175,7 +175,14 @@ if TYPE_CHECKING:
     from holdfast._volumes.posix.cached import CachedPosix
     from holdfast._volumes.posix.locks import FileLock, LockSession
     from holdfast._volumes.posix.posix import Posix
-    from holdfast._volumes.posix.values import FileRef, FileStat, FileWrite, NameRef, StagedData
+    from holdfast._volumes.posix.values import (
+        EntryRef,
+        FileRef,
+        FileStat,
+        FileWrite,
+        NameRef,
+        StagedData,
+    )
     from holdfast._volumes.prefetch import PrefetchReport
     from holdfast._volumes.reencoding import Reencoding
     from holdfast._volumes.roles import Role, Roles, TokenExchange
@@ -331,6 +338,7 @@ __all__ = [
 # These exist for the gateways. They stay importable, and the API reference leaves them out.
 __all__ += [
     "CopySource",
+    "EntryRef",
     "FileLock",
     "FileRef",
     "FileStat",

@@ -15,6 +15,9 @@ from holdfast_proto import namespace_pb2 as ns
 
 MOVES_LEVEL = 9
 """The feature level from which inodes have the times of their moves, and the limits of links."""
+INODES_LEVEL = 10
+"""The feature level from which an operation can find an inode that has moved, and has its mount's
+times."""
 _parse_inode = ns.Inode.FromString
 
 
@@ -55,6 +58,8 @@ class Editor:
         """Whether it stores the limits of symbolic links, which needs the whole tree."""
         self.changed_at_ns = 0
         """During a deferred change: the time at which its mount made it."""
+        self.named_at_ns = 0
+        """During a deferred change: the time for the directory, if that is an earlier one."""
         self.granted_inode = 0
         """During a deferred change: the number that its mount gave the new inode."""
         self.chosen_etag = ""
@@ -176,6 +181,21 @@ class Editor:
             self.unlink(parent, inode)
             path = parent_path
 
+    def note_location(self, node: Node) -> None:
+        """Notes where an inode has just been put, so that it can be found by its number.
+
+        Each directory above it gets its location too. The caller stores `node.inode`.
+        """
+        path, inode = node.path, node.inode
+        while True:
+            path, inode.location.name = split(path)
+            parent = self.tree.directory(path)
+            assert parent is not None, "a name that exists has a parent"
+            inode.location.parent = parent
+            if not path or (inode := self.tree.inode(parent)).HasField("location"):
+                return
+            self.tree.unsaved[parent] = inode
+
     def make_directories(self, path: bytes, *, implicit: bool) -> int:
         """Creates the missing directories of `path`, and returns the number of the last one."""
         found, number = self.tree.deepest_directory(path)
@@ -190,7 +210,8 @@ class Editor:
     def _count_entries(self, directory: int, name: bytes, change: int) -> ns.Inode:
         """Returns the directory's inode. `save` writes it."""
         inode = self.tree.unsaved[directory] = self.tree.inode(directory)
-        inode.mtime_ns = inode.ctime_ns = self.changed_at_ns or self.now_ms * 1_000_000
+        time_ns = self.named_at_ns or self.changed_at_ns or self.now_ms * 1_000_000
+        inode.mtime_ns = inode.ctime_ns = time_ns
         inode.size += change
         if name.endswith(b"/"):
             inode.subdirectories += change

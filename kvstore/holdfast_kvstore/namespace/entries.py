@@ -12,13 +12,14 @@ from collections.abc import Iterator
 
 from holdfast_kvstore.namespace.rows import ENTRY, LONG_ENTRY, Rows, WritableRows
 
-_PART_BYTES = 448
+PART_BYTES = 448
+"""The longest name that is one row."""
 _MARKER = b"\0"
 
 
 def find_entry(rows: Rows, directory: int, name: bytes) -> int | None:
     """Returns the inode number of a name, or None."""
-    if len(name) <= _PART_BYTES:
+    if len(name) <= PART_BYTES:
         value = rows.get(ENTRY + directory.to_bytes(8) + name)
     else:
         value = rows.get(_keys(directory, name)[-1])
@@ -27,7 +28,7 @@ def find_entry(rows: Rows, directory: int, name: bytes) -> int | None:
 
 def put_entry(rows: WritableRows, directory: int, name: bytes, number: int, is_new: bool) -> None:
     """Points a name at an inode. `is_new` says that the name did not exist."""
-    if len(name) <= _PART_BYTES:
+    if len(name) <= PART_BYTES:
         rows.put(ENTRY + directory.to_bytes(8) + name, number.to_bytes(8))
         return
     keys = _keys(directory, name)
@@ -51,12 +52,12 @@ def scan_entries(rows: Rows, directory: int, start: bytes) -> Iterator[tuple[byt
 
 
 def _scan(rows: Rows, prefix: bytes, start: bytes) -> Iterator[tuple[bytes, int]]:
-    head, rest = start[:_PART_BYTES], start[_PART_BYTES:]
+    head, rest = start[:PART_BYTES], start[PART_BYTES:]
     for name, value in rows.scan(prefix, head + _MARKER if rest else head):
-        if len(name) <= _PART_BYTES:
+        if len(name) <= PART_BYTES:
             yield name, int.from_bytes(value, "big")
             continue
-        part = name[:_PART_BYTES]
+        part = name[:PART_BYTES]
         if not value:
             yield max(name, start), 0
             continue
@@ -69,8 +70,8 @@ def _keys(directory: int, name: bytes) -> list[bytes]:
     """Returns the keys of a name's markers, and then that of its entry."""
     prefix = ENTRY + directory.to_bytes(8, "big")
     keys = []
-    while len(name) > _PART_BYTES:
-        part, name = name[:_PART_BYTES], name[_PART_BYTES:]
+    while len(name) > PART_BYTES:
+        part, name = name[:PART_BYTES], name[PART_BYTES:]
         keys.append(prefix + part + _MARKER)
         prefix = _continuation(prefix, part)
     keys.append(prefix + name)

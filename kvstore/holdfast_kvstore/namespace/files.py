@@ -7,7 +7,7 @@ from typing import Protocol
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.namespace import operations as ops
 from holdfast_kvstore.namespace import rules
-from holdfast_kvstore.namespace.editor import MOVES_LEVEL, Editor
+from holdfast_kvstore.namespace.editor import INODES_LEVEL, MOVES_LEVEL, Editor
 from holdfast_kvstore.namespace.tree import Node
 from holdfast_kvstore.objects.limits import RANGES_MAX
 from holdfast_proto import namespace_pb2 as ns
@@ -46,7 +46,7 @@ def set_attributes(editor: Editor, operation: ops.SetAttributes, node: Node) -> 
     """The ETag stays, because it identifies the content."""
     inode = node.inode
     rules.set_attributes(inode, operation.attributes)
-    inode.ctime_ns = editor.now_ms * 1_000_000
+    inode.ctime_ns = _ctime_ns(editor, operation.ctime_ns)
     editor.update(node.number, inode)
     editor.tree.lookups += len(inode.extents) >> 12
     if not inode.archived_at_ms:
@@ -70,7 +70,7 @@ def update(editor: Editor, operation: ops.Update, node: Node, content: Content) 
     if operation.new_size is not None:
         rules.check_file_size(size := operation.new_size)
         content.cut(size)
-    store_content(editor, node, content, size, operation.attributes, is_rewritten=is_rewritten)
+    store_content(editor, node, content, size, operation, is_rewritten=is_rewritten)
 
 
 def _write_ranges(operation: ops.Update, content: Content, size: int) -> int:
@@ -94,7 +94,7 @@ def store_content(
     node: Node,
     content: Content,
     size: int,
-    attributes: ns.AttributeUpdate | None = None,
+    update: ops.Update | None = None,
     *,
     is_rewritten: bool = False,
 ) -> None:
@@ -106,8 +106,9 @@ def store_content(
     inode.mtime_ns = inode.ctime_ns = editor.now_ms * 1_000_000
     if (inode.metadata or inode.xattrs) and editor.level >= MOVES_LEVEL:
         _drop_description(inode, is_rewritten and inode.size > 0)
-    if attributes is not None:
-        rules.set_attributes(inode, attributes)
+    if update is not None:
+        rules.set_attributes(inode, update.attributes)
+        inode.ctime_ns = _ctime_ns(editor, update.ctime_ns)
     old = None
     if editor.volume.versioning and (not inode.edited or (is_rewritten and inode.size)):
         old = node._replace(inode=editor.tree.inode(node.number))
@@ -120,6 +121,11 @@ def store_content(
     inode.etag, inode.stored_at_ms = editor.next_etag(), editor.now_ms
     editor.update(node.number, inode)
     editor.record("write", node)
+
+
+def _ctime_ns(editor: Editor, given_ns: int) -> int:
+    """A program may have seen the time that its mount gave a change, before that was committed."""
+    return given_ns if given_ns and editor.level >= INODES_LEVEL else editor.now_ms * 1_000_000
 
 
 def _drop_description(inode: ns.Inode, is_replaced: bool) -> None:

@@ -18,7 +18,7 @@ from holdfast_kvstore.errors import (
 )
 from holdfast_kvstore.namespace import links, objects, rules
 from holdfast_kvstore.namespace import operations as ops
-from holdfast_kvstore.namespace.editor import Editor, bytes_freed, new_inode
+from holdfast_kvstore.namespace.editor import INODES_LEVEL, Editor, bytes_freed, new_inode
 from holdfast_kvstore.namespace.tree import (
     DIRECTORY,
     FILE,
@@ -112,6 +112,9 @@ def link(editor: Editor, operation: ops.Link, reach: links.Limit = None) -> Node
     editor.attach(path, source.number)
     editor.tree.lookups += len(inode.extents) >> 12
     node = Node(path, source.number, inode)
+    if editor.level >= INODES_LEVEL:
+        editor.note_location(node)
+        editor.update(node.number, inode)
     if inode.kind == SYMLINK and editor.confines_links:
         links.confine(editor, node, links.limit_of(editor.tree, source), reach)
     editor.record("put", node)
@@ -155,6 +158,8 @@ def rename(editor: Editor, operation: ops.Rename, reach: links.Limit = None) -> 
     editor.detach(source.path, keep_parent=is_posix)
     node = Node(path, source.number, editor.tree.inode(source.number))
     links.confine(editor, node, *limits)
+    if editor.level >= INODES_LEVEL:
+        editor.note_location(node)
     if is_posix:
         node.inode.ctime_ns = editor.now_ms * 1_000_000
     if objects.note_move(editor, node.inode) or is_posix:

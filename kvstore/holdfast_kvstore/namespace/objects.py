@@ -29,6 +29,7 @@ def as_file(inode: ns.Inode) -> ns.Inode:
     file = ns.Inode()
     file.CopyFrom(inode)
     file.kind, file.links = FILE, 1
+    file.ClearField("location")
     if inode.kind == SYMLINK:
         file.inline, file.target = inode.target.encode(), ""
     elif inode.kind == DIRECTORY:

@@ -109,6 +109,7 @@ class AcquireLease(Operation):
 
     is_delegation: bool
     is_upgrade: bool
+    own_session: bytes
 
 
 @dataclass(slots=True)
@@ -234,6 +235,8 @@ class Update(Operation):
     new_size: int | None
     size_min: int
     attributes: ns.AttributeUpdate
+    ctime_ns: int
+    """When a mount accepted the change, or 0."""
 
 
 @dataclass(slots=True)
@@ -250,6 +253,8 @@ class SetAttributes(Operation):
     """Changes attributes, and not the content."""
 
     attributes: ns.AttributeUpdate
+    ctime_ns: int
+    """When a mount accepted the change, or 0."""
 
 
 # ---------------------------------------------------------------------------- multipart uploads

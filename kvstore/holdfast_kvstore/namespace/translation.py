@@ -110,7 +110,7 @@ def read_delete(message: _Message, target: Target, context: Context) -> ops.Dele
 
 def read_set_attributes(message: _Message, target: Target, context: Context) -> ops.SetAttributes:
     """Is the `Read` of SET_ATTRIBUTES."""
-    return ops.SetAttributes(target, context, message.attributes)
+    return ops.SetAttributes(target, context, message.attributes, message.ctime_ns)
 
 
 def read_update(message: _Message, target: Target, context: Context) -> ops.Update:
@@ -125,4 +125,5 @@ def read_update(message: _Message, target: Target, context: Context) -> ops.Upda
         message.new_size if message.HasField("new_size") else None,
         message.size_min,
         message.attributes,
+        message.ctime_ns,
     )

@@ -35,6 +35,7 @@ class Node(NamedTuple):
         entry.number = self.number
         inode = entry.inode
         inode.CopyFrom(self.inode)
+        inode.ClearField("location")  # It may be that of a hard link which the key cannot see.
         if not with_content:
             inode.inline = inode.extents = b""
 

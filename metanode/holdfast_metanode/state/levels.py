@@ -26,7 +26,8 @@ compacted topics; the fitted size classes; roles."""
 DISK_FAULTS = 10
 """The history of terms, and recovery mode after a rollback; maintenance; approved orphans; copies
 of slices that backups do not hold, and pools that a restore adopts; pipelined record batches;
-committed offsets that are negative, that expire, and that only their tenant's account limits."""
+committed offsets that are negative, that expire, and that only their tenant's account limits; file
+operations that are addressed by inode."""
 
 LEVEL_MAX = DISK_FAULTS
 """Highest level that this build supports; commands carry the level that they need."""

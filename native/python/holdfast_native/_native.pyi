@@ -1445,5 +1445,10 @@ class FuseSession:
         """Detaches the mount. `run` returns once its last open file is closed."""
     def invalidate_entry(self, parent: int, name: bytes) -> None:
         """Makes the kernel look a name up again. It waits for the directory's running requests."""
+    def drop_entry(self, parent: int, name: bytes) -> None:
+        """As `invalidate_entry`, and frees the name. That detaches what is mounted on it."""
+    def prune(self, inodes: Sequence[int]) -> None:
+        """Makes the kernel forget those of up to 65,535 inodes that are not in use. Before Linux
+        6.18, it fails with EINVAL."""
     def invalidate_inode(self, inode: int, data: bool) -> None:
         """Drops cached attributes, and with `data` the pages, which waits for their requests."""

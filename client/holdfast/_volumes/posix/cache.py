@@ -3,262 +3,154 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 
-from holdfast._volumes.posix.values import FileRef, FileStat, NameRef, stat_of
-from holdfast.errors import NotFound
-from holdfast_kvstore.objects.names import shortened
-from holdfast_kvstore.reasons import Reason
+from holdfast._volumes.posix.cached_rows import CachedRows, Directory, MissError, UncachedError
+from holdfast._volumes.posix.values import (
+    AnyFile,
+    AnyName,
+    EntryRef,
+    FileRef,
+    FileStat,
+    NameRef,
+    stat_at,
+)
+from holdfast_kvstore.namespace.entries import scan_entries
+from holdfast_kvstore.namespace.tree import DIRECTORY, SYMLINK, Node, Tree, split
 from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_proto import namespace_pb2 as ns
 
-_Kind = ns.WriteOperation
-_CONTENT_BYTES_MAX = 96 << 20
-_ENTRIES_MAX = 300_000
-
-
-@dataclass(slots=True, eq=False)
-class Inode:
-    """A cached file or directory. The path in `stat` is only one that it once had."""
-
-    stat: FileStat
-    is_trusted: bool = True
-    """False if `stat` may be outdated or incomplete, so that the cluster must be asked."""
-    changed_at: int = 0
-    """The tick of this mount's last change."""
-    step: int = 0
-    """Of its last deferred change."""
-    count: int = 0
-    """The entries of a directory, whether or not they are cached."""
-    names: dict[str, int] = field(default_factory=dict)
-    """Its known entries, with 0 for an absent one. A subdirectory's name ends with "/"."""
-    is_complete: bool = False
-    """Whether all other names are absent."""
-    misses: int = 0
-
-
-class MissError(Exception):
-    """The cache does not know a name. Without a `directory`, it does not know the root."""
-
-    def __init__(self, directory: Inode | None, path: str, name: str) -> None:
-        super().__init__(path + name)
-        self.directory, self.path, self.name = directory, path, name
+LISTED_MAX = 20_000
+"""A larger directory is never cached whole."""
+_CONTENT_ENTRY_BYTES = 1024
+_CHANGE_BYTES = 200
 
 
 class Cache:
     """Not thread-safe. What it has is never replaced by a read, because that may lack a change
-    which is still in the journal."""
+    which is still in the journal. Its rows take about `bytes_max`, and so do its contents."""
 
-    def __init__(self, prefix: str) -> None:
-        self.prefix = prefix
-        self.inodes: dict[int, Inode] = {}
-        self.contents: LruCache[int, ns.NamedInode] = LruCache(_CONTENT_BYTES_MAX)
+    def __init__(
+        self, volume: ns.VolumeRecord, prefix: str, bytes_max: int, made_at: int = 0
+    ) -> None:
+        self.made_at = made_at
+        """A tick of the lease's holder."""
+        self.volume, self.prefix, self.bytes_max = volume, prefix, bytes_max
+        self.rows = CachedRows()
+        self.contents: LruCache[int, ns.NamedInode] = LruCache(bytes_max)
         """By inode: a layout, or all bytes inline. It is valid while it has the inode's ETag."""
-        self._root: Inode | None = None
-        self._directories: dict[str, Inode] = {}
-        self._added = 0
+        self.changed_at: dict[int, int] = {}
+        """By inode: the tick of this mount's last change."""
+        self.steps: dict[int, int] = {}
+        """By inode: the step of its last deferred change."""
+        self.plain_links: set[int] = set()
+        """The symbolic links that are known to have no limit, which depends on the path."""
+        self._tree: Tree | None = None
 
     @property
     def is_full(self) -> bool:
         """Whether it should be replaced by an empty one."""
-        return self._added > _ENTRIES_MAX
+        return self.rows.nbytes + _CHANGE_BYTES * len(self.changed_at) > self.bytes_max
+
+    def emptied(self, tick: int) -> Cache:
+        """Returns an empty cache of the same subtree."""
+        return Cache(self.volume, self.prefix, self.bytes_max, tick)
 
     # ------------------------------------------------------------------------ finding
 
-    def directory(self, path: str) -> Inode | None:
-        """Returns the directory of the prefix, or of a path with a final "/". Raises MissError."""
-        if (found := self._directories.get(path)) is not None:
-            return found
-        if self._root is None:
-            raise MissError(None, self.prefix, "")
-        found, start = self._root, len(self.prefix)
-        while found is not None and (end := path.find("/", start) + 1):
-            found, start = self.child(found, path[:start], path[start:end]), end
-        if found is not None:
-            self._directories[path] = found
-        return found
+    @property
+    def tree(self) -> Tree:
+        """Its lookups raise MissError and UncachedError, and so may this."""
+        if self._tree is None:
+            raise MissError(None)
+        return self._tree
 
-    def child(self, directory: Inode, path: str, name: str) -> Inode | None:
-        """Returns an entry of the directory at `path`. Raises MissError."""
-        number = directory.names.get(name)
-        if number is None and not directory.is_complete:
-            raise MissError(directory, path, name)
-        return self.inodes[number] if number else None
+    def find(self, file: AnyFile | AnyName) -> Node:
+        """Returns an inode as the cluster would."""
+        path, tree = file.path.encode(), self.tree
+        if isinstance(file, FileRef) or (isinstance(file, EntryRef) and file.inode):
+            return tree.find_guarded(path, file.inode)
+        if file.path == self.prefix:
+            raise UncachedError
+        tree.check_parent(path, file.parent)
+        return tree.find(path)
+
+    def is_trusted(self, node: Node) -> bool:
+        """Returns whether the row is all that a stat would return."""
+        is_plain = node.inode.kind != SYMLINK or node.number in self.plain_links
+        return is_plain and node.number not in self.rows.outdated
 
     def lacks(self, number: int, name: str) -> bool:
         """Returns whether a directory is known to have neither a file nor a directory `name`."""
-        if (directory := self.inodes.get(number)) is None:
+        if (directory := self.rows.directories.get(number)) is None:
             return False
-        unknown = 0 if directory.is_complete else None
-        return directory.names.get(name, unknown) == directory.names.get(name + "/", unknown) == 0
+        unknown, names, raw = 0 if directory.is_complete else None, directory.names, name.encode()
+        return names.get(raw, unknown) == names.get(raw + b"/", unknown) == 0
 
-    def parent(self, name: NameRef) -> tuple[Inode, str, str]:
-        """Returns a name's directory, its path and the last component. Raises NotFound, "stale"."""
-        path, text = split(name.path)
-        directory = self.directory(path)
-        if directory is None or name.parent not in (0, directory.stat.inode):
-            raise _stale(name.path)
-        return directory, path, text
+    def listing(self, directory: AnyFile, cursor: bytes) -> list[FileStat]:
+        """Returns the entries of a directory that sort behind a path."""
+        path, number, inode = self.find(directory)
+        is_large = inode.size > LISTED_MAX
+        if inode.kind != DIRECTORY or path != directory.path.encode() or is_large:
+            raise UncachedError
+        return [
+            stat_at((path + name).decode(), child, self.tree.inode(child))
+            for name, child in scan_entries(self.rows, number, b"")
+            if path + name > cursor
+        ]
 
-    def find(self, file: FileRef | NameRef) -> tuple[Inode, str]:
-        """Returns an inode and its path, as the cluster would. Raises NotFound, MissError."""
-        wanted = file.inode if isinstance(file, FileRef) else 0
-        if isinstance(file, NameRef):
-            directory, path, text = self.parent(file)
-        elif file.path == self.prefix:
-            root = self.directory(self.prefix)
-            if root is None or wanted not in (0, root.stat.inode):
-                raise _stale(file.path)
-            return root, file.path
-        else:
-            path, text = split(file.path)
-            directory = self.directory(path) or _NOWHERE
-        for name in (text,) if text.endswith("/") else (text, text + "/"):
-            found = self.child(directory, path, name)
-            if found is not None and wanted in (0, found.stat.inode):
-                return found, path + name
-        raise _stale(file.path) if wanted else NotFound(f"{shortened(file.path)} does not exist")
-
-    def listing(self, directory: Inode, path: str) -> list[FileStat]:
-        """Returns the entries of a complete directory, in the cluster's order."""
-        names = sorted(directory.names.items())
-        return [at(self.inodes[number].stat, path + name) for name, number in names]
+    def place_of(self, directory: Directory, name: bytes) -> FileRef | NameRef:
+        """Returns what to ask the cluster for after a miss. An empty name means the directory."""
+        path = self.prefix + (directory.path() + name).decode()
+        return NameRef(path, directory.number) if name else FileRef(path, directory.number)
 
     # ------------------------------------------------------------------------ filling
 
-    def is_trustworthy(self, entry: FileStat) -> bool:
-        """A hard link may be changed through a name outside the subtree, and the limit of a
-        symbolic link depends on its path."""
-        return not entry.link_limits and (entry.links == 1 or entry.is_dir or not self.prefix)
-
-    def add_root(self, entry: ns.NamedInode) -> None:
+    def add_top(self, entry: ns.NamedInode) -> None:
         """Notes the directory of the prefix."""
-        self._root = self._root or self._add(entry, is_listed=False)
+        if self._tree is None:
+            self.rows.add_inode(entry.number, entry.inode)
+            self._tree = Tree(self.rows, self.volume, (self.prefix.encode(), entry.number))
 
-    def add_name(self, directory: Inode, name: str, entry: ns.NamedInode | None) -> None:
+    def add_name(self, directory: Directory, name: bytes, entry: ns.NamedInode | None) -> None:
         """Notes what a stat of `name` has found: a file, or else a directory, or else nothing."""
+        found = split(entry.path.encode())[1] if entry is not None else None
+        for each in (name,) if name.endswith(b"/") else (name, name + b"/"):
+            if each not in directory.names and not directory.is_complete:
+                number = self._add(entry, is_listed=False) if entry and each == found else 0
+                self.rows.set_name(directory, each, number)
+            if each == found:
+                return
+
+    def add_listing(self, directory: Directory, entries: Iterable[ns.NamedInode]) -> None:
+        """Notes all entries of a directory."""
         if directory.is_complete:
             return
-        found = split(entry.path)[1] if entry is not None else None
-        for each in (name,) if name.endswith("/") else (name, name + "/"):
-            if each == found and entry is not None:
-                self._add_names(directory, [entry], is_listed=False)
-                return
-            directory.names.setdefault(each, 0)
-            self._added += 1
-
-    def add_listing(self, directory: Inode, entries: Iterable[ns.NamedInode]) -> None:
-        """Notes all entries of a directory."""
-        if not directory.is_complete:
-            self._add_names(directory, entries, is_listed=True)
-            directory.names = {name: number for name, number in directory.names.items() if number}
-            directory.is_complete = True
-
-    def _add_names(
-        self, directory: Inode, entries: Iterable[ns.NamedInode], *, is_listed: bool
-    ) -> None:
         for entry in entries:
-            if (name := split(entry.path)[1]) not in directory.names:
-                directory.names[name] = self._add(entry, is_listed=is_listed).stat.inode
+            if (name := split(entry.path.encode())[1]) not in directory.names:
+                self.rows.set_name(directory, name, self._add(entry, is_listed=True))
+        directory.is_complete = True
+        for name in [name for name, number in directory.names.items() if not number]:
+            self.rows.set_name(directory, name, 0)
 
-    def _add(self, entry: ns.NamedInode, *, is_listed: bool) -> Inode:
-        if (inode := self.inodes.get(entry.number)) is None:
-            inode = self._new(stat_of(entry), entry.inode.size)
-            # A listing leaves the limit of a symbolic link out.
-            inode.is_trusted &= not (is_listed and inode.stat.target)
-        return inode
+    def _add(self, entry: ns.NamedInode, *, is_listed: bool) -> int:
+        if entry.number not in self.rows.inodes:
+            self.set_inode(entry, has_limit=not is_listed)
+        return entry.number
 
-    def _new(self, entry: FileStat, count: int) -> Inode:
-        inode = self.inodes[entry.inode] = Inode(entry, self.is_trustworthy(entry))
-        if entry.is_dir:
-            inode.count, inode.is_complete = count, not count
-        self._added += 1
-        return inode
+    def set_inode(self, entry: ns.NamedInode, *, has_limit: bool) -> None:
+        """Takes an inode from a read. `has_limit` says that a link has its limit, if it has one."""
+        number, inode = entry.number, ns.Inode()
+        inode.CopyFrom(entry.inode)
+        inode.inline = inode.extents = b""
+        self.rows.add_inode(number, inode)
+        # A hard link may be changed through a name outside the subtree.
+        if inode.links > 1 and self.prefix:
+            self.rows.outdated.add(number)
+        else:
+            self.rows.outdated.discard(number)
+        if inode.kind == SYMLINK and has_limit and not inode.HasField("link_limit"):
+            self.plain_links.add(number)
 
     def set_content(self, content: ns.NamedInode, nbytes: int) -> None:
         """Keeps the content of a file."""
-        self.contents.put(content.number, content, 512 + nbytes)
-
-    # ------------------------------------------------------------------------ changing
-
-    def apply(self, operation: _Kind, entry: FileStat, count: int = 0) -> Inode | None:
-        """Follows a change whose result is `entry`. `count` is that of a directory's entries.
-
-        Returns None if the cache knew too little, and must not be used any more.
-        """
-        kind, is_directory = operation.kind, entry.is_dir
-        if (inode := self.inodes.get(entry.inode)) is None:
-            inode = self._new(entry, count)
-            inode.is_trusted &= kind == _Kind.SYMLINK or not entry.target
-        inode.stat = entry
-        inode.is_trusted &= not entry.link_limits  # Only a read says whether they bind this key.
-        if kind in (_Kind.UPDATE, _Kind.SET_ATTRIBUTES):
-            return inode
-        name = split(entry.path)[1]
-        parent = self.inodes.get(operation.parent)
-        if is_directory and kind != _Kind.MKDIR:
-            self._directories.clear()
-        if kind == _Kind.DELETE:
-            self._set_name(parent, name, 0, entry.ctime_ns)
-            self._unlink(inode, entry.links)
-            return inode
-        if kind != _Kind.RENAME:
-            if parent is not None and not parent.is_complete:
-                parent.names[name[:-1] if is_directory else name + "/"] = 0
-            self._set_name(parent, name, entry.inode, entry.ctime_ns)
-            return inode
-        if parent is None or (name not in parent.names and not parent.is_complete):
-            return None
-        if (replaced := self.inodes.get(parent.names.get(name, 0))) is inode:
-            return inode
-        if replaced is not None:
-            self._set_name(parent, name, 0, entry.ctime_ns)
-            replaced.stat = replaced.stat._replace(ctime_ns=entry.ctime_ns)
-            self._unlink(replaced, replaced.stat.links - 1)
-        source = split(operation.source)[1].removesuffix("/") + "/" * is_directory
-        self._set_name(parent, name, entry.inode, entry.ctime_ns)
-        self._set_name(self.inodes.get(operation.source_parent), source, 0, entry.ctime_ns)
-        return inode
-
-    def _set_name(self, directory: Inode | None, name: str, number: int, now_ns: int) -> None:
-        if directory is None:
-            return
-        if number or not directory.is_complete:
-            directory.names[name] = number
-        else:
-            directory.names.pop(name, None)
-        change, old = 1 if number else -1, directory.stat
-        directory.count += change
-        directory.stat = old._replace(
-            mtime_ns=now_ns,
-            ctime_ns=now_ns,
-            links=old.links + change * name.endswith("/"),
-            is_implicit=old.is_implicit and directory.count > 0,
-        )
-
-    def _unlink(self, inode: Inode, links: int) -> None:
-        if links > 0 and not inode.stat.is_dir:
-            inode.stat = inode.stat._replace(links=links)
-        elif inode.is_trusted:  # Or else it may have a further name in the cache.
-            del self.inodes[inode.stat.inode]
-            self.contents.pop(inode.stat.inode)
-            self._added -= 1
-
-
-_NOWHERE = Inode(stat_of(ns.NamedInode(inode=ns.Inode(kind=ns.INODE_KIND_DIRECTORY))))
-_NOWHERE.is_complete = True
-
-
-def split(path: str) -> tuple[str, str]:
-    """Returns the path of the parent directory, and the name within it."""
-    cut = path.rfind("/", 0, len(path) - 1) + 1
-    return path[:cut], path[cut:]
-
-
-def at(entry: FileStat, path: str) -> FileStat:
-    """Returns an entry with the path under which it was found."""
-    return entry if entry.path == path else entry._replace(path=path)
-
-
-def _stale(path: str) -> NotFound:
-    return NotFound(f"{shortened(path)} was moved, replaced or deleted", reason=Reason.STALE)
+        self.contents.put(content.number, content, _CONTENT_ENTRY_BYTES + nbytes)

@@ -35,7 +35,6 @@ _GATHER_S = 0.1
 """How long a change waits for others to share its batch."""
 _LAG_S_MAX = 0.8
 """While a change has waited for this long, new ones wait too. That bounds what a crash loses."""
-_BYTES_MAX = 64 << 20
 _BACKOFF = Backoff(0.05, 1.0)
 _TAKING_ATTRIBUTES = (
     *(_Kind.CREATE, _Kind.PUT, _Kind.MKDIR, _Kind.SYMLINK),
@@ -76,11 +75,17 @@ class Journal:
     """
 
     def __init__(
-        self, writer: Writer, prefix: str, lease_id: int, changed: Condition, events: JournalEvents
+        self,
+        writer: Writer,
+        prefix: str,
+        lease_id: int,
+        changed: Condition,
+        events: JournalEvents,
+        bytes_max: int,
     ) -> None:
         self._writer, self._prefix, self._lease_id = writer, prefix, lease_id
         self._changed = changed
-        self._events = events
+        self._events, self._bytes_max = events, bytes_max
         self._timeout_s = writer.namespace.session.timeouts.metadata_s
         self._pending: deque[Deferred] = deque()
         self._sealed = 0
@@ -114,7 +119,9 @@ class Journal:
         """Returns whether new changes must wait."""
         if not self._pending:
             return False
-        return self._data_bytes > _BYTES_MAX or now_s() - self._pending[0].made_at_s > _LAG_S_MAX
+        return (
+            self._data_bytes > self._bytes_max or now_s() - self._pending[0].made_at_s > _LAG_S_MAX
+        )
 
     def add(self, change: Deferred, content: bytes | None) -> int:
         """Returns the change's step. `content` is all that an update leaves in its file."""
@@ -265,7 +272,10 @@ def _merge(earlier: Deferred, later: _Kind, content: bytes | None) -> bool:
     elif later.kind != _Kind.SET_ATTRIBUTES or operation.kind not in _TAKING_ATTRIBUTES:
         return False
     operation.attributes.MergeFrom(later.attributes)
-    operation.deferred.ctime_ns = later.deferred.ctime_ns
+    deferred = operation.deferred
+    if deferred.inode and not deferred.directory_ns:
+        deferred.directory_ns = deferred.ctime_ns
+    deferred.ctime_ns = later.deferred.ctime_ns
     return True
 
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
+from math import inf
 from threading import Condition, Thread
+from time import monotonic
 from typing import Protocol
 
 from holdfast._volumes.data.compaction import compact_if_due
@@ -45,7 +48,7 @@ class CacheUser(Protocol):
     """The mount, whose own caches and whose kernel's rest on the same lease."""
 
     def lease_begins(self) -> None:
-        """Must apply the change log up to now. It need not read it while the lease lasts."""
+        """Is called before a lease is used. Nobody else changes the subtree while it lasts."""
 
     def lease_ends(self) -> None:
         """Must return only when nothing is cached that needs the lease."""
@@ -58,26 +61,43 @@ class CacheUser(Protocol):
         lack content because of that."""
 
 
+class HeldLocks(Protocol):
+    """The file locks that rest on a delegation."""
+
+    def session_id(self) -> bytes:
+        """Returns their session in the cluster, which may be empty."""
+
+    def store_all(self) -> None:
+        """Must make the cluster have them all."""
+
+
 class LeaseHolder:
     """Thread-safe. `changed` guards the cache, the lease and its journal."""
 
     def __init__(
-        self, reader: Reader, writer: Writer, prefix: str, origin: int, user: CacheUser
+        self, reader: Reader, writer: Writer, cache: Cache, origin: int, user: CacheUser
     ) -> None:
         self._reader, self._writer, self._origin, self._user = reader, writer, origin, user
         self.changed = Condition()
-        self.cache = Cache(prefix)
+        self.cache = cache
+        self.quiet_since_s = inf
+        """While there is a lease: the monotonic time since which nobody else has made a change."""
+        self.locks: HeldLocks | None = None
         self.lease: SubtreeLease | None = None
         self._previous: SubtreeLease | None = None
         """The cache is as that lease has left it."""
-        self.sending = 0
-        """The changes that are being sent without the journal."""
+        self.sending: Counter[int] = Counter()
+        """The changes that are being sent without the journal, by inode, or for names under 0."""
+        self.fills_outdated_at = 0
+        """The tick at which such a change last ended that an overlapping read may have missed."""
         self.ticks = self.direct_calls = 0
         self.loss: HoldfastError | None = None
         """Why deferred changes were last lost."""
         self._is_acquiring = self.is_closed = False
         self._not_before_s = {False: 0.0, True: 0.0}
         """By whether a delegation is wanted."""
+        self._was_changing = False
+        """Whether the next lease is likely to need an upgrade, so that a delegation saves that."""
         self._setbacks = self._calls = 0
         self._calls_since_s = 0.0
 
@@ -94,9 +114,17 @@ class LeaseHolder:
     def spoil(self) -> None:
         """Stops the use of the cache, and of the lease, because the cache may be wrong."""
         with self.changed:
-            self.cache = Cache(self.cache.prefix)
+            self.cache, self.quiet_since_s = self.cache.emptied(self.tick()), inf
             if self.lease is not None:
                 self.lease.end()
+
+    def empty(self) -> bool:
+        """Empties the cache and returns True, unless it has changes that the cluster lacks."""
+        with self.changed:
+            if self.lease is not None and self.lease.journal:
+                return False
+            self.cache = self.cache.emptied(self.tick())
+            return True
 
     @contextmanager
     def direct(
@@ -129,8 +157,8 @@ class LeaseHolder:
 
     # ------------------------------------------------------------------------ acquiring
 
-    def valid(self, *, is_delegation: bool = False) -> SubtreeLease | None:
-        """Returns the lease if it can be used now. It asks for one if that is worthwhile.
+    def valid(self, *, is_delegation: bool = False, is_urgent: bool = False) -> SubtreeLease | None:
+        """Returns the lease if it can be used now. It asks for one if that is urgent or worthwhile.
 
         A delegation has inode numbers left. Raises if the cluster does not respond.
         """
@@ -140,11 +168,11 @@ class LeaseHolder:
             if self._is_acquiring:
                 self.changed.wait_for(lambda: not self._is_acquiring, _WAIT_S)
                 return self._usable(is_delegation)
-            if not self._is_due(is_delegation):
+            if not self._is_due(is_delegation, is_urgent):
                 return None
             self._is_acquiring, lease = True, self.lease
         try:
-            self._acquire(lease, is_delegation)
+            self._acquire(lease, is_delegation or self._was_changing)
         finally:
             with self.changed:
                 self._is_acquiring = False
@@ -155,12 +183,11 @@ class LeaseHolder:
         lease = self.lease
         if lease is None or not lease.left_s():
             return None
-        if self.cache.is_full:
-            self.spoil()
-            return None
+        if self.cache.is_full and not self.empty():
+            return None  # The call then waits for the journal.
         return lease if not is_delegation or lease.inode_next < lease.inode_end else None
 
-    def _is_due(self, is_delegation: bool) -> bool:
+    def _is_due(self, is_delegation: bool, is_urgent: bool) -> bool:
         now = now_s()
         if now - self._calls_since_s > _CALLS_WINDOW_S:
             self._calls, self._calls_since_s = 0, now
@@ -169,7 +196,7 @@ class LeaseHolder:
             return False
         if self.lease is not None:
             return is_delegation and self.lease.left_s() > 0
-        return is_delegation or self._calls >= _CALLS_MIN
+        return is_delegation or is_urgent or self._calls >= _CALLS_MIN
 
     def _acquire(self, held: SubtreeLease | None, is_delegation: bool) -> None:
         lease = held or SubtreeLease(
@@ -177,16 +204,20 @@ class LeaseHolder:
             self.cache.prefix,
             self.changed,
             self._events,
-            self._user.lease_ends,
+            self.cache.bytes_max,
+            self._before_release,
             self._released,
         )
         with self.changed:
             # A change that is sent without the lease's id would recall it.
             is_quiet = held is not None or self.changed.wait_for(lambda: not self.sending, _WAIT_S)
         pause_s, is_granted = _BACKOFF.pause_s(0 if is_delegation else self._setbacks), False
+        self._was_changing, session = False, self.locks.session_id() if self.locks else b""
         try:
             with self.direct():
-                is_granted = is_quiet and lease.acquire(is_delegation=is_delegation)
+                is_granted = is_quiet and lease.acquire(
+                    is_delegation=is_delegation, own_session=session
+                )
             if is_granted and held is None:
                 self._begin(lease)
         except HoldfastError as error:
@@ -207,18 +238,23 @@ class LeaseHolder:
             is_kept = self._changes(previous.position, 1) == []
         self._user.lease_begins()
         with self.changed:
-            if not is_kept:
-                self.cache = Cache(self.cache.prefix)
-            for inode in self.cache.inodes.values() if previous and previous.journal.last else ():
-                inode.step = 0
+            if not is_kept or self.quiet_since_s == inf:
+                self.cache, self.quiet_since_s = self.cache.emptied(self.tick()), monotonic()
+            self.cache.steps.clear()
             self.lease = lease
         lease.keep()
+
+    def _before_release(self) -> None:
+        if self.locks is not None:
+            self.locks.store_all()
+        self._user.lease_ends()
 
     def _released(self, lease: SubtreeLease) -> None:
         with self.changed:
             if self.lease is not lease:
                 return
             self.lease, self._previous = None, lease
+            self._was_changing = lease.journal.last > 0 and not lease.was_recalled
             is_brief = now_s() - lease.began_at_s < _UNCONTENDED_S
             self._setbacks = self._setbacks + 1 if lease.was_recalled and is_brief else 0
             if lease.was_recalled:
@@ -265,8 +301,7 @@ class LeaseHolder:
             cache, number = self.cache, result.entry.number
             if (content := cache.contents.peek(number)) is not None and content.inode.extents:
                 cache.contents.pop(number)
-            if (inode := cache.inodes.get(number)) is not None:
-                inode.changed_at = self.tick()
+            cache.changed_at[number] = self.tick()
 
 
 def _concerns(change: ns.ChangeRecord, prefix: str) -> bool:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from threading import Event, Thread
 from typing import Literal, NamedTuple, Self
 
-from holdfast._volumes.posix.values import FileRef, FileStat, stat_of
+from holdfast._volumes.posix.values import AnyFile, FileRef, FileStat, address, stat_of
 from holdfast.errors import HoldfastError, OutcomeUnknown
 from holdfast_proto import namespace_pb2 as ns
 
@@ -47,53 +47,66 @@ class LockSession:
         self._volume = volume
         self._path = path
         self._lease_ms = int(lease_s * 1000)
-        opening = _Kind(kind=_Kind.OPEN_SESSION, volume=volume, path=path, lease_ms=self._lease_ms)
-        self._id = write(opening).session
+        self._id = b""
         self._closed = Event()
-        Thread(target=self._renew, name="holdfast-locks", daemon=True).start()
+        self._start()
 
     def lock(
-        self, file: FileRef, lock: FileLock, *, test_only: bool = False
+        self, file: AnyFile, lock: FileLock, *, test_only: bool = False
     ) -> tuple[FileLock | None, FileStat | None]:
         """Takes a lock without waiting. Returns the lock in its way or None, and the file's state.
 
         The state is None for a deleted file. After OutcomeUnknown, the same call can be repeated.
         """
-        operation = self._operation(file.path, file.inode, lock)
-        operation.by_number = file.by_number
-        operation.lock.mode, operation.lock.test_only = _MODES[lock.mode], test_only
-        result = self._write(operation)
-        held, conflict = result.conflict, None
-        if result.HasField("conflict"):
-            mode: Literal["shared", "exclusive"] = (
-                "shared" if held.mode == ns.FileLock.SHARED else "exclusive"
-            )
-            conflict = FileLock(mode, 0, held.start, held.end, held.is_flock, held.pid)
-        return conflict, stat_of(result.entry) if result.HasField("entry") else None
+        wanted = _stored(lock)
+        wanted.mode, wanted.test_only = _MODES[lock.mode], test_only
+        held, entry = self._lock(file, wanted)
+        if held is None:
+            return None, entry
+        mode: Literal["shared", "exclusive"] = (
+            "shared" if held.mode == ns.FileLock.SHARED else "exclusive"
+        )
+        return FileLock(mode, 0, held.start, held.end, held.is_flock, held.pid), entry
 
     def unlock(self, inode: int, lock: FileLock) -> None:
         """Releases what the lock's owner holds in its range, also if the file is gone."""
-        self._write(self._operation(self._path, inode, lock))
+        self._unlock(inode, _stored(lock))
 
     def close(self) -> None:
         """Releases all locks. If the cluster does not respond, their lease ends instead."""
         if not self._closed.is_set():
             self._closed.set()
             with suppress(HoldfastError):
-                self._set_lease(0)
+                if self._id:
+                    self._set_lease(0)
 
-    def _operation(self, path: str, inode: int, lock: FileLock) -> ns.WriteOperation:
-        wanted = ns.FileLock(
-            start=lock.start, end=lock.end, owner=lock.owner, pid=lock.pid, is_flock=lock.is_flock
-        )
-        return _Kind(
-            kind=_Kind.LOCK,
-            volume=self._volume,
-            path=path,
-            inode=inode,
-            session=self._id,
-            lock=wanted,
-        )
+    def _start(self) -> None:
+        self._open()
+
+    def _open(self) -> None:
+        opening = _Kind(kind=_Kind.OPEN_SESSION, volume=self._volume, path=self._path)
+        opening.lease_ms = self._lease_ms
+        self._id = self._write(opening).session
+        Thread(target=self._renew, name="holdfast-locks", daemon=True).start()
+
+    def _lock(
+        self, file: AnyFile, wanted: ns.FileLock
+    ) -> tuple[ns.FileLock | None, FileStat | None]:
+        result = self._write(self._operation(file, wanted))
+        conflict = result.conflict if result.HasField("conflict") else None
+        return conflict, stat_of(result.entry) if result.HasField("entry") else None
+
+    def _unlock(self, inode: int, released: ns.FileLock) -> None:
+        self._write(self._operation(FileRef(self._path, inode), released))
+
+    def _fence(self, inode: int) -> bytes:
+        """Returns the session that an update of a file must name."""
+        return self._id
+
+    def _operation(self, file: AnyFile, lock: ns.FileLock) -> ns.WriteOperation:
+        operation = _Kind(kind=_Kind.LOCK, volume=self._volume, session=self._id, lock=lock)
+        address(operation, file)
+        return operation
 
     def _set_lease(self, lease_ms: int) -> None:
         self._write(
@@ -105,6 +118,8 @@ class LockSession:
     def _renew(self) -> None:
         while not self._closed.wait(self._lease_ms / 1000 / _RENEWALS_PER_LEASE):
             try:
+                if self._end_if_idle():
+                    return
                 self._set_lease(self._lease_ms)
             except HoldfastError as error:
                 if not self._closed.is_set():
@@ -112,8 +127,19 @@ class LockSession:
                 if not error.retryable and not isinstance(error, OutcomeUnknown):
                     return
 
+    def _end_if_idle(self) -> bool:
+        """Returns whether the session has ended in the cluster, until it is needed again."""
+        return False
+
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
         self.close()
+
+
+def _stored(lock: FileLock) -> ns.FileLock:
+    """Returns the message that releases a lock."""
+    return ns.FileLock(
+        start=lock.start, end=lock.end, owner=lock.owner, pid=lock.pid, is_flock=lock.is_flock
+    )

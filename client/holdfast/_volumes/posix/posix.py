@@ -15,11 +15,15 @@ from holdfast._volumes.leases import now_s
 from holdfast._volumes.operations import Attributes, checked_offset, configured, only
 from holdfast._volumes.posix.locks import LockSession
 from holdfast._volumes.posix.values import (
+    AnyFile,
+    AnyName,
+    EntryRef,
     FileRef,
     FileStat,
     FileWrite,
-    NameRef,
     StagedData,
+    address,
+    address_source,
     stat_of,
 )
 from holdfast.errors import InvalidArgument, NotFound
@@ -34,9 +38,10 @@ class Posix:
     """`volume.posix`: a volume's files with the semantics of POSIX. Thread-safe.
 
     A call names a path of up to 5,120 bytes, so that access keys and the change log apply as for
-    any other. It also names the inode that it expects there, or as the directory. If another client
-    has moved or replaced that, it raises NotFound with `details["stale"]`: read the change log, and
-    call again with the new path. Other errors are those of `Volume`.
+    any other. It also names the inode that it expects there, or as the directory. With an
+    `EntryRef`, the cluster finds that inode where it is now. If it is gone, or a `FileRef` or
+    `NameRef` is outdated, the call raises NotFound with `details["stale"]`. Other errors are those
+    of `Volume`.
 
     No call follows a symbolic link, creates parents, or removes a parent that became empty.
     """
@@ -51,18 +56,18 @@ class Posix:
 
     # ------------------------------------------------------------------------ reading
 
-    def stat(self, file: FileRef | NameRef) -> FileStat:
+    def stat(self, file: AnyFile | AnyName) -> FileStat:
         """Returns the file of a path, or else the directory."""
         return stat_of(self._namespace.read(self._query(ns.ReadOperation.STAT, file)).entry)
 
-    def open(self, file: FileRef | NameRef) -> PinnedFile[FileStat]:
+    def open(self, file: AnyFile | AnyName) -> PinnedFile[FileStat]:
         """As `stat`, with the present content for reading. The caller must close it."""
         return self._pinned(
             only(self._reader.open_each([self._query(ns.ReadOperation.OPEN, file)]))
         )
 
     def list_page(
-        self, directory: FileRef, cursor: bytes = b""
+        self, directory: AnyFile, cursor: bytes = b""
     ) -> tuple[list[FileStat], bytes | None]:
         """Returns entries of a directory, whose path ends with "/" unless it is the root's.
 
@@ -75,14 +80,10 @@ class Posix:
         return [stat_of(entry) for entry in result.entries], following
 
     def _query(
-        self, kind: ns.ReadOperation.Kind.ValueType, file: FileRef | NameRef
+        self, kind: ns.ReadOperation.Kind.ValueType, file: AnyFile | AnyName
     ) -> ns.ReadOperation:
-        encode_literal(file.path)
-        if isinstance(file, NameRef):
-            return ns.ReadOperation(kind=kind, volume=self._id, path=file.path, parent=file.parent)
-        return ns.ReadOperation(
-            kind=kind, volume=self._id, path=file.path, inode=file.inode, by_number=file.by_number
-        )
+        address(query := ns.ReadOperation(kind=kind, volume=self._id), file)
+        return query
 
     def _pinned(self, layout: Layout) -> PinnedFile[FileStat]:
         return PinnedFile(self._reader, layout, stat_of(layout.entry))
@@ -90,61 +91,63 @@ class Posix:
     # ------------------------------------------------------------------------ names
 
     def create(
-        self, name: NameRef, *, special: int = 0, device: int = 0, **attributes: Unpack[Attributes]
+        self, name: AnyName, *, special: int = 0, device: int = 0, **attributes: Unpack[Attributes]
     ) -> PinnedFile[FileStat]:
         """Creates an empty file, and opens it. Raises AlreadyExists.
 
         `special` is `stat.S_IFIFO`, `S_IFSOCK`, `S_IFCHR` or `S_IFBLK` for such a file.
         """
-        operation = self._on_name(_Kind.CREATE, name, attributes)
+        operation = self._operation(_Kind.CREATE, name, attributes)
         operation.special, operation.device = special, device
         return PinnedFile(self._reader, Layout(ns.NamedInode(), [], None), self._apply(operation))
 
-    def mkdir(self, name: NameRef, **attributes: Unpack[Attributes]) -> FileStat:
+    def mkdir(self, name: AnyName, **attributes: Unpack[Attributes]) -> FileStat:
         """Creates a directory. Its path has no final "/". Raises AlreadyExists."""
-        operation = self._on_name(_Kind.MKDIR, name, attributes)
+        operation = self._operation(_Kind.MKDIR, name, attributes)
         operation.if_absent = True
         return self._apply(operation)
 
-    def symlink(self, target: str, name: NameRef, **attributes: Unpack[Attributes]) -> FileStat:
+    def symlink(self, target: str, name: AnyName, **attributes: Unpack[Attributes]) -> FileStat:
         """Creates a symbolic link. Raises AlreadyExists."""
         encode_literal(target, TARGET_BYTES_MAX)
-        operation = self._on_name(_Kind.SYMLINK, name, attributes)
+        operation = self._operation(_Kind.SYMLINK, name, attributes)
         operation.source = target
         return self._apply(operation)
 
-    def link(self, file: FileRef, name: NameRef) -> FileStat:
+    def link(self, file: AnyFile, name: AnyName) -> FileStat:
         """Gives a file another name. Raises AlreadyExists."""
-        encode_literal(file.path)
-        operation = self._on_name(_Kind.LINK, name)
-        operation.source, operation.inode = file.path, file.inode
+        operation = self._operation(_Kind.LINK, name)
+        address_source(operation, file)
+        operation.inode = file.inode
         return self._apply(operation)
 
-    def remove(self, name: NameRef, inode: int = 0) -> FileStat:
+    def remove(self, name: AnyName, inode: int = 0) -> FileStat:
         """Removes a file's name, or an empty directory if the path ends with "/".
 
         Returns what was removed. The `links` of a file are its remaining names.
         """
-        operation = self._on_name(_Kind.DELETE, name)
+        operation = self._operation(_Kind.DELETE, name)
         operation.inode = inode
         return self._apply(operation)
 
     def rename(
-        self, source: NameRef, name: NameRef, *, inode: int = 0, if_absent: bool = False
+        self, source: AnyName, name: AnyName, *, inode: int = 0, if_absent: bool = False
     ) -> FileStat:
         """As `Volume.rename`. `inode` is the one that `source` must have."""
-        encode_literal(source.path)
-        operation = self._on_name(_Kind.RENAME, name)
-        operation.source, operation.source_parent = source
+        operation = self._operation(_Kind.RENAME, name)
+        address_source(operation, source)
+        operation.source_parent = source.parent
         operation.inode, operation.if_absent = inode, if_absent
         return self._apply(operation)
 
-    def _on_name(
-        self, kind: _Kind.Kind.ValueType, name: NameRef, attributes: Attributes | None = None
+    def _operation(
+        self,
+        kind: _Kind.Kind.ValueType,
+        target: AnyFile | AnyName,
+        attributes: Attributes | None = None,
     ) -> ns.WriteOperation:
-        encode_literal(name.path)
-        operation = _Kind(kind=kind, volume=self._id, path=name.path, parent=name.parent)
-        operation.origin = self.origin
+        operation = _Kind(kind=kind, volume=self._id, origin=self.origin)
+        address(operation, target)
         return configured(operation, attributes=attributes)
 
     def _apply(self, operation: ns.WriteOperation) -> FileStat:
@@ -153,14 +156,21 @@ class Posix:
     # ------------------------------------------------------------------------ changing
 
     def set_attributes(
-        self, file: FileRef, *, xattrs_exist: bool | None = None, **attributes: Unpack[Attributes]
+        self,
+        file: AnyFile,
+        *,
+        xattrs_exist: bool | None = None,
+        ctime_ns: int = 0,
+        **attributes: Unpack[Attributes],
     ) -> FileStat:
         """Changes the attributes that are given.
 
         If `xattrs_exist` is false, the named `xattrs` must be new, or this raises AlreadyExists.
         If it is true they must exist, or it raises NotFound with the `reason` "no_xattr".
+        `ctime_ns` is as for `update`.
         """
-        operation = self._on_file(_Kind.SET_ATTRIBUTES, file, attributes)
+        operation = self._operation(_Kind.SET_ATTRIBUTES, file, attributes)
+        operation.ctime_ns = ctime_ns
         if xattrs_exist is not None:
             operation.attributes.xattrs_must_exist = xattrs_exist
             operation.attributes.xattrs_must_be_new = not xattrs_exist
@@ -168,19 +178,20 @@ class Posix:
 
     def stage(self, path: str, data: Any) -> StagedData:
         """Stores data for a later `update`. `path` only has to be one that the key may write."""
-        operation = self._on_file(_Kind.UPDATE, FileRef(path))
+        operation = self._operation(_Kind.UPDATE, FileRef(path))
         lease = self._writer.stage(operation, data)
         return StagedData(list(operation.pieces), lease)
 
     def update(
         self,
-        file: FileRef,
+        file: AnyFile,
         writes: Sequence[FileWrite] = (),
         *,
         kept_bytes: int | None = None,
         size: int | None = None,
         size_min: int = 0,
         session: LockSession | None = None,
+        ctime_ns: int = 0,
         **attributes: Unpack[Attributes],
     ) -> PinnedFile[FileStat]:
         """Changes a file atomically and durably, and opens the result. The caller must close it.
@@ -192,32 +203,33 @@ class Posix:
             size: Afterwards cuts or extends the file to this size.
             size_min: Afterwards extends a smaller file to this size.
             session: Refuses the update if this session has lost its locks.
+            ctime_ns: When the change was made, if that was before this call. By default, and below
+                feature level 10, the file gets the cluster's time.
             attributes: Are set last. By default, `mtime_ns` is the cluster's time.
 
         Raises:
             NotFound: With `details["applied"]`, the file was moved just after the update.
         """
-        operation = self._on_file(_Kind.UPDATE, file, attributes)
+        operation = self._operation(_Kind.UPDATE, file, attributes)
         if kept_bytes is not None:
             operation.kept_bytes = checked_offset("kept_bytes", kept_bytes)
         if size is not None:
             operation.new_size = checked_offset("size", size)
         operation.size_min = checked_offset("size_min", size_min)
-        if session is not None:
-            operation.session = session._id
-        return self._update(operation, writes)
+        operation.ctime_ns = ctime_ns
+        return self._update(operation, writes, session)
 
     def _update(
-        self, operation: ns.WriteOperation, writes: Sequence[FileWrite]
+        self, operation: ns.WriteOperation, writes: Sequence[FileWrite], session: LockSession | None
     ) -> PinnedFile[FileStat]:
+        if session is not None:
+            operation.session = session._fence(operation.inode)
         data, began_s = add_writes(operation, writes), now_s()
         result = self._writer.commit(operation, data) if data else self._namespace.write(operation)
         if result.extent_count > RETURNED_EXTENTS_MAX:
             compact_if_due(self._reader, self._writer, result)
             try:
-                updated = Posix.open(
-                    self, FileRef(operation.path, operation.inode, operation.by_number)
-                )
+                updated = Posix.open(self, target_of(operation))
             except NotFound as error:
                 raise NotFound(error.message, **error.details, applied="true") from None
         else:
@@ -226,16 +238,6 @@ class Posix:
         if updated.info.etag == result.entry.inode.etag:
             updated.info = updated.info._replace(previous_etag=result.previous_etag)
         return updated
-
-    def _on_file(
-        self, kind: _Kind.Kind.ValueType, file: FileRef, attributes: Attributes | None = None
-    ) -> ns.WriteOperation:
-        encode_literal(file.path)
-        operation = _Kind(
-            kind=kind, volume=self._id, path=file.path, inode=file.inode, by_number=file.by_number
-        )
-        operation.origin = self.origin
-        return configured(operation, attributes=attributes)
 
     # ------------------------------------------------------------------------ locks
 
@@ -246,6 +248,14 @@ class Posix:
 
     def _write_lock(self, operation: ns.WriteOperation) -> ns.OperationResult:
         return self._namespace.write(operation)
+
+
+def target_of(operation: ns.WriteOperation) -> AnyFile:
+    """Returns the file that a change of an inode is addressed to."""
+    path, inode, lineage = operation.path, operation.inode, operation.lineage
+    if not operation.HasField("lineage"):
+        return FileRef(path, inode, operation.by_number)
+    return EntryRef(path, tuple(lineage.directories), lineage.position, inode, operation.by_number)
 
 
 def add_writes(operation: ns.WriteOperation, writes: Sequence[FileWrite]) -> bytearray:

@@ -35,6 +35,7 @@ class SubtreeLease:
         prefix: The subtree.
         changed: The lock of the cache.
         events: Returns what its journal calls.
+        journal_bytes_max: Beyond it, new changes wait.
         before_release: Must return only when nothing answers from a cache any more.
         after_release: Is called last.
     """
@@ -45,6 +46,7 @@ class SubtreeLease:
         prefix: str,
         changed: Condition,
         events: Callable[[SubtreeLease], JournalEvents],
+        journal_bytes_max: int,
         before_release: Callable[[], None],
         after_release: Callable[[SubtreeLease], None],
     ) -> None:
@@ -52,26 +54,44 @@ class SubtreeLease:
         self._namespace, self._volume, self._prefix = writer.namespace, writer.volume.id, prefix
         self._changed = changed
         self._before_release, self._after_release = before_release, after_release
-        self.journal = Journal(writer, prefix, self.id, changed, events(self))
+        self.journal = Journal(writer, prefix, self.id, changed, events(self), journal_bytes_max)
         self.is_ending = self.was_recalled = self._has_lapsed = False
         self.inode_next = self.inode_end = self.hidden_changes = 0
+        self.reset_position = 0
+        self.locked: frozenset[int] | None = None
+        """Unless locks must not stay in memory: the files that others have locked."""
         self.position = 0
         """Of the change log. Nobody else has changed the subtree between the grant and this."""
         self.began_at_s = self.used_at_s = now_s()
         self._valid_until_s = 0.0
         self._is_released = Event()
-        self._is_releasing = False
+        self._is_releasing = self._is_returned = False
 
     def left_s(self) -> float:
         """Returns for how long the cache can be trusted, or 0. This counts as a use."""
         self.used_at_s = now = now_s()
         return 0.0 if self.is_ending or now > self._valid_until_s else self._valid_until_s - now
 
-    def acquire(self, *, is_delegation: bool) -> bool:
+    @property
+    def is_held(self) -> bool:
+        """Whether others are still kept out, even if it is ending. This does not count as a use."""
+        return not self._is_returned and now_s() < self._valid_until_s
+
+    def is_still_held(self) -> bool:
+        """Asks the cluster whether it has been held without a break since its grant."""
+        state = self._namespace.read(self._query()).lease.state
+        return state != ns.SubtreeLease.LOST and not self._has_lapsed
+
+    def acquire(self, *, is_delegation: bool, own_session: bytes) -> bool:
         """Returns whether it was granted. A delegation upgrades it, and brings inode numbers."""
         began_s = now_s()
         is_upgrade = bool(self._valid_until_s)
-        result = self._send(_Kind.ACQUIRE_LEASE, is_delegation=is_delegation, is_upgrade=is_upgrade)
+        result = self._send(
+            _Kind.ACQUIRE_LEASE,
+            is_delegation=is_delegation,
+            is_upgrade=is_upgrade,
+            own_session=own_session,
+        )
         granted = result.lease
         if granted.state != granted.HELD:
             return False
@@ -80,13 +100,15 @@ class SubtreeLease:
                 self.position, self.hidden_changes = result.position, granted.hidden_changes
                 self._valid_until_s = began_s + _VALID_S
             self.inode_next, self.inode_end = granted.inode_next, granted.inode_end
+            self.reset_position = granted.reset_position
+            self.locked = frozenset(granted.locked.inodes) if granted.HasField("locked") else None
         return True
 
     def resume(self) -> None:
         """Takes a lapsed delegation back, only to commit the journal. Raises Expired."""
         with self._changed:
             self.end()
-            self._has_lapsed = True
+            self._has_lapsed, self._valid_until_s = True, 0.0
         self._send(_Kind.RESUME_LEASE)
 
     def keep(self) -> None:
@@ -109,11 +131,8 @@ class SubtreeLease:
             self.release()
 
     def _renew(self) -> None:
-        query = ns.ReadOperation(
-            kind=ns.ReadOperation.LEASE, volume=self._volume, path=self._prefix, lease=self.id
-        )
         began_s = now_s()
-        result = self._namespace.read_waiting(query, _POLL_S)
+        result = self._namespace.read_waiting(self._query(), _POLL_S)
         home = self._namespace.router.home_of(self._volume)
         with self._changed:
             is_held = result.lease.state == result.lease.HELD and not self._has_lapsed
@@ -137,6 +156,7 @@ class SubtreeLease:
         try:
             if self._drain(now_s() + (timeout_s or float("inf"))):
                 self._before_release()
+                self._is_returned = True
                 result = self._send(_Kind.RELEASE_LEASE)
                 if result.lease.state != result.lease.LOST and not self._has_lapsed:
                     self.position, self.hidden_changes = (
@@ -164,6 +184,10 @@ class SubtreeLease:
             with suppress(HoldfastError):
                 self._send(_Kind.EXTEND_LEASE)
         return False
+
+    def _query(self) -> ns.ReadOperation:
+        kind = ns.ReadOperation.LEASE
+        return ns.ReadOperation(kind=kind, volume=self._volume, path=self._prefix, lease=self.id)
 
     def _send(self, kind: _Kind.Kind.ValueType, **flags: Any) -> ns.OperationResult:
         operation = _Kind(kind=kind, volume=self._volume, path=self._prefix, lease=self.id, **flags)

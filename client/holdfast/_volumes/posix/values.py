@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, Self
 from holdfast._volumes.leases import Lease
 from holdfast.errors import PermissionDenied
 from holdfast_kvstore.objects.access import link_destination
-from holdfast_kvstore.objects.names import shortened
+from holdfast_kvstore.objects.names import encode_literal, shortened
 from holdfast_proto import namespace_pb2 as ns
 
 _TYPES = {
@@ -79,11 +79,15 @@ class FileStat(NamedTuple):
 
 def stat_of(named: ns.NamedInode) -> FileStat:
     """Converts an entry of a response."""
-    inode = named.inode
+    return stat_at(named.path, named.number, named.inode)
+
+
+def stat_at(path: str, number: int, inode: ns.Inode) -> FileStat:
+    """Converts an inode that was found at a path."""
     is_directory = inode.kind == ns.INODE_KIND_DIRECTORY
     return FileStat(
-        named.path,
-        named.number,
+        path,
+        number,
         (inode.special or _TYPES[inode.kind]) | inode.mode,
         2 + inode.subdirectories if is_directory else inode.links,
         inode.uid,
@@ -95,7 +99,7 @@ def stat_of(named: ns.NamedInode) -> FileStat:
         inode.ctime_ns,
         inode.etag,
         inode.target,
-        dict(inode.xattrs),
+        dict(xattrs) if (xattrs := inode.xattrs) else {},
         inode.hole_bytes,
         inode.implicit,
         link_limits=_link_limits(inode) if inode.target else (),
@@ -123,6 +127,62 @@ class NameRef(NamedTuple):
 
     path: str
     parent: int
+
+
+class EntryRef(NamedTuple):
+    """A name in a directory, or the inode that had it, wherever other clients have moved them.
+
+    It can stand for a `NameRef`, and with `inode` for a `FileRef`. The cluster follows moves within
+    the first of `directories`, to paths that the key may list. Below feature level 10 it follows
+    none, and ignores `position`.
+    """
+
+    path: str
+    """Where it was last seen. That of a directory's `inode` ends with "/"."""
+    directories: tuple[int, ...]
+    """The inodes of the last directories of that path, from the top down."""
+    position: int
+    """Of the change log. After a later rollback or restore, a call raises NotFound whose
+    `details["reset"]` is the position of that, because a deleted inode may have returned."""
+    inode: int = 0
+    by_number: bool = False
+    """As in `FileRef`."""
+
+    @property
+    def parent(self) -> int:
+        """The inode of its directory, or 0 if `directories` is empty."""
+        return self.directories[-1] if self.directories else 0
+
+
+AnyFile = FileRef | EntryRef
+AnyName = NameRef | EntryRef
+
+
+def address(operation: ns.ReadOperation | ns.WriteOperation, ref: AnyFile | AnyName) -> None:
+    """Makes `ref` the target of an operation. Raises InvalidArgument."""
+    encode_literal(ref.path)
+    operation.path = ref.path
+    if isinstance(ref, NameRef):
+        operation.parent = ref.parent
+        return
+    if ref.inode:
+        operation.inode = ref.inode
+    if ref.by_number:
+        operation.by_number = True
+    if isinstance(ref, EntryRef):
+        operation.parent = 0 if ref.inode else ref.parent
+        operation.lineage.position = ref.position
+        operation.lineage.directories.extend(ref.directories)
+
+
+def address_source(operation: ns.WriteOperation, ref: AnyFile | AnyName) -> None:
+    """Makes `ref` the source of a link or a rename. Raises InvalidArgument."""
+    encode_literal(ref.path)
+    operation.source = ref.path
+    if isinstance(ref, EntryRef):
+        lineage, has_position = operation.lineage, operation.HasField("lineage")
+        lineage.position = min(lineage.position, ref.position) if has_position else ref.position
+        lineage.source_directories.extend(ref.directories)
 
 
 class StagedData:

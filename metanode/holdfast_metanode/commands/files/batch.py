@@ -5,16 +5,19 @@ from __future__ import annotations
 import importlib
 import pkgutil
 import struct
+from collections.abc import Callable, Sequence
 from functools import partial
 
 import structlog
 
 from holdfast_kvstore.cluster.sites import not_now
-from holdfast_kvstore.errors import HoldfastError, Internal, InvalidArgument, to_wire
-from holdfast_kvstore.namespace.operations import Operation
+from holdfast_kvstore.errors import HoldfastError, Internal, InvalidArgument, NotFound, to_wire
+from holdfast_kvstore.namespace.editor import INODES_LEVEL
+from holdfast_kvstore.namespace.operations import Link, Operation, Rename, Source, Target
 from holdfast_kvstore.namespace.translation import copy_paths_back, translate
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_literal
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.commands import files
 from holdfast_metanode.commands.files import permissions
@@ -29,6 +32,7 @@ from holdfast_metanode.state.audit.files import append_records, audit_level, fil
 from holdfast_metanode.state.audit.logs import AuditLogs, log_id
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.addressing import check_not_reset, present_path
 from holdfast_metanode.state.streams import topics
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2 as records
@@ -90,18 +94,14 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
             if declared is None or level < declared.level:
                 raise InvalidArgument(f"file operation {kind} is not known")
             operation = translate(message, declared.read)
-            if not _admit(batch, gate, declared, operation, result):
-                continue
-            if leases is None:
-                _run(batch, declared, operation, result)
-            elif not message.HasField("deferred"):
-                leases.before(operation, bool(declared.needs))
-                _run(batch, declared, operation, result)
-                leases.after(operation)
+            arguments = batch, gate, leases, declared, operation, message, result
+            if level < INODES_LEVEL or not message.HasField("lineage"):
+                is_applied = _apply_one(*arguments)
             else:
-                run = partial(_run, batch, declared, operation, result)
-                if not leases.apply_deferred(operation, message.deferred, result, run):
-                    continue
+                attempt = partial(_apply_one, *arguments)
+                is_applied = _apply_by_inode(batch, operation, message.lineage, attempt)
+            if not is_applied:
+                continue
         except HoldfastError as error:
             if gate is not None:
                 gate.note_failure(message.volume, error)
@@ -123,6 +123,59 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
     if audit is not None:
         audit.save()
     return outcome
+
+
+def _apply_one(
+    batch: Batch,
+    gate: SharingGate | None,
+    leases: LeaseGate | None,
+    declared: FileOperation,
+    operation: Operation,
+    message: ns.WriteOperation,
+    result: ns.OperationResult,
+) -> bool:
+    """Returns False if the operation has its result without having been applied now."""
+    if not _admit(batch, gate, declared, operation, result):
+        return False
+    if leases is None:
+        _run(batch, declared, operation, result)
+    elif not message.HasField("deferred"):
+        leases.before(operation, bool(declared.needs))
+        _run(batch, declared, operation, result)
+        leases.after(operation)
+    else:
+        run = partial(_run, batch, declared, operation, result)
+        return leases.apply_deferred(operation, message.deferred, result, run)
+    return True
+
+
+def _apply_by_inode(
+    batch: Batch, operation: Operation, lineage: ns.Lineage, attempt: Callable[[], bool]
+) -> bool:
+    """Tries the paths that the caller knows, and then the present ones, with all checks."""
+    check_not_reset(batch.editor(operation.target.volume).volume, lineage)
+    try:
+        return attempt()
+    except NotFound as error:
+        if error.reason is not Reason.STALE or not _follow_moves(batch, operation, lineage):
+            raise
+    return attempt()
+
+
+def _follow_moves(batch: Batch, operation: Operation, lineage: ns.Lineage) -> bool:
+    """Gives an operation the present paths of its inodes. Returns whether any has changed."""
+    target, has_moved = operation.target, False
+    tree, rights = batch.editor(target.volume).tree, permissions.rights_of(batch, target.volume)
+    parts: list[tuple[Target | Source, Sequence[int], bool]] = [
+        (target, lineage.directories, not target.parent)
+    ]
+    if isinstance(operation, Link | Rename):
+        parts.append((operation.source, lineage.source_directories, not operation.source.parent))
+    for part, directories, is_of_inode in parts:
+        path = present_path(tree, rights, part.path, directories, part.inode * is_of_inode)
+        has_moved |= path != part.path
+        part.path = path
+    return has_moved
 
 
 def _admit(

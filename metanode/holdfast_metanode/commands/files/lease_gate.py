@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, InvalidArgument
 from holdfast_kvstore.namespace import operations as ops
 from holdfast_kvstore.namespace import rules
+from holdfast_kvstore.namespace.editor import INODES_LEVEL
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.state.namespace.rows import DELEGATION, LAPSED_DELEGATION
@@ -115,10 +116,12 @@ class LeaseGate:
             raise InvalidArgument("a deferred change must be one of a file in its delegation")
         editor.chosen_etag = rules.checked_etag(deferred.etag)
         editor.changed_at_ns, editor.granted_inode = deferred.ctime_ns, deferred.inode
+        editor.named_at_ns = deferred.directory_ns if editor.level >= INODES_LEVEL else 0
         try:
             apply()
         finally:
-            editor.chosen_etag, editor.changed_at_ns, editor.granted_inode = "", 0, 0
+            editor.chosen_etag, editor.granted_inode = "", 0
+            editor.changed_at_ns = editor.named_at_ns = 0
         editor.volume.hidden_changes += type(operation) in _HIDDEN
         lease.steps, lease.inode_next = deferred.step, max(lease.inode_next, deferred.inode + 1)
         self._own[target.volume, name.id] = own

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.namespace import operations as ops
+from holdfast_kvstore.namespace.locks import check_lock
 from holdfast_kvstore.namespace.tree import inode_key
 from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.commands.files.context import Batch, declare
@@ -56,8 +57,7 @@ def lock(batch: Batch, operation: ops.Lock, result: ns.OperationResult) -> None:
     wanted.CopyFrom(operation.lock)
     wanted.session = operation.context.session
     locks.session(wanted.session)
-    if wanted.start >= wanted.end or wanted.mode not in ns.FileLock.Mode.values():
-        raise InvalidArgument("a lock needs a known mode, and a range of at least one byte")
+    check_lock(wanted)
     if wanted.mode == ns.FileLock.UNLOCK:
         locks.set(operation.target.inode, wanted)
         return

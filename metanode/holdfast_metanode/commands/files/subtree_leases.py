@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.namespace import operations as ops
+from holdfast_kvstore.namespace.editor import INODES_LEVEL
 from holdfast_kvstore.namespace.tree import is_directory_path
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import GRANTED_INODES, LEASED_PREFIX_BYTES_MAX, LEASES_MAX
@@ -11,6 +12,7 @@ from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import rights_of
 from holdfast_metanode.state import levels
+from holdfast_metanode.state.namespace.change_log import reset_position
 from holdfast_metanode.state.namespace.rows import DELEGATION, LAPSED_DELEGATION, READ_LEASE
 from holdfast_metanode.state.namespace.subtree_leases import HELD, LeaseName, in_use, lost
 from holdfast_proto import namespace_pb2 as ns
@@ -18,7 +20,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 @declare(
     ops.AcquireLease,
-    lambda m, t, c: ops.AcquireLease(t, c, m.is_delegation, m.is_upgrade),
+    lambda m, t, c: ops.AcquireLease(t, c, m.is_delegation, m.is_upgrade, m.own_session),
     needs=(Action.READ, Action.LIST),
     audited=False,
     level=levels.RECOVERY,
@@ -59,6 +61,13 @@ def acquire(batch: Batch, operation: ops.AcquireLease, result: ns.OperationResul
         lease.inode_end = volume.inode_last + 1
     leases.put(kind, name, lease)
     leases.describe(name, result)
+    if batch.change.hot.level < INODES_LEVEL:
+        return
+    result.lease.reset_position = reset_position(volume)
+    if kind == DELEGATION:
+        locked = batch.locks(volume.id).locked_by_others(operation.own_session)
+        if locked is not None:
+            result.lease.locked.CopyFrom(ns.LockedFiles(inodes=locked))
 
 
 @declare(

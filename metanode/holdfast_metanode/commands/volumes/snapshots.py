@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from holdfast_kvstore.errors import AlreadyExists, QuotaExceeded
+from holdfast_kvstore.namespace.editor import INODES_LEVEL
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import SNAPSHOTS_MAX
 from holdfast_kvstore.objects.names import check_volume_name
@@ -122,6 +123,8 @@ def rollback_volume(change: Change, command: records.VolumeCommand) -> records.R
         volume.rolled_back_at_ms = change.now_ms
     queue_orphans(writer, volume)
     ChangeLog(writer, volume, change.now_ms).append("rollback", source=name)
+    if change.hot.level >= INODES_LEVEL:
+        volume.rolled_back_position = volume.position
     catalog.put_volume(writer, volume)
     catalog.put_usage(writer, volume.tenant_number, usage)
     return records.Result(volume=volume)

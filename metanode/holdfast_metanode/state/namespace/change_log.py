@@ -66,6 +66,11 @@ def skip_positions(volume: ns.VolumeRecord, count: int, state_of_ms: int) -> Non
     volume.position += count
 
 
+def reset_position(volume: ns.VolumeRecord) -> int:
+    """Returns the position of the last rollback or restore, or 0."""
+    return max(volume.rolled_back_position, volume.gaps[-1].until if volume.gaps else 0)
+
+
 def is_lost_position(volume: ns.VolumeRecord, position: int) -> bool:
     """Returns whether only a change that a restore has undone can have had this position."""
     return any(gap.after < position < gap.until for gap in volume.gaps)

@@ -8,17 +8,15 @@ from __future__ import annotations
 
 from itertools import islice
 
-from holdfast_kvstore.errors import Expired, QuotaExceeded
+from holdfast_kvstore.errors import Expired
+from holdfast_kvstore.namespace.locks import check_counts, conflicts, replaced
 from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state.namespace.rows import LOCK_SESSION, LOCKS, rows_prefix
 from holdfast_metanode.store.interface import Writer
 from holdfast_proto import namespace_pb2 as ns
 
 _SESSION_BYTES = 16
-_LOCKS_MAX = 1024
-"""Locked ranges of one file."""
-_FILES_MAX = 4096
-"""Files on which one session holds locks."""
+_LISTED_FILES_MAX = 256
 _SAMPLED_SESSIONS = 8
 _ABANDONED_MS = 3_600_000
 
@@ -43,9 +41,7 @@ class Locks:
 
     def session(self, session: bytes) -> ns.LockSession:
         """Returns the record of a session. Raises Expired."""
-        is_id = len(session) == _SESSION_BYTES
-        value = self._writer.get(self._prefix + LOCK_SESSION + session) if is_id else None
-        if value is None:
+        if (value := self._stored_session(session)) is None:
             raise Expired(
                 "this client's file locks are lost, because it did not renew their lease in time",
                 reason=Reason.LOCKS_LOST,
@@ -68,7 +64,7 @@ class Locks:
         """Returns a lock that is in the way, after ending the expired sessions that were."""
         ended = set()
         for held in self._held(inode):
-            if held.session in ended or not _conflicts(held, wanted):
+            if held.session in ended or not conflicts(held, wanted):
                 continue
             is_own = held.session == wanted.session
             if is_own or self.session(held.session).expires_at_ms > self._now_ms:
@@ -79,17 +75,33 @@ class Locks:
 
     def set(self, inode: int, wanted: ns.FileLock) -> None:
         """Replaces what the owner holds in a range. Raises Expired, QuotaExceeded."""
-        record, held = self.session(wanted.session), _replaced(self._held(inode), wanted)
+        record, held = self.session(wanted.session), replaced(self._held(inode), wanted)
         holds = any(each.session == wanted.session for each in held)
         inodes = [each for each in record.inodes if each != inode] + [inode] * holds
-        if len(held) > _LOCKS_MAX or len(inodes) > _FILES_MAX:
-            raise QuotaExceeded(
-                f"a file can have {_LOCKS_MAX} locks, and a client can lock {_FILES_MAX} files",
-                reason=Reason.TOO_MANY_LOCKS,
-            )
+        check_counts(len(held), len(inodes))
         self._put_locks(inode, held)
         record.inodes[:] = inodes
         self._put_session(wanted.session, record)
+
+    def locked_by_others(self, session: bytes) -> list[int] | None:
+        """Returns the files on which others have locks than a session, which may be empty.
+
+        Returns None if too many files are locked, or if the session has lost its locks.
+        """
+        prefix = self._prefix + LOCKS
+        rows = list(islice(self._writer.scan(prefix), _LISTED_FILES_MAX + 1))
+        self.work += len(rows)
+        if len(rows) > _LISTED_FILES_MAX or (session and self._stored_session(session) is None):
+            return None
+        return [
+            int.from_bytes(key[len(prefix) :])
+            for key, value in rows
+            if any(held.session != session for held in ns.FileLocks.FromString(value).locks)
+        ]
+
+    def _stored_session(self, session: bytes) -> bytes | None:
+        is_id = len(session) == _SESSION_BYTES
+        return self._writer.get(self._prefix + LOCK_SESSION + session) if is_id else None
 
     def _held(self, inode: int) -> list[ns.FileLock]:
         value = self._writer.get(self._prefix + LOCKS + inode.to_bytes(8, "big"))
@@ -107,43 +119,3 @@ class Locks:
     def _put_session(self, session: bytes, record: ns.LockSession) -> None:
         self.work += 1 + len(record.inodes) // 64
         self._writer.put(self._prefix + LOCK_SESSION + session, record.SerializeToString())
-
-
-def _same_owner(one: ns.FileLock, other: ns.FileLock) -> bool:
-    return (one.session, one.owner, one.is_flock) == (other.session, other.owner, other.is_flock)
-
-
-def _conflicts(held: ns.FileLock, wanted: ns.FileLock) -> bool:
-    return (
-        held.is_flock == wanted.is_flock
-        and not _same_owner(held, wanted)
-        and ns.FileLock.EXCLUSIVE in (held.mode, wanted.mode)
-        and held.start < wanted.end
-        and wanted.start < held.end
-    )
-
-
-def _replaced(locks: list[ns.FileLock], wanted: ns.FileLock) -> list[ns.FileLock]:
-    """Splits the owner's locks of another mode, and joins those of the same mode."""
-    kept, start, end = [], wanted.start, wanted.end
-    for held in locks:
-        if not _same_owner(held, wanted) or held.end < wanted.start or wanted.end < held.start:
-            kept.append(held)
-        elif held.mode == wanted.mode:
-            start, end = min(start, held.start), max(end, held.end)
-        else:
-            parts = ((held.start, wanted.start), (wanted.end, held.end))
-            kept += [_with_range(held, *part) for part in parts if part[0] < part[1]]
-    return [*kept, _with_range(wanted, start, end)] if wanted.mode else kept
-
-
-def _with_range(lock: ns.FileLock, start: int, end: int) -> ns.FileLock:
-    return ns.FileLock(
-        mode=lock.mode,
-        start=start,
-        end=end,
-        owner=lock.owner,
-        pid=lock.pid,
-        is_flock=lock.is_flock,
-        session=lock.session,
-    )

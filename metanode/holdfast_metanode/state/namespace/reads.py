@@ -11,6 +11,7 @@ from holdfast_kvstore.errors import (
     FailedPrecondition,
     HoldfastError,
     InvalidArgument,
+    NotFound,
     PermissionDenied,
 )
 from holdfast_kvstore.namespace import links
@@ -20,9 +21,11 @@ from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import EXTENTS_MAX, PAGE_MAX, PARTS_MAX
 from holdfast_kvstore.objects.names import encode_literal
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.audit.files import audit_level
+from holdfast_metanode.state.namespace.addressing import check_not_reset, present_path
 from holdfast_metanode.state.namespace.catalog import spaces_holding
 from holdfast_metanode.state.namespace.change_log import (
     changes_after,
@@ -102,6 +105,35 @@ class Reads:
             volume = self._caller.open_volume(self._reader, operation.volume)
             check_served(self._reader, volume, self._now_ms)
             tree = self.admit(volume)
+        if not operation.HasField("lineage"):
+            self._run(handler, tree, operation, result)
+            return
+        check_not_reset(tree.volume, operation.lineage)
+        try:
+            self._run(handler, tree, operation, result)
+        except NotFound as error:
+            if error.reason is not Reason.STALE or not (moved := self._moved(tree, operation)):
+                raise
+            result.Clear()
+            self._run(handler, tree, moved, result)
+            operation.CopyFrom(moved)  # for the audit log
+
+    def _moved(self, tree: Tree, operation: ns.ReadOperation) -> ns.ReadOperation | None:
+        """Returns the operation with the present path of its inode, if that is another one."""
+        old, directories = operation.path, operation.lineage.directories
+        path = present_path(tree, self._rights(operation), old, directories, operation.inode)
+        if path == old:
+            return None
+        moved = ns.ReadOperation()
+        moved.CopyFrom(operation)
+        moved.path = path
+        moved.cursor = moved.cursor and path.encode() + moved.cursor.removeprefix(old.encode())
+        del moved.lineage.directories[:]
+        return moved
+
+    def _run(
+        self, handler: _Handler, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult
+    ) -> None:
         tree.followed.clear()
         if not tree.volume.delegations or operation.kind not in _OF_FILES:
             handler(self, tree, operation, result)
@@ -299,7 +331,8 @@ class Reads:
         result.more = next(parts, None) is not None
 
 
-_HANDLERS: dict[int, Callable[[Reads, Tree, ns.ReadOperation, ns.OperationResult], None]] = {
+_Handler = Callable[[Reads, Tree, ns.ReadOperation, ns.OperationResult], None]
+_HANDLERS: dict[int, _Handler] = {
     ns.ReadOperation.STAT: Reads._stat,
     ns.ReadOperation.OPEN: Reads._open,
     ns.ReadOperation.VERIFY: Reads._verify,

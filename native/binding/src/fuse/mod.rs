@@ -3,6 +3,9 @@
 //! The binding has no policy: what is cached, and for how long, is decided in Python.
 
 use std::ffi::OsStr;
+use std::fs::File;
+use std::io::Write;
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,12 +21,19 @@ pub mod request;
 
 use forwarder::Forwarder;
 
+/// `FUSE_NOTIFY_PRUNE`, of Linux 6.18.
+const NOTIFY_PRUNE: u32 = 9;
+/// Of `fuse_out_header` and `fuse_notify_prune_out` together.
+const PRUNE_HEADER_BYTES: u32 = 32;
+
 /// One mounted file system.
 #[pyclass(frozen, module = "holdfast_native")]
 pub struct FuseSession {
     session: Mutex<Option<Session<Forwarder>>>,
     unmounter: Mutex<SessionUnmounter>,
     notifier: Notifier,
+    /// For the notification that `fuser` lacks.
+    device: File,
 }
 
 #[pymethods]
@@ -73,6 +83,7 @@ impl FuseSession {
         Ok(Self {
             unmounter: Mutex::new(session.unmount_callable()),
             notifier: session.notifier(),
+            device: session.as_fd().try_clone_to_owned()?.into(),
             session: Mutex::new(Some(session)),
         })
     }
@@ -95,6 +106,28 @@ impl FuseSession {
             let expired = self.notifier.expire_entry(parent, name);
             expired.or_else(|_| self.notifier.inval_entry(parent, name))
         })?)
+    }
+
+    fn drop_entry(&self, py: Python<'_>, parent: u64, name: &[u8]) -> PyResult<()> {
+        let (parent, name) = (INodeNo(parent), OsStr::from_bytes(name));
+        Ok(py.detach(|| self.notifier.inval_entry(parent, name))?)
+    }
+
+    fn prune(&self, py: Python<'_>, inodes: Vec<u64>) -> PyResult<()> {
+        let count = u32::from(u16::try_from(inodes.len())?);
+        let header = [
+            PRUNE_HEADER_BYTES + 8 * count,
+            NOTIFY_PRUNE,
+            0,
+            0,
+            count,
+            0,
+            0,
+            0,
+        ];
+        let mut message: Vec<u8> = header.into_iter().flat_map(u32::to_ne_bytes).collect();
+        message.extend(inodes.into_iter().flat_map(u64::to_ne_bytes));
+        Ok(py.detach(|| (&self.device).write_all(&message))?)
     }
 
     fn invalidate_inode(&self, py: Python<'_>, inode: u64, data: bool) -> PyResult<()> {

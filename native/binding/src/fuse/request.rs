@@ -19,7 +19,7 @@ use super::locked;
 
 /// What `stat` reports as the best size for reads and writes.
 const PREFERRED_IO_BYTES: u32 = 128 << 10;
-/// Inode numbers are never reused, so one generation is enough.
+/// An inode that returns gets another number, so one generation is enough.
 const GENERATION: Generation = Generation(0);
 
 /// The reply that a request is owed. Dropping it sends `EIO`.

@@ -1,0 +1,192 @@
+"""File locks that stay in memory while their mount holds a delegation."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from threading import RLock
+
+from holdfast._volumes.batcher import checked
+from holdfast._volumes.namespace import Namespace
+from holdfast._volumes.posix.lease_holder import LeaseHolder
+from holdfast._volumes.posix.locks import LockSession
+from holdfast._volumes.posix.subtree_lease import SubtreeLease
+from holdfast._volumes.posix.values import AnyFile, FileRef, FileStat
+from holdfast.errors import Expired, HoldfastError, NotFound
+from holdfast_kvstore.namespace.locks import check_counts, check_lock, conflicts, replaced
+from holdfast_kvstore.reasons import Reason
+from holdfast_proto import namespace_pb2 as ns
+
+_Table = dict[int, list[ns.FileLock]]
+"""By inode. It has no empty list."""
+_END = 2**64 - 1
+
+
+class DelegatedLocks(LockSession):
+    """Whoever else asks for a lock recalls the delegation, and the locks are stored before that is
+    returned. If it lapses first, they are lost. The cluster has a session only while it is needed.
+
+    Args:
+        write: As for `LockSession`, like `volume`, `path` and `lease_s`.
+        namespace: Of the volume.
+        holder: Of the delegation.
+        cached_stat: Returns a file's state if the cache has it under a lease.
+    """
+
+    def __init__(
+        self,
+        write: Callable[[ns.WriteOperation], ns.OperationResult],
+        volume: int,
+        path: str,
+        lease_s: float,
+        namespace: Namespace,
+        holder: LeaseHolder,
+        cached_stat: Callable[[AnyFile], FileStat | None],
+    ) -> None:
+        self._namespace, self._holder, self._cached_stat = namespace, holder, cached_stat
+        self._mutex = RLock()
+        self._held: _Table = {}
+        self._stored: _Table = {}
+        """As the cluster has them."""
+        self._files: dict[int, AnyFile] = {}
+        """Those whose last lock was taken in memory."""
+        self._lease: SubtreeLease | None = None
+        """The delegation under which the two tables came to differ."""
+        self._is_lost = self._was_used = False
+        super().__init__(write, volume, path, lease_s)
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close` was called."""
+        return self._closed.is_set()
+
+    def session_id(self) -> bytes:
+        """See `HeldLocks`."""
+        return self._id
+
+    def is_local(self, inode: int) -> bool:
+        """Returns whether the delegation guards a file's locks, so that no update needs a fence."""
+        lease = self._holder.lease
+        if lease is None or lease.locked is None or inode in lease.locked or not lease.left_s():
+            return False
+        is_continued = lease is self._lease or self._held == self._stored
+        return is_continued and not (self._is_lost or self.is_closed)
+
+    def store_all(self) -> None:
+        """See `HeldLocks`."""
+        with self._mutex, suppress(Expired):
+            self._store({*self._held, *self._stored})
+
+    def _start(self) -> None:
+        """Leaves the session to the first lock that must be stored."""
+
+    def _lock(
+        self, file: AnyFile, wanted: ns.FileLock
+    ) -> tuple[ns.FileLock | None, FileStat | None]:
+        check_lock(wanted)
+        entry = self._cached_stat(file) if self._holder.valid(is_delegation=True) else None
+        with self._mutex:
+            if entry is not None and self.is_local(entry.inode):
+                held = self._held.get(entry.inode, [])
+                conflict = next((each for each in held if conflicts(each, wanted)), None)
+                if conflict is None and not wanted.test_only:
+                    self._set(entry.inode, wanted)
+                    self._files[entry.inode], self._lease = file, self._holder.lease
+                return conflict, entry
+            self._store([file.inode] if file.inode else list(self._files))
+            self._use()
+            conflict, entry = super()._lock(file, wanted)
+            if conflict is None and not wanted.test_only:
+                self._set(inode := entry.inode if entry else file.inode, wanted)
+                self._note_stored(inode)
+                self._files.pop(inode, None)
+            return conflict, entry
+
+    def _unlock(self, inode: int, released: ns.FileLock) -> None:
+        with self._mutex:
+            if inode in self._files and self.is_local(inode):
+                self._set(inode, released)
+                self._lease = self._holder.lease
+                return
+            self._store([inode])
+            if inode in self._stored:
+                self._use()
+                super()._unlock(inode, released)
+                self._set(inode, released)
+                self._note_stored(inode)
+
+    def _fence(self, inode: int) -> bytes:
+        with self._mutex:
+            self._store([inode])
+            self._use()
+            return self._id
+
+    def _end_if_idle(self) -> bool:
+        with self._mutex:
+            was_used, self._was_used = self._was_used, False
+            if was_used or self._stored:
+                return False
+            with suppress(HoldfastError):
+                self._set_lease(0)
+            self._id = b""
+            return True
+
+    def _use(self) -> None:
+        self._was_used = True
+        if not self._id:
+            self._open()
+
+    def _set(self, inode: int, lock: ns.FileLock) -> None:
+        held = replaced(self._held.get(inode, []), lock)
+        check_counts(len(held), len(self._held) + (bool(held) and inode not in self._held))
+        if held:
+            self._held[inode] = held
+        else:
+            self._held.pop(inode, None)
+            self._files.pop(inode, None)
+
+    def _note_stored(self, inode: int) -> None:
+        self._stored.pop(inode, None)
+        if held := self._held.get(inode):
+            self._stored[inode] = held
+
+    def _store(self, inodes: Iterable[int]) -> None:
+        """Makes the cluster have the locks of these files. Raises Expired if all are lost."""
+        changed = [it for it in inodes if self._held.get(it) != self._stored.get(it)]
+        if changed and not (self._is_lost or self.is_closed):
+            try:
+                self._use()
+                with self._holder.direct():
+                    for inode in changed:
+                        self._send(inode)
+                is_gained = any(inode in self._held for inode in changed)
+                self._is_lost = is_gained and not (self._lease and self._lease.is_still_held())
+            except HoldfastError:
+                self._is_lost = True
+        if self._is_lost or self.is_closed:
+            raise Expired(
+                "this client's file locks are lost, because it could not store them in time",
+                reason=Reason.LOCKS_LOST,
+            )
+
+    def _send(self, inode: int) -> None:
+        owners = {(each.owner, each.is_flock) for each in self._stored.get(inode, [])}
+        releases = [
+            self._operation(
+                FileRef(self._path, inode), ns.FileLock(end=_END, owner=owner, is_flock=is_flock)
+            )
+            for owner, is_flock in owners
+        ]
+
+        def send(file: AnyFile) -> None:
+            locks = [self._operation(file, each) for each in self._held.get(inode, [])]
+            for outcome in self._namespace.write_all(releases + locks):
+                if checked(outcome).HasField("conflict"):
+                    raise Expired("another client has taken a lock")
+
+        file = self._files.get(inode, FileRef(self._path, inode))
+        try:
+            send(file)
+        except NotFound:  # Only hard links of other names are left.
+            send(file._replace(by_number=True))
+        self._note_stored(inode)

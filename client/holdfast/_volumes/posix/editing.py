@@ -1,0 +1,157 @@
+"""Applies changes to the cache, with the handlers that the cluster applies them with."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from holdfast._volumes.posix.cache import Cache
+from holdfast._volumes.posix.cached_rows import UncachedError
+from holdfast_kvstore.namespace import files, names, rules, translation
+from holdfast_kvstore.namespace import operations as ops
+from holdfast_kvstore.namespace.editor import MOVES_LEVEL, Editor
+from holdfast_kvstore.namespace.tree import DIRECTORY, Node
+from holdfast_proto import namespace_pb2 as ns
+
+_Kind = ns.WriteOperation
+DEFERRED_BYTES_MAX = 4 << 20
+"""Changes of a larger file are not deferred, because the cache would have to hold all of it."""
+CREATING = (_Kind.CREATE, _Kind.MKDIR, _Kind.SYMLINK)
+ON_INODES = (_Kind.UPDATE, _Kind.SET_ATTRIBUTES, _Kind.LOCK)
+"""The other changes are of names."""
+
+
+class MemoryContent:
+    """The `Content` of a small file without holes. Anything else raises UncachedError.
+
+    `kept` is what the update keeps of the content with the ETag `etag`, and `data` what it writes.
+    """
+
+    def __init__(self, kept: bytes, etag: str, data: bytes) -> None:
+        self.buffer, self.etag, self.data = bytearray(kept), etag, data
+
+    def updated(self) -> bytes:
+        """Returns the new content."""
+        return bytes(self.buffer)
+
+    def cut(self, size: int) -> None:
+        """See `Content`."""
+        del self.buffer[size:]
+
+    def write_inline(self, offset: int, data: bytes) -> None:
+        """See `Content`."""
+        if offset > len(self.buffer) or offset + len(data) > DEFERRED_BYTES_MAX:
+            raise UncachedError
+        self.buffer[offset : offset + len(data)] = data
+
+    def open_data(self, operation: ops.Update) -> int:
+        """See `Content`."""
+        return len(self.data)
+
+    def write(self, start: int, end: int, data_offset: int) -> None:
+        """See `Content`."""
+        self.write_inline(start, self.data[data_offset : data_offset + end - start])
+
+    def punch(self, start: int, end: int) -> None:
+        """See `Content`."""
+        raise UncachedError
+
+    def finish(self, size: int) -> int:
+        """See `Content`."""
+        if size != len(self.buffer):
+            raise UncachedError
+        return size
+
+
+def defer(
+    cache: Cache, message: _Kind, chosen: ns.DeferredChange, content: MemoryContent | None
+) -> Node:
+    """Returns what a change leaves, or what it deletes. `chosen` has its time, ETag and inode.
+
+    It raises the cluster's errors, MissError and UncachedError before it changes anything.
+    """
+    cache.rows.refuses_outdated = True
+    try:
+        return _apply(cache, message, chosen, content)
+    finally:
+        cache.rows.refuses_outdated = False
+
+
+def _apply(
+    cache: Cache, message: _Kind, chosen: ns.DeferredChange, content: MemoryContent | None = None
+) -> Node:
+    _check_within(cache.prefix, message)
+    read, handler = _HANDLERS[message.kind]
+    operation = translation.translate(message, read)
+    editor = Editor(cache.tree, cache.rows, chosen.ctime_ns // 1_000_000, MOVES_LEVEL)
+    editor.changed_at_ns, editor.granted_inode = chosen.ctime_ns, chosen.inode
+    editor.chosen_etag = chosen.etag
+    editor.tree.check_parent(message.path.encode(), message.parent)
+    node = handler(editor, operation) if content is None else handler(editor, operation, content)
+    editor.save()
+    if message.kind == _Kind.SYMLINK:
+        cache.plain_links.add(node.number)  # A limit binds only keys that reach further.
+    elif node.number not in cache.rows.inodes:
+        cache.contents.pop(node.number)
+    return node
+
+
+def follow(cache: Cache, message: _Kind, result: ns.NamedInode) -> None:
+    """Notes a change that the cluster has made. If this raises, the cache must be emptied."""
+    number, inode = result.number, result.inode
+    if message.kind not in ON_INODES:
+        _apply(cache, message, ns.DeferredChange(inode=number, ctime_ns=inode.ctime_ns))
+    if message.kind == _Kind.DELETE or number not in cache.rows.inodes:
+        return
+    row = ns.Inode()
+    row.CopyFrom(inode)
+    row.inline = row.extents = b""
+    row.ClearField("link_limit")  # Only a read says whether it binds this key.
+    if row.kind == DIRECTORY:  # Its entries may have changed since.
+        known = cache.tree.inode(number)
+        row.size, row.subdirectories = known.size, known.subdirectories
+    cache.rows.add_inode(number, row)
+
+
+def _check_within(prefix: str, message: _Kind) -> None:
+    """Without its directory's inode, a change may create or remove implicit directories."""
+    places = [(message.path, message.kind in ON_INODES or message.parent)]
+    if message.kind in (_Kind.LINK, _Kind.RENAME):
+        places.append((message.source, message.kind == _Kind.LINK or message.source_parent))
+    for path, is_guarded in places:
+        is_top = path == prefix and message.kind not in ON_INODES
+        if is_top or not (is_guarded and path.startswith(prefix)) or message.by_number:
+            raise UncachedError
+
+
+def _delete(editor: Editor, operation: ops.Delete) -> Node:
+    node, entry = names.find_deleted(editor, operation), ns.NamedInode()
+    names.delete(editor, operation, node, entry)
+    entry.inode.ctime_ns = editor.changed_at_ns
+    return Node(node.path, node.number, entry.inode)
+
+
+def _set_attributes(editor: Editor, operation: ops.SetAttributes) -> Node:
+    node = editor.tree.find_guarded(operation.target.path.encode(), operation.target.inode)
+    files.set_attributes(editor, operation, node)
+    return node
+
+
+def _update(editor: Editor, operation: ops.Update, content: MemoryContent) -> Node:
+    node = rules.find_regular_file(editor, operation.target)
+    if node.inode.etag != content.etag:
+        raise UncachedError
+    files.update(editor, operation, node, content)
+    return node
+
+
+_HANDLERS: dict[int, tuple[translation.Read[Any], Callable[..., Node]]] = {
+    _Kind.CREATE: (translation.read_create, names.create),
+    _Kind.MKDIR: (translation.read_mkdir, names.mkdir),
+    _Kind.SYMLINK: (translation.read_symlink, names.symlink),
+    _Kind.LINK: (translation.read_link, names.link),
+    _Kind.RENAME: (translation.read_rename, names.rename),
+    _Kind.DELETE: (translation.read_delete, _delete),
+    _Kind.SET_ATTRIBUTES: (translation.read_set_attributes, _set_attributes),
+    _Kind.UPDATE: (translation.read_update, _update),
+}

@@ -1,0 +1,79 @@
+"""Finds the inodes that an operation names, wherever they are now.
+
+An inode that has been moved stores its parent and name. One that has not is where the caller saw
+it. So volumes of earlier releases need no migration, and a create writes nothing for this.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from holdfast_kvstore.errors import NotFound
+from holdfast_kvstore.namespace.tree import ROOT, Tree, inode_key, split
+from holdfast_kvstore.objects.access import Action
+from holdfast_kvstore.objects.limits import STORED_PATH_BYTES_MAX
+from holdfast_kvstore.objects.names import encode_literal
+from holdfast_kvstore.reasons import Reason
+from holdfast_metanode.state.namespace.change_log import reset_position
+from holdfast_metanode.state.rights import VolumeRights
+from holdfast_proto import namespace_pb2 as ns
+
+_Location = tuple[int, bytes]
+"""A parent, and a name in it."""
+
+
+def check_not_reset(volume: ns.VolumeRecord, lineage: ns.Lineage) -> None:
+    """Raises NotFound, "stale", if the caller does not know of the last rollback or restore."""
+    if (position := reset_position(volume)) > lineage.position:
+        raise NotFound(
+            f"volume {volume.name!r} was rolled back or restored",
+            reason=Reason.STALE,
+            reset=str(position),
+        )
+
+
+def present_path(
+    tree: Tree, rights: VolumeRights, path: str, directories: Sequence[int], inode: int
+) -> str:
+    """Returns the path that an inode has now, or with 0 that of a name in the last directory.
+
+    `directories` are as in `Lineage`. It returns `path` itself if it finds none that the key may
+    list, so a caller learns nothing that a listing would not show.
+    """
+    above, name = split(encode_literal(path))
+    if not directories or len(directories) > above.count(b"/") + 1:
+        return path
+    seen: dict[int, _Location] = {}
+    for index in range(len(directories) - 1, 0, -1):
+        above, directory_name = split(above)
+        seen[directories[index]] = directories[index - 1], directory_name
+    if tree.directory(above) != directories[0]:
+        return path
+    stored = _location(tree, inode) if inode else None
+    for parent, text in filter(None, [(directories[-1], name), stored]):
+        below = _path_below(tree, directories[0], parent, seen)
+        if below is None or tree.directory(above + below) != parent:
+            continue
+        found = above + below + text
+        if inode and ((node := tree.exact(found)) is None or node.number != inode):
+            continue
+        if rights.allows(Action.LIST, found.decode()):
+            return found.decode()
+    return path
+
+
+def _path_below(tree: Tree, top: int, number: int, seen: dict[int, _Location]) -> bytes | None:
+    """Returns the likely path from the directory `top` to another. The caller must check it."""
+    path = b""
+    while number != top:
+        location = None if number == ROOT else _location(tree, number) or seen.get(number)
+        if location is None or len(path) > STORED_PATH_BYTES_MAX:
+            return None
+        number, path = location[0], location[1] + path
+    return path
+
+
+def _location(tree: Tree, number: int) -> _Location | None:
+    tree.lookups += 1
+    inode = tree.unsaved.get(number) or ns.Inode.FromString(tree.rows.get(inode_key(number)) or b"")
+    return (inode.location.parent, inode.location.name) if inode.HasField("location") else None
