@@ -126,7 +126,9 @@ class Files:
             with volume.open("checkpoint.pt", "wb") as file:
                 torch.save(state, file)
 
-        A new file appears atomically when it is closed, and not at all if the `with` block raises.
+        A new file appears atomically when it is closed, and not at all if its `with` block raises.
+        While an exception that was raised since the opening is in flight, `close()` replaces no
+        file. Both cases log a warning.
 
         Args:
             path: The file.

@@ -18,7 +18,7 @@ from holdfast._volumes.values import Entry, entry_of
 from holdfast.errors import AlreadyExists, InvalidArgument
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.objects.names import encode_file_path
-from holdfast_kvstore.runtime.saves import FailureWatch, Save, TextSave
+from holdfast_kvstore.runtime.saves import Save, SaveState, TextSave
 from holdfast_proto import namespace_pb2 as ns
 
 _READ_BUFFER_BYTES = 1 << 20
@@ -95,15 +95,14 @@ class ReadableFile(io.BufferedReader):
 class WritableFile(Save, io.BufferedIOBase):
     """A file that is open for writing. One thread uses it at a time.
 
-    In the modes "w" and "x", the file appears atomically when it is closed, and not at all if a
-    `with` block that closes it has raised. In the others it is changed in place, and each flush is
-    durable and visible.
+    In the modes "w" and "x", the file appears atomically when it is closed: see `Volume.open`. In
+    the others it is changed in place, and each flush is durable and visible.
     """
 
     def __init__(self, reader: Reader, writer: Writer, put: ns.WriteOperation, access: str) -> None:
         self._reader, self._writer, self._access = reader, writer, access
         self._draft: Draft | None = None
-        self._watch = FailureWatch()
+        self.save_state = SaveState(f"file {put.path!r} of volume {writer.volume.name}")
         self._buffer = bytearray()
         """Written in place and not yet flushed. It ends at `_position`."""
         self._position = 0
@@ -116,14 +115,12 @@ class WritableFile(Save, io.BufferedIOBase):
             with contextlib.suppress(AlreadyExists):
                 writer.namespace.write(put)
         if access[0] in "wx":
-            # An empty allocation checks the permission and the conditions before any data is sent.
-            probe = write_operation(_Kind.ALLOCATE, put.volume, put.path, put.if_absent)
-            probe.if_match = put.if_match
-            writer.namespace.write(probe)
+            self._check_conditions(put.if_absent, put.if_match)
             self._draft = Draft(reader, writer, put)
         else:
             with reader.open(put.path, to_write=True) as file:
                 self.name, self._position = file.entry.path, file.size if access == "a" else 0
+        self._warn_if_left_open()
 
     def readable(self) -> bool:
         """Returns whether the mode has "+"."""
@@ -152,8 +149,9 @@ class WritableFile(Save, io.BufferedIOBase):
             with Memory(data) as memory:
                 self._buffer += memory.view[:]
                 nbytes = len(memory.view)
-        except BaseException:
-            self.discard()  # a later close must not store a file with a gap
+        except BaseException as error:
+            # A later close must not store a file with a gap.
+            self._abandon(f"a write raised {type(error).__name__}")
             raise
         self._position += nbytes
         if len(self._buffer) >= STREAM_BUFFER_BYTES:
@@ -231,11 +229,34 @@ class WritableFile(Save, io.BufferedIOBase):
 
     def close(self) -> None:
         """Returns once everything is durable, or raises why it is not."""
+        self.save_state.end()
         try:
-            if self._draft is None or not self._watch.has_failed():
+            if self._draft is not None and self.save_state.exception_name:
+                self._store_without_replacing(self._draft)
+            else:
                 self._store()
         finally:
             self.discard()
+
+    def _store_without_replacing(self, draft: Draft) -> None:
+        cause = f"{self.save_state.exception_name} was in flight"
+        try:
+            self._check_conditions(if_absent=True)
+            draft.forbid_replacing()
+            self._store()
+        except AlreadyExists:
+            self.save_state.warn_of_discard(
+                f"{cause}. The old file stays: to replace it, close the new one after the "
+                "`except` clause, or by a `with` block of its own"
+            )
+        else:
+            self.save_state.warn(f"was stored while {cause}, and may be incomplete")
+
+    def _check_conditions(self, if_absent: bool, if_match: str = "") -> None:
+        """An empty allocation checks the permission and the conditions before data is sent."""
+        probe = write_operation(_Kind.ALLOCATE, self._writer.volume.id, self.name, if_absent)
+        probe.if_match = if_match
+        self._writer.namespace.write(probe)
 
     def _leave_order(self) -> None:
         """A key that may read nothing cannot put a draft in order, so it continues in place."""
@@ -253,6 +274,9 @@ class WritableFile(Save, io.BufferedIOBase):
             draft.discard()
             self._draft = None
         self.flush()
+
+    def _has_pending_change(self) -> bool:
+        return self._draft is not None or bool(self._buffer)
 
     def _is_blank(self) -> bool:
         return not (self._buffer if self._draft is None else self._draft.size)

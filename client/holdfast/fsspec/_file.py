@@ -14,7 +14,7 @@ from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 
 from holdfast import ReadableFile, WritableFile
 from holdfast.fsspec._connection import os_errors
-from holdfast_kvstore.runtime.saves import FailureWatch, Save, TextSave
+from holdfast_kvstore.runtime.saves import Save, SaveState, TextSave
 
 
 class HoldfastFile(Save, AbstractBufferedFile):
@@ -28,11 +28,13 @@ class HoldfastFile(Save, AbstractBufferedFile):
     ) -> None:
         self._opener = opener
         self._process = os.getpid()
-        self._watch = FailureWatch()
         self._is_discarded = False
         self._file = opener()
         if mode == "rb":
             options["size"] = cast(ReadableFile, self._file).entry.size
+            self.save_state = SaveState(path)
+        else:
+            self.save_state = cast(WritableFile, self._file).save_state
         options.setdefault("cache_type", "none")
         super().__init__(fs, path, mode, **options)
         self.loc = self._file.tell()
@@ -86,22 +88,28 @@ class HoldfastFile(Save, AbstractBufferedFile):
             return  # After a fork, the file belongs to the parent process.
         if self._file.closed:
             raise OSError(errno.EIO, "the file was not stored, because a write failed", self.path)
+        self.save_state.end(has_succeeded=True)  # After `close`, this changes nothing.
         with os_errors(self.path):
             self._file.close()
 
     def discard(self) -> None:
         """Closes the file without storing it. A transaction then commits only its other files."""
         if self.mode != "rb":
+            if not self.autocommit and self._has_pending_change():
+                self.save_state.warn_of_discard("its transaction has dropped it")
             cast(WritableFile, self._file).discard()
             self._is_discarded = self.closed = True
 
     def close(self) -> None:
         """Closes the file. Outside a transaction, a written file is then durable."""
-        if self.mode in ("wb", "xb") and not self.closed and self._watch.has_failed():
-            self.discard()
+        self.save_state.end()
         super().close()
         if self.mode == "rb" and self.closed:
             self._file.close()
+
+    def _has_pending_change(self) -> bool:
+        is_ours = self.mode != "rb" and self._process == os.getpid()
+        return is_ours and cast(WritableFile, self._file)._has_pending_change()
 
     def _is_blank(self) -> bool:
         return self.mode != "rb" and not self.loc
@@ -126,6 +134,7 @@ class _CompressedSave(Save, io.BufferedIOBase):
     def __init__(self, file: Any, compressor: IO[bytes]) -> None:
         self._file, self._compressor = file, compressor
         self._position = 0
+        self.save_state = file.save_state
 
     def writable(self) -> bool:
         return True
@@ -145,11 +154,15 @@ class _CompressedSave(Save, io.BufferedIOBase):
     def close(self) -> None:
         if self.closed:
             return
+        self.save_state.end()
         try:
             with self._file:
                 self._compressor.close()
         finally:
             super().close()
+
+    def _has_pending_change(self) -> bool:
+        return bool(self._file._has_pending_change())
 
     def _is_blank(self) -> bool:
         return not self._position

@@ -1,37 +1,107 @@
-"""File objects that are stored when they are closed, unless the code that wrote them has failed."""
+"""File objects that are stored when they are closed, and keep a failed save from replacing a file.
+
+Closing stores a file, but never replaces one while an exception that was raised since the opening
+is in flight. Wrappers such as `fsspec.open` and the writers of pandas close the file below them
+without passing their exception on, so `close` cannot tell them from a deliberate call in an
+`except` clause. A `with` block on the file itself knows how it ended, and stores all or nothing.
+"""
 
 from __future__ import annotations
 
 import io
+import logging
+import os
 import sys
+import weakref
 from abc import abstractmethod
-from opcode import opmap
-from types import FrameType
 from typing import Any
 
-_CALLS_EXIT_WITH_ERROR = opmap["WITH_EXCEPT_START"]
+_LOG = logging.getLogger("holdfast")
+_LEFT_OPEN = "the program ended without closing it"
+
+
+class SaveState:
+    """What the layers of one file object, such as text over gzip, know about how its save ended.
+
+    Warnings go to the log. `warnings.warn` would show a repeated one only once, and under
+    `-W error` it would take the place of the exception that the program is handling.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._earlier = sys.exception()
+        self._has_ended = self._has_warned = False
+        self.exception_name = ""
+        """The type of the exception that was in flight at the end, or empty."""
+
+    def end(self, *, has_succeeded: bool = False) -> None:
+        """Notes that the writer is done. Only the first call counts, which is the top layer's."""
+        error = None if has_succeeded else sys.exception()
+        if not self._has_ended and error is not None and error is not self._earlier:
+            self.exception_name = type(error).__name__
+        self._has_ended, self._earlier = True, None
+
+    def warn(self, outcome: str) -> None:
+        """Logs what became of the file, unless another layer has done so."""
+        if not self._has_warned:
+            self._has_warned = True
+            _LOG.warning("%s %s", self._name, outcome)
+
+    def warn_of_discard(self, reason: str) -> None:
+        """Logs that the file, or in a mode that writes in place its unflushed end, is dropped."""
+        self.warn(f"was closed without storing its new data, because {reason}")
 
 
 class Save:
     """A mixin for a file object with `close` and `closed`."""
+
+    save_state: SaveState
 
     @abstractmethod
     def discard(self) -> None:
         """Closes the file without storing what is not stored yet."""
 
     @abstractmethod
+    def _has_pending_change(self) -> bool:
+        """Returns whether `close` would change the volume."""
+
+    @abstractmethod
     def _is_blank(self) -> bool:
         """Returns whether nothing was written."""
 
+    def _abandon(self, reason: str) -> None:
+        """Discards the file although the program has not asked for that."""
+        if self._has_pending_change():
+            self.save_state.warn_of_discard(reason)
+        self.discard()
+
+    def _warn_if_left_open(self) -> None:
+        """Python does not call `__del__` for every object that is alive when the program ends."""
+        weakref.finalize(self, _warn_at_exit, weakref.ref(self), os.getpid())
+
     def __exit__(self: Any, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is not None:
-            self.discard()
+        if kind is None:
+            self.save_state.end(has_succeeded=True)
+        else:
+            self._abandon(f"its `with` block raised {kind.__name__}")
         self.close()
 
     def __del__(self: Any) -> None:
         """`open(...).write(data)` stores the data. If computing it fails, nothing is replaced."""
-        if not self.closed:
-            self.discard() if self._is_blank() else self.close()
+        if self.closed:
+            return
+        if sys.is_finalizing():  # The threads that would store it have stopped.
+            self._abandon(_LEFT_OPEN)
+        elif self._is_blank():
+            self._abandon("it was left open and nothing was written")
+        else:
+            self.close()
+
+
+def _warn_at_exit(reference: weakref.ref[Save], process: int) -> None:
+    file = reference()
+    if file is not None and process == os.getpid() and file._has_pending_change():
+        file.save_state.warn_of_discard(_LEFT_OPEN)
 
 
 class TextSave(Save, io.TextIOWrapper):
@@ -39,39 +109,21 @@ class TextSave(Save, io.TextIOWrapper):
 
     buffer: Any
 
+    def __init__(self, buffer: Any, *arguments: Any, **options: Any) -> None:
+        super().__init__(buffer, *arguments, **options)
+        self.save_state = buffer.save_state
+
     def discard(self) -> None:
         """Closes the file without storing what is not stored yet."""
         self.buffer.discard()
 
+    def _has_pending_change(self) -> bool:
+        return not self.closed  # This layer may hold text that the one below has not seen.
+
     def _is_blank(self) -> bool:
         self.flush()
-        return bool(self.buffer._is_blank())
+        return bool(self.buffer._is_blank() and self.buffer._has_pending_change())
 
     def __del__(self) -> None:
-        if getattr(self, "buffer", None) is not None:  # It has none after a failed constructor.
+        if hasattr(self, "save_state"):  # It has none after a failed constructor.
             super().__del__()
-
-
-class FailureWatch:
-    """Tells `close` that it was called by a `with` block that has raised since the watch began.
-
-    Wrappers such as `fsspec.open`, `gzip.open` and the writers of pandas close the file below them
-    without passing the exception on. A `close` in an `except` clause is deliberate, and is not
-    reported.
-    """
-
-    def __init__(self) -> None:
-        self._earlier = sys.exception()
-
-    def has_failed(self) -> bool:
-        """Returns whether the caller runs within the exit of such a block."""
-        error = sys.exception()
-        if error is None or error is self._earlier:
-            return False
-        frame: FrameType | None = sys._getframe()
-        while frame is not None:
-            code = frame.f_code
-            if code.co_code[frame.f_lasti] == _CALLS_EXIT_WITH_ERROR or code.co_name == "__aexit__":
-                return True
-            frame = frame.f_back
-        return False

@@ -7,6 +7,9 @@ import gc
 import gzip
 import io
 import random
+import subprocess
+import sys
+import tarfile
 import zipfile
 
 import fsspec
@@ -45,6 +48,18 @@ def path(volume):
     return f"{volume.name}/f"
 
 
+@pytest.fixture
+def warned(volume, caplog):
+    """Returns the warnings about the volume's files since the last call."""
+
+    def take():
+        lines = [line for line in caplog.messages if f" of volume {volume.name} " in line]
+        caplog.clear()
+        return lines
+
+    return take
+
+
 def fail_to_save(context, data):
     with contextlib.suppress(KeyboardInterrupt), context as file:
         file.write(data)
@@ -54,13 +69,39 @@ def fail_to_save(context, data):
 
 @pytest.mark.parametrize("mode", ["wb", "w"])
 @pytest.mark.parametrize("opener", OPENERS)
-def test_only_a_block_that_ends_well_replaces_the_file(volume, fs, path, opener, mode):
+def test_only_a_block_that_ends_well_replaces_the_file(volume, fs, path, warned, opener, mode):
     data = b"new" if "b" in mode else "new"
     fail_to_save(OPENERS[opener](volume, fs, path, mode), data)
+    (warning,) = warned()
+    assert "without storing" in warning and "KeyboardInterrupt" in warning
     assert volume.get("f") == b"good"
     with OPENERS[opener](volume, fs, path, mode) as file:
         file.write(data)
-    assert volume.get("f") == b"new"
+    assert (volume.get("f"), warned()) == (b"new", [])
+
+
+@pytest.mark.parametrize("opener", OPENERS)
+def test_at_a_free_path_only_the_files_own_block_discards(volume, fs, warned, opener):
+    fail_to_save(OPENERS[opener](volume, fs, f"{volume.name}/f", "w"), "new")
+    is_wrapped = opener in ("closing", "OpenFile")
+    (warning,) = warned()
+    assert ("may be incomplete" if is_wrapped else "without storing") in warning
+    assert volume.exists("f") == is_wrapped
+
+
+def test_a_report_that_is_closed_in_except_during_an_exit_is_stored(volume):
+    def report():
+        file = volume.open("report", "wb")
+        file.write(b"the run has ended")
+        try:
+            file.write({}["details"])
+        except KeyError:
+            file.close()
+
+    with pytest.raises(RuntimeError), contextlib.ExitStack() as stack:
+        stack.callback(report)
+        raise RuntimeError
+    assert volume.get("report") == b"the run has ended"
 
 
 @pytest.mark.parametrize("mode", ["wb", "wt"])
@@ -102,6 +143,81 @@ def test_libraries_that_open_or_wrap_the_file(volume, options, path):
     assert volume.get("f") == b"good"
 
 
+def test_libraries_that_close_the_file_while_their_error_propagates(volume, fs, path, warned):
+    import pyarrow as pa
+    import pyarrow.parquet as pq
+
+    def with_pyarrow():
+        with pq.ParquetWriter(path, pa.schema([("a", pa.int8())]), filesystem=fs) as writer:
+            writer.write_table(pa.table({"other": [1]}))
+
+    def with_text():
+        with io.TextIOWrapper(volume.open("f", "wb"), "ascii") as file:
+            file.writelines(["a", "é"])
+
+    def with_zipfile():
+        with zipfile.ZipFile(volume.open("f", "wb"), "w") as archive:
+            archive.writestr("a", b"a")
+            archive.write("/missing")
+
+    def with_tarfile():
+        with contextlib.closing(volume.open("f", "wb")) as file:
+            with tarfile.open(fileobj=file, mode="w:gz") as archive:
+                archive.add("/missing")
+
+    def with_finally():
+        file = volume.open("f", "wb")
+        try:
+            np.save(file, np.array([None]), allow_pickle=False)
+        finally:
+            file.close()
+
+    for save in (with_pyarrow, with_text, with_zipfile, with_tarfile, with_finally):
+        with pytest.raises((ValueError, FileNotFoundError)):
+            save()
+        assert (volume.get("f"), len(warned())) == (b"good", 1), save.__name__
+
+
+def test_a_close_after_a_failed_write_is_not_silent(volume, path, warned):
+    file = volume.open("f", "wb")
+    with pytest.raises(holdfast.errors.InvalidArgument):
+        file.write(None)
+    file.close()
+    assert (volume.get("f"), len(warned())) == (b"good", 1)
+
+
+def test_what_loses_no_data_gives_no_warning(volume, fs, path, warned):
+    volume.open("f", "wb").discard()
+    volume.open("f", "a").write("!")
+    with pytest.raises(KeyError), fs.open(path) as file:
+        raise KeyError
+    file = volume.open("f", "ab")
+    file.write(b"!")
+    try:
+        raise KeyError
+    except KeyError:
+        file.close()
+    assert (volume.get("f"), warned()) == (b"good!!", [])
+
+
+@pytest.mark.process
+def test_files_that_are_open_when_the_program_ends_are_reported(volume, flash_cluster, path):
+    program = """if True:
+        import sys, threading, holdfast
+        address, tenant, key, name = sys.stdin.read().split()
+        volume = holdfast.connect(address, tenant=tenant, key=key).volume(name)
+        (replaced := volume.open("f", "wb")).write(b"new")
+        (appended := volume.open("log", "ab")).write(b"new")
+        threading.Thread(target=lambda: threading.Event().wait(), daemon=True).start()
+    """
+    local = flash_cluster
+    given = f"{local.address} {local.tenant} {local.key} {volume.name}"
+    options = {"input": given, "capture_output": True, "text": True, "timeout": 120}
+    done = subprocess.run([sys.executable, "-c", program], check=True, **options)
+    assert done.stderr.count("the program ended without closing it") == 2
+    assert volume.get("f") == b"good"
+
+
 def test_a_cancelled_task_saves_nothing(volume, fs, path):
     async def save(opener):
         async with contextlib.AsyncExitStack() as stack:
@@ -128,7 +244,7 @@ def test_a_transaction_leaves_out_a_save_that_failed(volume, fs, path):
 
 
 @pytest.mark.parametrize("opener", ["volume", "fs", "OpenFile"])
-def test_saving_while_an_error_is_handled_works(volume, fs, path, opener):
+def test_saving_while_an_error_is_handled_works(volume, fs, path, warned, opener):
     @contextlib.contextmanager
     def reporting():
         try:
@@ -139,14 +255,33 @@ def test_saving_while_an_error_is_handled_works(volume, fs, path, opener):
 
     with reporting():
         raise KeyError
-    assert volume.get("f") == b"report"
+    assert (volume.get("f"), warned()) == (b"report", [])
     context = OPENERS[opener](volume, fs, path, "w")
-    context.__enter__().write("deliberate")
+    context.__enter__().write("doubtful")
     try:
         raise KeyError
     except KeyError:
         context.close()
-    assert volume.get("f") == b"deliberate"
+    (warning,) = warned()
+    assert volume.get("f") == b"report" and "The old file stays" in warning
+
+
+@pytest.mark.parametrize("compression", [None, "gzip"])
+def test_the_files_own_block_replaces_it_in_an_except_clause(fs, path, warned, compression):
+    file = fs.open(path, "w", compression=compression)
+    try:
+        raise KeyError
+    except KeyError:
+        with file:
+            file.write("deliberate")
+    assert (fs.open(path, compression=compression).read(), warned()) == (b"deliberate", [])
+
+
+def test_a_transaction_that_raises_reports_its_files(volume, fs, path, warned):
+    with pytest.raises(KeyError), fs.transaction:
+        fs.pipe_file(path, b"new")
+        raise KeyError
+    assert (volume.get("f"), len(warned())) == (b"good", 1)
 
 
 @pytest.mark.parametrize(("mode", "data"), [("wb", b"new"), ("w", "new")])

@@ -62,6 +62,11 @@ class Draft:
                 self._reader.read(ranges, memory)
         return data
 
+    def forbid_replacing(self) -> None:
+        """Makes `commit` raise AlreadyExists if the path has a file by then."""
+        self._put.if_absent = True
+        self._stream.forbid_replacing()
+
     def commit(self) -> ns.OperationResult:
         """Stores the file atomically."""
         self._end_run()

@@ -245,6 +245,10 @@ class Stream:
         entry = ns.NamedInode(path=self._operation.path, inode=ns.Inode(size=self._sent_bytes))
         return Layout(entry, extents, self._lease), self._buffer
 
+    def forbid_replacing(self) -> None:
+        """Makes `commit` raise AlreadyExists if the path has a file by then."""
+        self._operation.if_absent = True
+
     def commit(self) -> ns.OperationResult:
         """Writes the rest, and applies the operation."""
         if not self._sent_bytes:
