@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from itertools import islice
+from collections.abc import Callable, Iterator, Sequence
+from itertools import compress, islice
 from time import monotonic
 
 from holdfast._volumes.namespace import Namespace
@@ -22,6 +22,7 @@ from holdfast_kvstore.runtime.waiting import sleep
 from holdfast_proto import namespace_pb2 as ns
 
 _SWEEP_S_MAX = 600
+Select = Callable[[Sequence[str]], Sequence[bool]]
 
 
 def unix_ns(since: object) -> int:
@@ -42,7 +43,9 @@ def wait_for_sweep(is_deleting: Callable[[], bool]) -> None:
         sleep(POLL_S)
 
 
-def undelete(namespace: Namespace, volume: int, path: str, since_ns: int | None) -> int:
+def undelete(
+    namespace: Namespace, volume: int, path: str, since_ns: int | None, select: Select | None
+) -> int:
     """Removes the delete markers at and below `path`, and returns the number of restored paths."""
 
     def markers() -> Iterator[ns.NamedInode]:
@@ -64,6 +67,8 @@ def undelete(namespace: Namespace, volume: int, path: str, since_ns: int | None)
         if entry.inode.mtime_ns >= since_ns
     )
     while batch := list(islice(operations, BATCH_OPERATIONS_MAX)):
+        if select is not None:
+            batch = list(compress(batch, select([operation.path for operation in batch])))
         for outcome in namespace.write_all(batch):
             if not isinstance(outcome, HoldfastError):
                 restored += outcome.HasField("entry")

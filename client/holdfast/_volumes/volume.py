@@ -22,7 +22,7 @@ from holdfast._volumes.operations import Attributes, write_operation
 from holdfast._volumes.posix.posix import Posix
 from holdfast._volumes.prefetch import Prefetch, PrefetchReport
 from holdfast._volumes.reencoding import check_redundancy_taken, set_redundancy
-from holdfast._volumes.undelete import undelete, unix_ns, wait_for_sweep
+from holdfast._volumes.undelete import Select, undelete, unix_ns, wait_for_sweep
 from holdfast._volumes.uploads import Upload, scan_uploads
 from holdfast._volumes.values import (
     FOLLOW_S,
@@ -191,7 +191,9 @@ class Volume(Files):
         following = base64.urlsafe_b64encode(result.cursor).decode()
         return ListPage([entry_of(entry) for entry in result.entries], following or None)
 
-    def undelete(self, path: str = "", *, since: float | None = None) -> int:
+    def undelete(
+        self, path: str = "", *, since: float | None = None, select: Select | None = None
+    ) -> int:
         """Brings back what was deleted while versioning was on, and returns the number of paths.
 
             volume.delete("runs/42", recursive=True)
@@ -203,6 +205,8 @@ class Volume(Files):
         Args:
             path: A file or directory; by default the whole volume.
             since: Undo all deletes from this Unix time on. By default only the last one is undone.
+            select: Receives each batch of paths before it is restored, and returns for each path
+                whether to restore it.
 
         Raises:
             NotFound: `since` is not given, and nothing that was deleted there is kept.
@@ -210,7 +214,7 @@ class Volume(Files):
         encode_prefix(path)
         since_ns = None if since is None else unix_ns(since)
         wait_for_sweep(lambda: self.info().is_deleting)
-        return undelete(self._namespace, self._id, path, since_ns)
+        return undelete(self._namespace, self._id, path, since_ns, select)
 
     # ------------------------------------------------------------------------ change log
 

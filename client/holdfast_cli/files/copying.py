@@ -10,6 +10,8 @@ from pathlib import Path
 
 from holdfast.errors import InvalidArgument, IsADirectory, NotADirectory, NotFound
 from holdfast_cli.files.aliases import Aliases, resolved
+from holdfast_cli.files.exclusions import Exclusions
+from holdfast_cli.files.links import path_to_remove
 from holdfast_cli.files.locations import Location
 from holdfast_cli.files.store import CHUNK_BYTES, Item, Store
 from holdfast_cli.files.transfer import Copy, Transfer
@@ -18,10 +20,11 @@ from holdfast_cli.files.transfer import Copy, Transfer
 class Destination:
     """The last argument of `cp` or `mv`. Raises InvalidArgument if it cannot take the sources."""
 
-    def __init__(self, location: Location, source_count: int) -> None:
-        location.check_writable()
+    def __init__(self, location: Location, source_count: int, exclusions: Exclusions) -> None:
+        location = location.as_destination()
         found = location.existing()
         self.location = location
+        self.exclusions = exclusions
         self.kind = None if found is None else found.kind
         self.is_directory = not location.name or self.kind == "directory"
         if source_count > 1 and not self.is_directory:
@@ -66,9 +69,8 @@ class Destination:
                 f"it is a symbolic link to {target}, and cannot replace that file"
             )
 
-    def file_copy(self, source: Location, item: Item, *, move: bool) -> Copy:
+    def file_copy(self, source: Location, item: Item, target: Location, *, move: bool) -> Copy:
         """Returns the copy of one file or symbolic link."""
-        target = self.target_of(source)
         if target.volume is None and self.kind == "file" and item.kind == "file" and not move:
             target = resolved(target)  # Like cp, write through a named link.
         if self.aliases.is_same(source, target) and not source.is_in_volume_of(target):
@@ -86,25 +88,32 @@ def copy_source(
     follow: bool = False,
 ) -> None:
     """Adds a file or a tree to `transfer`. A `recursive` copy keeps links, unless `follow`."""
-    item, target = source.stat(follow=follow or not recursive), destination.target_of(source)
+    name, target = source.name, destination.target_of(source)
+    if name and destination.exclusions.matches(name):
+        return
+    follows_name = follow or not recursive
+    source = source.followed() if follows_name else source.in_real_directory()
+    item = source.stat(follow=follows_name)
+    if name and item.kind == "directory" and destination.exclusions.matches(f"{name}/"):
+        return
     if is_alone := transfer.overwrite and destination.holds(source, item):
         transfer.drain()
-        item = source.stat(follow=follow or not recursive)
+        item = source.stat(follow=follows_name)
     if item.kind == "directory":
         if not recursive:
             raise IsADirectory("it is a directory: pass --recursive to copy it")
-        _copy_tree(transfer, source, item, destination, target, follow=follow)
+        _copy_tree(transfer, source, item, destination, target, name=name, follow=follow)
     elif item.kind == "special" and not recursive:
         destination.take(target)
-        _copy_stream(transfer, source.parent().read(source.name), target)
+        _copy_stream(transfer, source.parent().read(item), target)
     elif destination.kind == "special" and not transfer.move:
         with Path(destination.location.path).open("wb") as device:
-            device.writelines(transfer.counting(source.parent().read(source.name)))
+            device.writelines(transfer.counting(source.parent().read(item)))
     else:
         destination.take(target)
         if item.kind == "symlink" and transfer.overwrite:
             destination.check_link(source, target)
-        transfer.add(destination.file_copy(source, item, move=transfer.move))
+        transfer.add(destination.file_copy(source, item, target, move=transfer.move))
     if is_alone:
         transfer.drain()
 
@@ -120,6 +129,8 @@ def copy_standard_input(transfer: Transfer, destination: Destination) -> None:
 def move_source(transfer: Transfer, source: Location, destination: Destination) -> None:
     """Renames within a volume, and otherwise adds the source to a `transfer` that moves."""
     source.check_writable()
+    if source.volume is not None:
+        source = replace(source, path=path_to_remove(source.volume, source.path))
     if source.path.endswith("/"):
         source.stat(follow=False)  # It must be a directory.
     named = replace(source, path=source.path.removesuffix("/"))
@@ -133,7 +144,7 @@ def move_source(transfer: Transfer, source: Location, destination: Destination) 
         source.volume.rename(source.path, target.path, if_absent=not transfer.overwrite)
     elif not source.name:
         if source.volume is None and Path(named.path).is_symlink():
-            raise NotADirectory("it is a symbolic link: leave out the '/' to move the link")
+            raise NotADirectory("it is a symbolic link: leave out the '/' to act on the link")
         _copy_tree(transfer, source, source.stat(follow=False), destination, target)
     else:
         copy_source(transfer, source, destination, recursive=True)
@@ -151,8 +162,10 @@ def _copy_tree(
     destination: Destination,
     target: Location,
     *,
+    name: str = "",
     follow: bool = False,
 ) -> None:
+    """`name` is the last component of the source as the user wrote it."""
     _check_apart(destination.aliases, source, target)
     found = target.existing(follow=not (transfer.move and target.name))
     if found is not None and found.kind != "directory":
@@ -162,7 +175,7 @@ def _copy_tree(
     top = replace(top, path="") if found is None else Item("", "directory")
     transfer.add(Copy(origin, top, into, ""))
     may_replace = transfer.overwrite and found is not None and not transfer.move
-    for item in origin.walk(transfer.failures.add):
+    for item in destination.exclusions.below(name).walk(origin, transfer.failures.add):
         copy = Copy(origin, item, into, item.path, is_in_moved_tree=transfer.move)
         with transfer.failures.catching(origin.name(item.path)):
             if item.kind == "symlink" and follow:

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from holdfast.errors import AlreadyExists, ConditionFailed, InvalidArgument, NotADirectory
-from holdfast_cli.files.store import CHUNK_BYTES, FILE_ERRORS, FileError, Item, OnError
+from holdfast_cli.files.store import CHUNK_BYTES, FILE_ERRORS, FileError, IsExcluded, Item, OnError
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 _PERMISSIONS = 0o777
@@ -26,6 +26,8 @@ _NO_HARD_LINKS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS)
 
 class LocalStore:
     """Implements `Store`. With `durable`, a write returns only when it is on stable storage."""
+
+    mode_bits = _PERMISSIONS
 
     def __init__(self, root: Path, *, durable: bool = False) -> None:
         self._root = root
@@ -47,15 +49,15 @@ class LocalStore:
             return Item(path, "file", found.st_size, mode, mtime_ns)
         return Item(path, "special")
 
-    def walk(self, on_error: OnError) -> Iterator[Item]:
-        pending = self._children("", on_error)
+    def walk(self, on_error: OnError, is_excluded: IsExcluded) -> Iterator[Item]:
+        pending = self._children("", on_error, is_excluded)
         while pending:
             item = pending.pop()
             yield item
-            if item.kind == "directory":
-                pending += self._children(item.path, on_error)
+            if item.kind == "directory" and not is_excluded(item.path):
+                pending += self._children(item.path, on_error, is_excluded)
 
-    def _children(self, directory: str, on_error: OnError) -> list[Item]:
+    def _children(self, directory: str, on_error: OnError, is_excluded: IsExcluded) -> list[Item]:
         """Returns the entries of a directory, the last one first."""
         items = []
         try:
@@ -67,19 +69,20 @@ class LocalStore:
             try:
                 items.append(self.stat(directory + name))
             except OSError as error:
-                on_error(self.name(directory + name), error)
+                if not is_excluded(directory + name):
+                    on_error(self.name(directory + name), error)
         return sorted(items, key=lambda item: item.path, reverse=True)
 
-    def read(self, path: str) -> Iterator[bytes]:
-        with (self._root / path).open("rb") as file:
+    def read(self, item: Item) -> Iterator[bytes]:
+        with (self._root / item.path).open("rb") as file:
             while chunk := file.read(CHUNK_BYTES):
                 yield chunk
 
-    def read_small(self, paths: Sequence[str]) -> list[bytes | FileError]:
+    def read_small(self, items: Sequence[Item]) -> list[bytes | FileError]:
         contents: list[bytes | FileError] = []
-        for path in paths:
+        for item in items:
             try:
-                contents.append((self._root / path).read_bytes())
+                contents.append((self._root / item.path).read_bytes())
             except OSError as error:
                 contents.append(error)
         return contents
@@ -126,6 +129,19 @@ class LocalStore:
             except FILE_ERRORS as error:
                 errors.append(error)
         return errors
+
+    def set_mode(self, item: Item) -> None:
+        assert item.mode is not None, "every file has a mode"
+        *parents, name = _components(item.path)
+        with self._opened(parents) as directory:
+            # O_PATH needs no permission on the file, but only /proc can change the mode through it.
+            file = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)
+        try:
+            if not stat.S_ISREG(os.fstat(file).st_mode):
+                raise ConditionFailed("it is no longer a file, and its mode was not changed")
+            Path(f"/proc/self/fd/{file}").chmod(item.mode & _PERMISSIONS)
+        finally:
+            os.close(file)
 
     def begin_directory(self, item: Item) -> None:
         # A private directory must be private before it has entries.

@@ -2,24 +2,33 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from holdfast import Cluster, Volume
 from holdfast.errors import InvalidArgument, NotFound, PermissionDenied
+from holdfast_cli.files import links
 from holdfast_cli.files.local_store import LocalStore
+from holdfast_cli.files.name_guard import NameGuard
 from holdfast_cli.files.store import Item, Store, is_url, parse_url, url_of
 from holdfast_cli.files.volume_store import VolumeStore
 
 
 @dataclass(frozen=True, slots=True)
 class Location:
-    """A path in a volume, or on this machine if `volume` is None."""
+    """A path in a volume, or on this machine if `volume` is None.
+
+    The kernel follows the symbolic links in a local path. Those in a volume's path are followed
+    only by `followed`, `in_real_directory` and `as_destination`.
+    """
 
     volume: Volume | None
     path: str
     durable: bool = False
     """Whether local writes are synced."""
+    guard: NameGuard | None = None
+    """Of a volume. All locations that derive from one argument share it."""
 
     @classmethod
     def parse(cls, cluster: Cluster, text: str, *, durable: bool = False) -> Location:
@@ -29,7 +38,8 @@ class Location:
         if not is_url(text):
             return cls(None, text, durable)
         url = parse_url(text)
-        return cls(cluster.volume(url.volume), url.path)
+        volume = cluster.volume(url.volume)
+        return cls(volume, url.path, guard=NameGuard(volume))
 
     def __str__(self) -> str:
         return self.path if self.volume is None else url_of(self.volume.name, self.path)
@@ -49,6 +59,38 @@ class Location:
         """Returns an entry of this directory."""
         return replace(self, path=self.prefix + name)
 
+    def followed(self, *, to_write: bool = False) -> Location:
+        """Returns where the path leads. Raises NotFound, PermissionDenied."""
+        if self.volume is None:
+            return self
+        return replace(self, path=links.followed(self.volume, self.path, to_write=to_write))
+
+    def in_real_directory(self, *, to_write: bool = False) -> Location:
+        """As `followed`, but a link that has the location's `name` stands for itself."""
+        if self.volume is None:
+            return self
+        path = links.in_real_directory(self.volume, self.path, to_write=to_write)
+        return replace(self, path=path)
+
+    def as_destination(self) -> Location:
+        """Returns where a copy to this path goes. A final link is followed only to a directory.
+
+        Raises NotADirectory if a file is in the way, and the errors of `followed`.
+        """
+        self.check_writable()
+        if self.guard is None:
+            return self
+        real = self.in_real_directory(to_write=True)
+        if (found := real.existing()) and found.kind == "symlink" and self._leads_to_directory():
+            real = self.followed(to_write=True)
+        self.guard.check(real.path.removesuffix(real.name))
+        return real
+
+    def _leads_to_directory(self) -> bool:
+        with suppress(NotFound, PermissionDenied):
+            return self.followed().stat(follow=False).kind == "directory"
+        return False
+
     def as_root(self) -> Store:
         """Returns the store of this directory."""
         return self._store(self.prefix)
@@ -60,7 +102,8 @@ class Location:
     def _store(self, root: str) -> Store:
         if self.volume is None:
             return LocalStore(Path(root), durable=self.durable)
-        return VolumeStore(self.volume, root)
+        assert self.guard is not None, "`parse` gives every location in a volume a guard"
+        return VolumeStore(self.volume, root, self.guard)
 
     def stat(self, *, follow: bool) -> Item:
         """Describes what is here. Raises NotFound, OSError."""

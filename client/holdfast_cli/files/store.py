@@ -18,12 +18,12 @@ FILE_ERRORS = (HoldfastError, OSError)
 FileError = HoldfastError | OSError
 OnError = Callable[[str, FileError], None]
 """Receives the name of a file as the user knows it, and why it failed."""
+IsExcluded = Callable[[str], bool]
+"""Receives the path of an `Item`."""
 
 
 class Url(NamedTuple):
-    """A URL of the form `holdfast://volume[A volume or snapshot, and a path within
-    it.snapshot]/path`. The path is literal.
-    """
+    """A URL of the form `holdfast://volume[@snapshot]/path`. The path is literal."""
 
     volume: str
     path: str
@@ -69,19 +69,25 @@ class Item:
 class Store(Protocol):
     """A tree below one root. Its methods are thread-safe, and raise `FILE_ERRORS`."""
 
+    mode_bits: int
+    """The bits of a mode that a write keeps."""
+
     def name(self, path: str) -> str:
         """Returns the local path or the URL, for messages."""
 
     def stat(self, path: str, *, follow: bool = False) -> Item:
         """Describes a path. With `follow`, describes what a symbolic link leads to."""
 
-    def walk(self, on_error: OnError) -> Iterator[Item]:
-        """Yields everything below the root, in the order of the paths."""
+    def walk(self, on_error: OnError, is_excluded: IsExcluded) -> Iterator[Item]:
+        """Yields the entries below the root in the order of the paths.
 
-    def read(self, path: str) -> Iterator[bytes]:
+        It yields an excluded directory, but not its content.
+        """
+
+    def read(self, item: Item) -> Iterator[bytes]:
         """Yields the content of a file in chunks."""
 
-    def read_small(self, paths: Sequence[str]) -> list[bytes | FileError]:
+    def read_small(self, items: Sequence[Item]) -> list[bytes | FileError]:
         """Returns the content of each file, or its error."""
 
     def write(self, item: Item, chunks: Iterable[bytes], *, overwrite: bool) -> None:
@@ -91,6 +97,9 @@ class Store(Protocol):
         self, files: Sequence[tuple[Item, bytes]], *, overwrite: bool
     ) -> list[FileError | None]:
         """As `write` for each file. Returns the errors."""
+
+    def set_mode(self, item: Item) -> None:
+        """Gives a file that exists the mode of `item`."""
 
     def begin_directory(self, item: Item) -> None:
         """Is called before a directory's entries are written."""

@@ -3,26 +3,51 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Literal
 
-from holdfast_cli.files.store import Item
+from holdfast_cli.files.store import IsExcluded, Item
 
 _SECOND_NS = 10**9
 
 
-def changed(source: Iterator[Item], destination: Iterator[Item]) -> Iterator[Item]:
-    """Yields the entries of the source that the destination lacks, or has in another version."""
+def changed(
+    source: Iterator[Item], destination: Iterator[Item], mode_bits: int
+) -> Iterator[tuple[Literal["copy", "chmod"], Item]]:
+    """Yields each entry of the source that the destination lacks or has otherwise, and what to do.
+
+    `mode_bits` are the bits of a mode that the destination keeps.
+    """
     for new, old in _pairs(source, destination):
-        if new is not None and (old is None or _differs(new, old)):
-            yield new
+        if new is None:
+            continue
+        if old is None or _has_other_content(new, old):
+            yield "copy", new
+        elif _has_other_mode(new, old, mode_bits):
+            yield "chmod" if new.kind == "file" else "copy", new
 
 
-def extraneous(source: Iterator[Item], destination: Iterator[Item]) -> Iterator[Item]:
-    """Yields the entries that only the destination has; of a directory, not its content too."""
-    directory = None
+def extraneous(
+    source: Iterator[Item], destination: Iterator[Item], is_excluded: IsExcluded
+) -> list[Item]:
+    """Returns what to delete of the entries that only the destination has.
+
+    A directory stands for its content too. One that holds an excluded entry stays.
+    """
+    unwanted: list[Item] = []
+    entered: list[int] = []  # The indexes of the unwanted directories above the current entry.
     for new, old in _pairs(source, destination):
-        if new is None and old is not None and not (directory and old.path.startswith(directory)):
-            directory = old.path if old.kind == "directory" else None
-            yield old
+        if new is not None or old is None:
+            continue
+        while entered and not old.path.startswith(unwanted[entered[-1]].path):
+            del unwanted[entered.pop() + 1 :]
+        if is_excluded(old.path):
+            while entered:
+                del unwanted[entered.pop()]
+        else:
+            if old.kind == "directory":
+                entered.append(len(unwanted))
+            unwanted.append(old)
+    return unwanted[: entered[0] + 1] if entered else unwanted
 
 
 def _pairs(
@@ -43,9 +68,15 @@ def _pairs(
         old = next(destination, None)
 
 
-def _differs(new: Item, old: Item) -> bool:
+def _has_other_mode(new: Item, old: Item, mode_bits: int) -> bool:
+    if new.mode is None or new.kind == "symlink":
+        return False
+    return old.mode is None or bool((new.mode ^ old.mode) & mode_bits)
+
+
+def _has_other_content(new: Item, old: Item) -> bool:
     if new.kind == "directory":
-        return new.mode is not None and (old.mode is None or bool((new.mode ^ old.mode) & 0o777))
+        return False
     if new.kind != old.kind or new.kind == "symlink":
         return (new.kind, new.target) != (old.kind, old.target)
     return new.size != old.size or not _is_same_time(new.mtime_ns or 0, old.mtime_ns or 0)

@@ -132,7 +132,7 @@ class Transfer:
         self._bars = progress_bars()
         self._bar = self._bars.add_task("copying", total=None)
         self._total_bytes = 0
-        self.files = self.copied_bytes = 0
+        self.files = self.copied_bytes = self.changed_modes = 0
 
     def add(self, copy: Copy) -> None:
         """Starts a copy, or waits until a worker is free. A directory is copied without entries."""
@@ -151,6 +151,12 @@ class Transfer:
             self._add_to_batch(copy)
         else:
             self.submit(partial(self._copy_one, copy))
+
+    def add_mode(self, copy: Copy) -> None:
+        """As `add`, but copies only the mode of a file that the destination has."""
+        if self.failures.is_fatal:
+            self.failures.exit_if_any()
+        self.submit(partial(self._copy_mode, copy))
 
     def submit(self, task: Callable[[], None]) -> None:
         """Runs a task on a worker."""
@@ -196,10 +202,10 @@ class Transfer:
         overwrite = self.overwrite and not copy.is_in_moved_tree
         try:
             if isinstance(source, VolumeStore) and isinstance(destination, VolumeStore):
-                destination.copy_from(source, item.path, copy.result, overwrite=overwrite)
+                destination.copy_from(source, item, copy.path, overwrite=overwrite)
                 self._advance(0, item.size)
             else:
-                result, chunks = copy.result, self.counting(source.read(item.path))
+                result, chunks = copy.result, self.counting(source.read(item))
                 if isinstance(source, VolumeStore) and item.kind == "symlink":
                     result = replace(result, target=source.checked_target(item.path))
                 destination.write(result, chunks, overwrite=overwrite)
@@ -208,12 +214,19 @@ class Transfer:
         else:
             self._copied([copy])
 
+    def _copy_mode(self, copy: Copy) -> None:
+        with self.failures.catching(copy.name):
+            copy.destination.set_mode(copy.result)
+            self.failures.note_success()
+            with self._lock:
+                self.changed_modes += 1
+
     def _copy_batch(self, batch: list[Copy]) -> None:
         source, destination = batch[0].source, batch[0].destination
         overwrite = self.overwrite and not batch[0].is_in_moved_tree
         readable: list[tuple[Copy, bytes]] = []
         try:
-            contents = source.read_small([copy.item.path for copy in batch])
+            contents = source.read_small([copy.item for copy in batch])
         except FILE_ERRORS as error:
             contents = [error] * len(batch)
         for copy, content in zip(batch, contents, strict=True):

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import cast
 
-from holdfast import Attributes, Entry, FileRef, ReadableFile, Volume
+from holdfast import Attributes, Entry, FileRef, ReadableFile, Volume, WritableFile
 from holdfast.errors import (
     AlreadyExists,
     HoldfastError,
@@ -15,16 +15,21 @@ from holdfast.errors import (
     IsADirectory,
     PermissionDenied,
 )
-from holdfast_cli.files.store import CHUNK_BYTES, FileError, Item, OnError, url_of
+from holdfast_cli.files.links import followed
+from holdfast_cli.files.name_guard import NameGuard
+from holdfast_cli.files.store import CHUNK_BYTES, FileError, IsExcluded, Item, OnError, url_of
 from holdfast_kvstore.objects.names import encode_path
 
 
 class VolumeStore:
-    """Implements `Store`. `root` is empty or ends with "/"."""
+    """Implements `Store`. `root` is empty or ends with "/", and leads through no symbolic link."""
 
-    def __init__(self, volume: Volume, root: str) -> None:
+    mode_bits = 0o7777
+
+    def __init__(self, volume: Volume, root: str, guard: NameGuard) -> None:
         self.volume = volume
         self.root = root
+        self._guard = guard
 
     def name(self, path: str) -> str:
         return url_of(self.volume.name, self.root + path)
@@ -32,16 +37,25 @@ class VolumeStore:
     def stat(self, path: str, *, follow: bool = False) -> Item:
         entry = self.volume.stat(self.root + path)
         if follow and entry.kind == "symlink":
-            with self.volume.open(entry.path) as file:
-                linked = cast(ReadableFile, file).entry
-                return replace(_item(path, linked), linked_path=linked.path)
+            linked = self.volume.stat(followed(self.volume, entry.path))
+            if linked.kind == "symlink":  # Below feature level 9, only `open` follows a link.
+                with self.volume.open(linked.path) as file:
+                    linked = cast(ReadableFile, file).entry
+            return replace(_item(path, linked), linked_path=linked.path)
         return _item(entry.path[len(self.root) :], entry)
 
     def checked_target(self, path: str) -> str:
         """Returns a link's target, if a kernel may follow it in a copy of this directory."""
         return self.volume.posix.stat(FileRef(self.root + path)).checked_target(self.root)
 
-    def walk(self, on_error: OnError) -> Iterator[Item]:
+    def walk(self, on_error: OnError, is_excluded: IsExcluded) -> Iterator[Item]:
+        skipped = None
+        for item in self._items():
+            if skipped is None or not item.path.startswith(skipped):
+                skipped = item.path if item.kind == "directory" and is_excluded(item.path) else None
+                yield item
+
+    def _items(self) -> Iterator[Item]:
         previous = ""
         for entry in self.volume.list(self.root, recursive=True):
             path = entry.path[len(self.root) :]
@@ -55,23 +69,30 @@ class VolumeStore:
             if path:
                 yield _item(path, entry)
 
-    def read(self, path: str) -> Iterator[bytes]:
-        with self.volume.open(self.root + path) as file:
+    def read(self, item: Item) -> Iterator[bytes]:
+        with self.volume.open(self._origin(item)) as file:
             while chunk := file.read(CHUNK_BYTES):
                 yield chunk
 
-    def read_small(self, paths: Sequence[str]) -> list[bytes | FileError]:
-        errors = [self._path_error(path) for path in paths]
-        valid = [self.root + path for path, error in zip(paths, errors, strict=True) if not error]
+    def read_small(self, items: Sequence[Item]) -> list[bytes | FileError]:
+        errors = [self._path_error(item.path) for item in items]
+        valid = [self._origin(item) for item, error in zip(items, errors, strict=True) if not error]
         contents = iter(self.volume.batch.get(valid, return_exceptions=True))
         return [error or next(contents) for error in errors]
 
     def write(self, item: Item, chunks: Iterable[bytes], *, overwrite: bool) -> None:
         path = self._checked(item.path)
-        if item.kind == "symlink":
-            self._symlink(item, path, overwrite)
-            return
-        with self.volume.open(path, "wb" if overwrite else "xb", attributes=_kept(item)) as file:
+        with self._guard.writing(path):
+            if item.kind == "symlink":
+                self._symlink(item, path, overwrite)
+            else:
+                self._file(item, path, chunks, overwrite)
+
+    def _file(self, item: Item, path: str, chunks: Iterable[bytes], overwrite: bool) -> None:
+        opened = self.volume.open(path, "wb" if overwrite else "xb", attributes=_kept(item))
+        file = cast(WritableFile, opened)
+        file.save_state.silence()  # The command reports the error itself.
+        with file:
             file.writelines(chunks)
 
     def _symlink(self, item: Item, path: str, overwrite: bool) -> None:
@@ -95,19 +116,26 @@ class VolumeStore:
             for (item, content), error in zip(files, errors, strict=True)
             if not error
         ]
-        outcomes = self.volume.batch.put(valid, if_absent=not overwrite, return_exceptions=True)
-        failures = (each if isinstance(each, HoldfastError) else None for each in outcomes)
+        with self._guard.writing_all([path for path, _, _ in valid]) as conflicts:
+            free = [file for file, conflict in zip(valid, conflicts, strict=True) if not conflict]
+            outcomes = self.volume.batch.put(free, if_absent=not overwrite, return_exceptions=True)
+        refusals = (each if isinstance(each, HoldfastError) else None for each in outcomes)
+        failures = iter([conflict or next(refusals) for conflict in conflicts])
         return [error or next(failures) for error in errors]
 
-    def copy_from(self, source: VolumeStore, path: str, item: Item, *, overwrite: bool) -> None:
-        """Makes `item` a copy of `path` in `source` that shares its data."""
-        self.volume.copy(
-            item.linked_path or source.root + path,
-            self.root + item.path,
-            source_volume=source.volume,
-            if_absent=not overwrite,
-            mtime_ns=item.mtime_ns,
-        )
+    def copy_from(self, source: VolumeStore, item: Item, path: str, *, overwrite: bool) -> None:
+        """Makes `path` a copy of `item` in `source` that shares its data."""
+        with self._guard.writing(self._checked(path)):
+            self.volume.copy(
+                source._origin(item),
+                self.root + path,
+                source_volume=source.volume,
+                if_absent=not overwrite,
+                mtime_ns=item.mtime_ns,
+            )
+
+    def set_mode(self, item: Item) -> None:
+        self.volume.set_attributes(self.root + item.path, mode=item.mode)
 
     def begin_directory(self, item: Item) -> None:
         self._checked(item.path)
@@ -116,6 +144,7 @@ class VolumeStore:
         path = self.root + item.path
         if item.mode is None or not path:
             return
+        self._guard.check(path)
         entry = self.volume.mkdir(path, exist_ok=True, **_kept(item))
         if (entry.mode, entry.mtime_ns) != (item.mode, item.mtime_ns):
             with suppress(PermissionDenied):  # The key may create the directory, but not change it.
@@ -128,6 +157,9 @@ class VolumeStore:
         self.volume.delete(
             self.root + item.path, recursive=recursive, if_match=item.etag or None, missing_ok=True
         )
+
+    def _origin(self, item: Item) -> str:
+        return item.linked_path or self.root + item.path
 
     def _checked(self, path: str) -> str:
         _check_utf8(self.root + path, "the name")

@@ -41,6 +41,10 @@ class SaveState:
             self.exception_name = type(error).__name__
         self._has_ended, self._earlier = True, None
 
+    def silence(self) -> None:
+        """Turns the warning off, for a caller that tells its user of a failed save itself."""
+        self._has_warned = True
+
     def warn(self, outcome: str) -> None:
         """Logs what became of the file, unless another layer has done so."""
         if not self._has_warned:

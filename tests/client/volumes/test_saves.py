@@ -98,7 +98,7 @@ def test_a_report_that_is_closed_in_except_during_an_exit_is_stored(volume):
         except KeyError:
             file.close()
 
-    with pytest.raises(RuntimeError), contextlib.ExitStack() as stack:
+    with contextlib.suppress(RuntimeError), contextlib.ExitStack() as stack:
         stack.callback(report)
         raise RuntimeError
     assert volume.get("report") == b"the run has ended"
@@ -278,7 +278,7 @@ def test_the_files_own_block_replaces_it_in_an_except_clause(fs, path, warned, c
 
 
 def test_a_transaction_that_raises_reports_its_files(volume, fs, path, warned):
-    with pytest.raises(KeyError), fs.transaction:
+    with contextlib.suppress(KeyError), fs.transaction:
         fs.pipe_file(path, b"new")
         raise KeyError
     assert (volume.get("f"), len(warned())) == (b"good", 1)

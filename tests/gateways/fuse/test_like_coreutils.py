@@ -250,6 +250,13 @@ def test_a_mount_of_a_directory_is_recognized(run, flash_cluster, volume, tmp_pa
         assert (volume.get("c/f"), volume.exists("a b/c/f")) == (b"only", False)
 
 
+def test_a_link_to_a_directory_can_be_mounted(flash_cluster, volume, tmp_path):
+    volume.put("step-100/model", b"weights")
+    volume.symlink("step-100", "latest")
+    with Mount(flash_cluster, f"{volume.name}/latest", tmp_path / "point", "--create") as point:
+        assert (point / "model").read_bytes() == b"weights"
+
+
 def test_sync_keeps_versions_of_a_directory_that_it_removes(run, volume, tmp_path):
     volume.objects.configure(versioning="enabled")
     files = {path: path.encode() for path in ("top", "gone/a", "gone/deep/b")}

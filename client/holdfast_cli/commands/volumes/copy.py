@@ -15,6 +15,7 @@ from holdfast_cli.connection import connection_of
 from holdfast_cli.files import sync as trees
 from holdfast_cli.files.aliases import Aliases
 from holdfast_cli.files.copying import Destination, copy_source, copy_standard_input, move_source
+from holdfast_cli.files.exclusions import Exclusions
 from holdfast_cli.files.locations import Location, check_one_is_url
 from holdfast_cli.files.store import Item, Store
 from holdfast_cli.files.transfer import Copy, Failures, Transfer
@@ -31,6 +32,14 @@ Force = Annotated[bool, typer.Option("--force", "-f", help="Overwrite files that
 Jobs = Annotated[
     int, typer.Option("--jobs", "-j", help="Transfers that run in parallel.", min=1, max=256)
 ]
+Exclude = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--exclude",
+        help="Leave out what matches, as rsync does: '*.tmp', '.git/', '/build'. Repeatable.",
+        metavar="PATTERN",
+    ),
+]
 _JOBS = 16
 
 
@@ -45,6 +54,7 @@ def cp(
         bool,
         typer.Option("--dereference", "-L", help="Copy the files that symbolic links point to."),
     ] = False,
+    exclude: Exclude = None,
 ) -> None:
     """Copy files to, from or between volumes.
 
@@ -56,14 +66,15 @@ def cp(
     Examples: [bold]holdfast cp -r images holdfast://datasets/[/],
     [bold]holdfast cp holdfast://datasets@monday/labels.csv .[/]
     """
+    exclusions = Exclusions.parse(exclude or ())
     if destination == "-":
-        cat(context, sources)
+        cat(context, [it for it in sources if not exclusions.matches(it.rpartition("/")[2])])
         return
     for text in sources:
         check_one_is_url(text, destination)
     failures = Failures()
     with connection_of(context).cluster() as cluster:
-        target = Destination(Location.parse(cluster, destination), len(sources))
+        target = Destination(Location.parse(cluster, destination), len(sources), exclusions)
         with Transfer(failures, jobs, overwrite=force) as transfer:
             for text in sources:
                 with failures.catching("standard input" if text == "-" else text):
@@ -98,7 +109,8 @@ def mv(
         check_one_is_url(text, destination)
     failures = Failures()
     with connection_of(context).cluster() as cluster:
-        target = Destination(Location.parse(cluster, destination, durable=True), len(sources))
+        end = Location.parse(cluster, destination, durable=True)
+        target = Destination(end, len(sources), Exclusions())
         with Transfer(failures, jobs, overwrite=force, move=True) as transfer:
             for text in sources:
                 with failures.catching(text):
@@ -117,32 +129,38 @@ def sync(
         bool, typer.Option("--dry-run", "-n", help="List the changes, and make none.")
     ] = False,
     jobs: Jobs = _JOBS,
+    exclude: Exclude = None,
 ) -> None:
     """Make a directory's content match another's.
 
-    Files that are missing, or differ in size or modification time, are copied and overwritten.
+    Files that are missing, or differ in size or modification time, are copied and overwritten. A
+    file that differs only in its mode gets the source's. What is excluded is neither copied nor
+    deleted.
 
     Example: [bold]holdfast sync checkpoints holdfast://models/run-7 --delete[/]
     """
     check_one_is_url(source, destination)
-    failures = Failures()
+    failures, exclusions = Failures(), Exclusions.parse(exclude or ())
     with connection_of(context).cluster() as cluster:
-        start, end = Location.parse(cluster, source), Location.parse(cluster, destination)
+        start = Location.parse(cluster, source).followed()
+        end = Location.parse(cluster, destination).as_destination()
         top = _check_sync(start, end)
         origin, target, is_new = start.as_root(), end.as_root(), end.existing() is None
 
         def listings() -> tuple[Iterator[Item], Iterator[Item]]:
-            return origin.walk(failures.add), iter(()) if is_new else target.walk(failures.add)
+            old = iter(()) if is_new else target.walk(failures.add, exclusions.matches)
+            return exclusions.walk(origin, failures.add), old
 
-        unwanted = list(trees.extraneous(*listings())) if delete else []
+        unwanted = trees.extraneous(*listings(), exclusions.matches) if delete else []
         if failures.count:
             inform("deleting nothing, because not everything could be listed")
             unwanted = []
+        changes = trees.changed(*listings(), target.mode_bits)
         if dry_run:
             for item in unwanted:
                 say(f"delete {target.name(item.path)}")
-            for item in trees.changed(*listings()):
-                say(f"copy {target.name(item.path)}")
+            for action, item in changes:
+                say(f"{action} {target.name(item.path)}")
             failures.exit_if_any()
             return
         with Transfer(failures, jobs, overwrite=True) as transfer:
@@ -152,16 +170,24 @@ def sync(
             deleted = len(unwanted) and len(unwanted) - failures.count
             if is_new:
                 transfer.add(Copy(origin, replace(top, path=""), target, ""))
-            for item in trees.changed(*listings()):
-                transfer.add(Copy(origin, item, target, item.path))
-    copied = f"copied {counted(transfer.files, 'file')} ({human_bytes(transfer.copied_bytes)})"
-    say(f"{copied}, deleted {counted(deleted, 'path')}" if delete else copied)
+            for action, item in changes:
+                add = transfer.add if action == "copy" else transfer.add_mode
+                add(Copy(origin, item, target, item.path))
+    say(_summary(transfer, deleted if delete else None))
     failures.exit_if_any()
+
+
+def _summary(transfer: Transfer, deleted: int | None) -> str:
+    text = f"copied {counted(transfer.files, 'file')} ({human_bytes(transfer.copied_bytes)})"
+    if deleted is not None:
+        text += f", deleted {counted(deleted, 'path')}"
+    if transfer.changed_modes:
+        text += f", changed {counted(transfer.changed_modes, 'mode')}"
+    return text
 
 
 def _check_sync(source: Location, destination: Location) -> Item:
     """Returns the source directory."""
-    destination.check_writable()
     if Aliases().overlap(source, destination):
         raise InvalidArgument(f"{source} and {destination} overlap: neither may contain the other")
     top, found = source.stat(follow=True), destination.existing()

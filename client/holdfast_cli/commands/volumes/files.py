@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import contextlib
 import stat
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from dataclasses import asdict
-from typing import Annotated
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import asdict, replace
+from typing import IO, Annotated
 
 import typer
 
 from holdfast import Entry, Volume
-from holdfast.errors import IsADirectory, NotEmpty
+from holdfast.errors import IsADirectory, NotEmpty, NotFound, PermissionDenied
 from holdfast_cli.commands.volumes.volume import list_volumes
 from holdfast_cli.connection import connection_of
+from holdfast_cli.files.links import followed, in_real_directory, path_to_remove
+from holdfast_cli.files.name_guard import NameGuard
 from holdfast_cli.files.store import CHUNK_BYTES, SCHEME, parse_url, url_of
 from holdfast_cli.files.transfer import Failures
 from holdfast_cli.options import AsJson, Recursive, Yes
@@ -30,6 +33,7 @@ from holdfast_cli.output.console import (
     table,
     until_pipe_closes,
 )
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.settings.option_parsers import size_option, time_option
 from holdfast_kvstore.text import printable
 
@@ -60,7 +64,9 @@ def ls(
             for name in cluster.volumes():
                 print(url_of(name, ""))
             return
-        base, entries = _listing(cluster.volume(wanted.volume), wanted.path, recursive)
+        volume = cluster.volume(wanted.volume)
+        top = _named_entry(volume, wanted.path, follow=not (long or as_json))
+        base, entries = _listing(volume, wanted.path, top, recursive)
         if as_json:
             print_json_array(map(asdict, entries))
         elif long:
@@ -70,13 +76,27 @@ def ls(
                 print(printable(entry.path[len(base) :]))
 
 
-def _listing(volume: Volume, path: str, recursive: bool) -> tuple[str, Iterator[Entry]]:
-    """Returns a directory's path and its entries, or a file's directory and the file."""
-    top = volume.stat(path)
+def _named_entry(volume: Volume, path: str, *, follow: bool) -> Entry:
+    """With `follow`, a link at the end of the path stands for what it leads to, if it can."""
+    entry = volume.stat(in_real_directory(volume, path))
+    if follow and entry.kind == "symlink":
+        with contextlib.suppress(NotFound, PermissionDenied):
+            return volume.stat(followed(volume, path))
+    return entry
+
+
+def _listing(volume: Volume, path: str, top: Entry, recursive: bool) -> tuple[str, Iterator[Entry]]:
+    """Returns a directory's path and its entries, or a file's directory and the file.
+
+    `top` is what `path` leads to. The paths of the result go through the same links as `path`.
+    """
     if not top.is_dir:
-        return path[: path.rfind("/") + 1], iter([top])
-    entries = volume.list(top.path, recursive=recursive)
-    return top.path, (entry for entry in entries if entry.path != top.path)
+        return path[: path.rfind("/") + 1], iter([replace(top, path=path)])
+    base = path if path[-1:] in ("", "/") else f"{path}/"
+    entries = (it for it in volume.list(top.path, recursive=recursive) if it.path != top.path)
+    if base != top.path:
+        entries = (replace(it, path=base + it.path[len(top.path) :]) for it in entries)
+    return base, entries
 
 
 def _print_long(entries: Iterable[Entry], base: str) -> None:
@@ -108,13 +128,17 @@ def cat(
     parsed, failures = [parse_url(text) for text in urls], Failures()
     with connection_of(context).cluster() as cluster, until_pipe_closes():
         for text, (name, path) in zip(urls, parsed, strict=True):
-            with failures.catching(text), cluster.volume(name).open(path) as file:
+            with failures.catching(text), _opened(cluster.volume(name), path) as file:
                 file.seek(offset)
                 left = sys.maxsize if length is None else length
                 while chunk := file.read(min(left, CHUNK_BYTES)):
                     sys.stdout.buffer.write(chunk)
                     left -= len(chunk)
     failures.exit_if_any()
+
+
+def _opened(volume: Volume, path: str) -> IO[bytes]:
+    return volume.open(followed(volume, path))
 
 
 def du(
@@ -148,14 +172,16 @@ def du(
 
 
 def _usage(volume: Volume, path: str, depth: int) -> list[tuple[str, int, int]]:
-    top = volume.stat(path)
-    sizes, counts, linked = Counter({top.path: 0}), Counter[str](), set[int]()
-    for entry in volume.list(top.path, recursive=True) if top.is_dir else [top]:
+    found = _named_entry(volume, path, follow=True)
+    base, entries = _listing(volume, path, found, recursive=True)
+    top = base if found.is_dir else path
+    sizes, counts, linked = Counter({top: found.size * found.is_dir}), Counter[str](), set[int]()
+    for entry in entries:
         nbytes = 0 if entry.inode in linked else entry.size
         if entry.links > 1:
             linked.add(entry.inode)
-        directory = top.path
-        for name in ("", *(f"{n}/" for n in entry.path[len(top.path) :].split("/")[:-1][:depth])):
+        directory = top
+        for name in ("", *(f"{n}/" for n in entry.path[len(top) :].split("/")[:-1][:depth])):
             directory += name
             sizes[directory] += nbytes
             counts[directory] += not entry.is_dir
@@ -203,15 +229,29 @@ def undelete(
 ) -> None:
     """Bring back a file or directory that was deleted while versioning was on.
 
-    Files that exist are never replaced.
+    Files and directories that exist are never replaced or hidden.
 
     Example: [bold]holdfast undelete holdfast://datasets/tmp[/]
     """
     name, path = parse_url(url)
     start = None if since is None else max(0.0, time.time() - since)
-    with connection_of(context).cluster() as cluster:
-        count = cluster.volume(name).undelete(path, since=start)
+    failures = Failures()
+    with connection_of(context).cluster() as cluster, contextlib.ExitStack() as batch:
+        volume = cluster.volume(name)
+        guard = NameGuard(volume)
+
+        def select(paths: Sequence[str]) -> list[bool]:
+            batch.close()  # The previous batch has been restored.
+            errors = batch.enter_context(guard.writing_all(paths))
+            for each, error in zip(paths, errors, strict=True):
+                if error is not None:
+                    failures.add(url_of(name, each), error)
+            return [error is None for error in errors]
+
+        real = in_real_directory(volume, path, to_write=True)
+        count = volume.undelete(real, since=start, select=select)
     say(f"restored {count} {'path' if count == 1 else 'paths'}")
+    failures.exit_if_any()
 
 
 def _remove(volume: Volume, path: str, recursive: bool, missing_ok: bool) -> None:
@@ -221,6 +261,9 @@ def _remove(volume: Volume, path: str, recursive: bool, missing_ok: bool) -> Non
         volume.batch.delete([entry.path for entry in volume.list()], recursive=True)
         return
     try:
-        volume.delete(path, recursive=recursive, missing_ok=missing_ok)
+        volume.delete(path_to_remove(volume, path), recursive=recursive)
+    except NotFound as error:
+        if not missing_ok or error.reason is Reason.VOLUME_GONE:
+            raise
     except NotEmpty:
         raise IsADirectory("it is a directory: pass --recursive to delete it") from None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import tempfile
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -14,6 +15,8 @@ from holdfast import Cluster, Timeouts
 from holdfast.errors import InvalidArgument, NotFound
 from holdfast_cli.background import Detached
 from holdfast_cli.connection import connection_of
+from holdfast_cli.files.links import followed
+from holdfast_cli.files.name_guard import NameGuard
 from holdfast_cli.files.store import parse_url
 from holdfast_cli.options import MetricsListen, MetricsToken, home_expanded
 from holdfast_cli.output.console import inform
@@ -100,7 +103,7 @@ def mount(
     connection = connection_of(context)
     patient = Timeouts(metadata_s=timeout, file_s=timeout)
     with connection.cluster(protocol="mount") as cluster:
-        _open_source(cluster, name, prefix, create)
+        config = replace(config, prefix=_open_source(cluster, name, prefix, create, read_only))
     with connection.cluster(timeouts=patient, protocol="mount") as cluster:
         volume = cluster.volume(name)
         os.chdir("/")  # or else this process would keep its working directory's mount busy
@@ -110,15 +113,19 @@ def mount(
         os._exit(0)
 
 
-def _open_source(cluster: Cluster, name: str, prefix: str, create: bool) -> None:
+def _open_source(cluster: Cluster, name: str, prefix: str, create: bool, read_only: bool) -> str:
+    """Returns the directory to mount, which is where the symbolic links in `prefix` lead."""
     try:
         volume = cluster.volume(name)
     except NotFound:
         if not create:
             raise
         volume = cluster.volume(name, create=True)
+    prefix = followed(volume, prefix, to_write=not (read_only or volume.is_snapshot))
     if create and prefix and not volume.exists(prefix):
+        NameGuard(volume).check(prefix)
         volume.mkdir(prefix[:-1])
+    return prefix
 
 
 def _prepared_log(log: Path | None) -> Path:
