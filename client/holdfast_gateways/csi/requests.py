@@ -7,14 +7,16 @@ from collections.abc import Mapping
 
 from holdfast import Cluster, Volume
 from holdfast.errors import InvalidArgument, NotFound
+from holdfast_kvstore.objects.limits import MOUNT_MEMORY_BYTES_MIN
 from holdfast_kvstore.objects.names import shortened
 from holdfast_proto import csi_pb2 as pb
 
 READ_ONLY = "--read-only"
 _SWITCHES = {"ro": READ_ONLY, "write-back": "--write-back"}
 _IMPLIED = ("rw", "noatime", "nodev", "nosuid")
-_DURATION = re.compile(r"(timeout|lock-lease)=([1-9][0-9]{0,2})([sm])")
+_DURATION = re.compile(r"(timeout|lock-lease|name-cache)=([1-9][0-9]{0,2})([sm])")
 _DURATION_S_MAX = 600
+_MEMORY = re.compile(r"memory=([1-9][0-9]{0,5})([MG])iB")
 _READER_MODES = (pb.AccessMode.SINGLE_NODE_READER_ONLY, pb.AccessMode.MULTI_NODE_READER_ONLY)
 _ADDED_BY_KUBERNETES = ("csi.storage.k8s.io/", "storage.kubernetes.io/")
 
@@ -55,14 +57,17 @@ def mount_arguments(capability: pb.VolumeCapability, *, read_only: bool = False)
         raise InvalidArgument(f"fsType is {shortened(capability.mount.fs_type)}: leave it out")
     arguments = {"ro": READ_ONLY} if read_only or mode in _READER_MODES else {}
     for option in (it for flag in capability.mount.mount_flags for it in flag.split(",")):
-        found = _DURATION.fullmatch(option)
+        found, size = _DURATION.fullmatch(option), _MEMORY.fullmatch(option)
         if found and (seconds := int(found[2]) * (60 if found[3] == "m" else 1)) <= _DURATION_S_MAX:
             arguments[found[1]] = f"--{found[1]}={seconds}s"
+        elif size and int(size[1]) << (20 if size[2] == "M" else 30) >= MOUNT_MEMORY_BYTES_MIN:
+            arguments["memory"] = f"--{option}"
         elif option in _SWITCHES:
             arguments[option] = _SWITCHES[option]
         elif option not in _IMPLIED:
             raise InvalidArgument(  # It omits the value, which might be a secret.
                 f"the mount option {shortened(option.partition('=')[0])} is not valid: use ro, "
-                "write-back, timeout=TIME or lock-lease=TIME, with a TIME from 1s to 10m"
+                "write-back, timeout=TIME, lock-lease=TIME, name-cache=TIME or memory=SIZE, with a "
+                "TIME from 1s to 10m and a SIZE from 256MiB"
             )
     return sorted(arguments.values())

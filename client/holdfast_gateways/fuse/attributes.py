@@ -5,24 +5,19 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+from time import monotonic
 from typing import Any
 
-from holdfast import FileRef
+from holdfast import EntryRef
 from holdfast.errors import QuotaExceeded, StorageFull
-from holdfast_gateways.fuse.change_feed import LAG_S_MAX
 from holdfast_gateways.fuse.files import Files
+from holdfast_gateways.fuse.kernel_cache import ATTRIBUTES_S, LASTING_S
 from holdfast_gateways.fuse.mount_points import FLUSH_XATTR
-from holdfast_gateways.fuse.mounted import MountedVolume
+from holdfast_gateways.fuse.mounted import AGE_S_MAX, MountedVolume
 from holdfast_gateways.fuse.protocol import NAME_BYTES_MAX, EntryReply, failure, text_of
 from holdfast_gateways.fuse.tree import Node
 from holdfast_native import FuseRequest
 
-_ATTRIBUTES_S = 1.0
-"""How long the kernel keeps the attributes of directories and open files. Every path walk needs
-those of its directories, so the kernel uses nothing for longer without asking, and asking makes
-the mount read the change log unless it has a lease."""
-LASTING_S = 3600.0
-"""How long the kernel keeps what is expired explicitly, or cannot change."""
 _XATTR_PREFIXES = (b"user.", b"trusted.")
 _FLUSH_XATTR = FLUSH_XATTR.encode()
 _BLOCK_BYTES = 4096
@@ -30,7 +25,7 @@ _UNLIMITED_BYTES, _UNLIMITED_FILES = 1 << 50, 1 << 32
 
 
 class Attributes:
-    """Answers from the cache unless the change log has cast doubt on it."""
+    """Attributes are exact under a lease, and otherwise at most 1.5 s old."""
 
     OPERATIONS = "getattr setattr readlink statfs getxattr listxattr setxattr removexattr"
 
@@ -39,8 +34,8 @@ class Attributes:
         self._files = files
         self._is_snapshot = mount.volume.is_snapshot
 
-    def reply(self, node: Node, *, is_name_current: bool = True) -> EntryReply:
-        """Returns the node's attributes for the kernel."""
+    def reply(self, node: Node, name_s: float = 0.0) -> EntryReply:
+        """Returns the node's attributes for the kernel, which may keep its name for `name_s`."""
         mount, file = self._mount, self._files.find(node)
         entry = file.attributes() if file else node.entry
         stat = (
@@ -56,49 +51,52 @@ class Attributes:
             entry.mtime_ns,
             entry.ctime_ns,
         )
-        name_s = LASTING_S if mount.feed.is_readable else _ATTRIBUTES_S
-        return stat, self._valid_s(node), name_s if is_name_current else 0.0
+        return stat, self._valid_s(node), name_s
+
+    def reply_to_read(self, node: Node, name_s: float = 0.0) -> EntryReply:
+        """As `reply`, for a request that changes nothing.
+
+        The kernel takes a new size before it drops its pages. A reader of the open file could then
+        pass the old end in an old page.
+        """
+        reply = self.reply(node, name_s)
+        if node.handles and not node.entry.is_dir:
+            self._mount.kernel.drop_outdated_pages(node)
+        return reply
 
     def _valid_s(self, node: Node) -> float:
-        feed = self._mount.feed
-        if not node.is_fresh:
-            return 0.0
         if self._is_snapshot:
             return LASTING_S
-        if not self._is_followed(node):
-            return _ATTRIBUTES_S
-        if (lag_s := feed.lag_s()) or node.handles or node.entry.is_dir:
-            return max(0.0, _ATTRIBUTES_S - max(0.0, lag_s - LAG_S_MAX))
-        node.is_lasting = True
-        return LASTING_S
-
-    def _is_followed(self, node: Node) -> bool:
-        """A hard link may be changed through a name outside the mount, which recalls no lease."""
-        entry, mount = node.entry, self._mount
-        is_linked = entry.links > 1 and bool(mount.tree.prefix) and not entry.is_dir
-        return mount.feed.is_readable and not is_linked
-
-    def getattr(self, request: FuseRequest, node: Node) -> EntryReply:
-        """Returns attributes."""
-        self._refresh(request, node)
-        return self.reply(node)
-
-    def _refresh(self, request: FuseRequest, node: Node) -> None:
-        mount, walker = self._mount, _walker(request, node)
-        if walker and not node.entry.is_dir and mount.retries.pinning(walker, node):
-            return
-        mount.feed.catch_up(LAG_S_MAX)
-        mount.resolver.check_walk(node, walker)
-        if node.is_deleted or (node.is_fresh and self._is_followed(node)):
-            return
-        if (file := self._files.find(node)) is not None:
-            size = node.entry.size
-            file.refresh()
-            if node.entry.size != size:  # Or else a reader could pass the old end in an old page.
-                mount.kernel.drop_pages(node)
+        if not self._mount.is_exact(node):
+            left_s = ATTRIBUTES_S + AGE_S_MAX - self._mount.age_s(node)
+            valid_s = max(0.0, min(ATTRIBUTES_S, left_s))
+        elif node.handles or node.entry.is_dir:
+            valid_s = ATTRIBUTES_S
         else:
-            since = mount.tree.tick()
-            mount.tree.record(node, mount.resolver.call(node, mount.posix.stat, walker), since)
+            node.is_lasting, valid_s = True, LASTING_S
+        return self._mount.kernel.limit_walks(node, valid_s) if node.entry.is_dir else valid_s
+
+    def getattr(self, _: FuseRequest, node: Node) -> EntryReply:
+        """Returns attributes. The kernel asks for those of a directory before it walks through."""
+        if node.entry.is_dir:
+            self._mount.kernel.check_names(node)
+        self._refresh(node)
+        return self.reply_to_read(node)
+
+    def _refresh(self, node: Node) -> None:
+        """Makes a node's attributes recent. One that is gone keeps those that it had."""
+        mount = self._mount
+        if mount.is_recent(node):
+            return
+        since_s = monotonic()
+        if (file := self._files.find(node)) is not None:
+            file.refresh()
+            return
+        try:
+            mount.tree.record(node, mount.calls.on(mount.posix.stat, node), since_s)
+        except OSError:
+            if mount.name_cache_s:  # The kernel may have come by an outdated name.
+                raise
 
     def setattr(
         self,
@@ -131,7 +129,7 @@ class Attributes:
             if self._files.find(node) is not file:  # its last handle has just been released
                 file.commit()
         else:
-            self._store(request, node, **attributes)
+            self._store(node, **attributes)
         return self.reply(node)
 
     def _truncate_by_name(
@@ -147,29 +145,30 @@ class Attributes:
         finally:
             self._files.release(handle)
 
-    def _store(self, request: FuseRequest, node: Node, **attributes: Any) -> None:
+    def _store(self, node: Node, **attributes: Any) -> None:
         mount, file = self._mount, self._files.find(node)
 
-        def store(target: FileRef) -> None:
-            since = mount.tree.tick()
+        def store(target: EntryRef) -> None:
+            since_s = monotonic()
             entry = mount.posix.set_attributes(target, **attributes)
-            mount.tree.record(node, entry, since, is_written=True)
+            mount.tree.record(node, entry, since_s, is_written=True)
 
         if file is None:
-            mount.resolver.call(node, store, _walker(request, node))
+            mount.calls.on(store, node)
         else:
             file.commit()  # or else it would overwrite these with earlier attributes
-            mount.resolver.call_on_open(node, store)
-            node.is_fresh &= node.entry.etag == node.etag
+            mount.calls.on_open(store, node)
+            node.check_version()
 
-    def readlink(self, request: FuseRequest, node: Node) -> bytes:
-        """Checks that the link still has its name, so that an open follows the present one."""
-        mount, entry = self._mount, node.entry
-        retry = mount.retries.pinning(request, node)
-        if retry is not None and (pinned := retry.pinned) is not None:
-            entry = pinned.info
-        elif not node.is_deleted:
-            entry = mount.resolver.call(node, mount.posix.stat, request)
+    def readlink(self, _: FuseRequest, node: Node) -> bytes:
+        """A link that has been replaced since its lookup is followed as that has found it."""
+        mount = self._mount
+        try:
+            entry = mount.calls.on(mount.posix.stat, node)
+        except OSError:
+            if (mount.name_cache_s and not node.is_deleted) or node.link is None:
+                raise
+            entry = node.link
         return entry.checked_target(mount.tree.prefix).encode()
 
     def statfs(self, _: FuseRequest, __: Node) -> tuple[int, int, int, int, int, int]:
@@ -185,39 +184,32 @@ class Attributes:
 
     # ------------------------------------------------------------------------ extended attributes
 
-    def getxattr(self, request: FuseRequest, node: Node, name: bytes, size: int) -> bytes | int:
+    def getxattr(self, _: FuseRequest, node: Node, name: bytes, size: int) -> bytes | int:
         """Returns a value, or its length if `size` is 0."""
         if name == _FLUSH_XATTR:
             self._mount.posix.flush()
             self._mount.losses.report()
         text = _xattr_name(name)
-        self._refresh(request, node)
+        self._refresh(node)
         if (value := node.entry.xattrs.get(text)) is None:
             raise failure(errno.ENODATA)
         return _fitted(value, size)
 
     def listxattr(self, request: FuseRequest, node: Node, size: int) -> bytes | int:
         """Returns the names, or their length if `size` is 0."""
-        self._refresh(request, node)
+        self._refresh(node)
         shown = _XATTR_PREFIXES[:1] if request.uid else _XATTR_PREFIXES
         names = sorted(name.encode() for name in node.entry.xattrs)
         return _fitted(b"".join(name + b"\0" for name in names if name.startswith(shown)), size)
 
-    def setxattr(
-        self, request: FuseRequest, node: Node, name: bytes, value: bytes, flags: int
-    ) -> None:
+    def setxattr(self, _: FuseRequest, node: Node, name: bytes, value: bytes, flags: int) -> None:
         """Sets a value."""
         exist = {os.XATTR_CREATE: False, os.XATTR_REPLACE: True}.get(flags)
-        self._store(request, node, xattrs={_xattr_name(name): value}, xattrs_exist=exist)
+        self._store(node, xattrs={_xattr_name(name): value}, xattrs_exist=exist)
 
-    def removexattr(self, request: FuseRequest, node: Node, name: bytes) -> None:
+    def removexattr(self, _: FuseRequest, node: Node, name: bytes) -> None:
         """Removes a value."""
-        self._store(request, node, xattrs={_xattr_name(name): None}, xattrs_exist=True)
-
-
-def _walker(request: FuseRequest, node: Node) -> FuseRequest | None:
-    """A request for an open inode may come from a descriptor, and could not be repeated."""
-    return None if node.handles else request
+        self._store(node, xattrs={_xattr_name(name): None}, xattrs_exist=True)
 
 
 def _xattr_name(name: bytes) -> str:

@@ -7,6 +7,7 @@ import gc
 import os
 import select
 import signal
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,9 +25,11 @@ from holdfast.errors import (
 )
 from holdfast_gateways.fuse import mount_points, protocol
 from holdfast_gateways.fuse.file_system import FileSystem
+from holdfast_gateways.fuse.memory import Budget, evict_inodes
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.requests import READERS
 from holdfast_gateways.runtime.metrics import GatewayMetrics, MetricsEndpoint
+from holdfast_kvstore.objects.limits import MOUNT_MEMORY_BYTES
 from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_native import FuseSession
 
@@ -51,6 +54,8 @@ class MountConfig:
     lock_lease_s: float
     metrics: MetricsEndpoint
     write_back: bool = False
+    memory_bytes: int = MOUNT_MEMORY_BYTES
+    name_cache_s: float = 0.0
 
 
 def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None]) -> None:
@@ -66,7 +71,14 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
             volume.mkdir(
                 config.prefix, exist_ok=True
             )  # so that it stays when its last object is deleted
-    mount = MountedVolume(volume, root, position, write_back=config.write_back and not read_only)
+    mount = MountedVolume(
+        volume,
+        root,
+        position,
+        write_back=config.write_back and not read_only,
+        budget=Budget(config.memory_bytes),
+        name_cache_s=config.name_cache_s,
+    )
     metrics = GatewayMetrics("mount", config.metrics)
     metrics.start()
     file_system = FileSystem(mount, config.lock_lease_s, metrics if config.metrics.listen else None)
@@ -81,7 +93,9 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
             os.write(writable, b"\0")
 
     try:
-        mount.kernel.start(session)
+        mount.kernel.session = session
+        _repeat("key", file_system.check_key)
+        _repeat("eviction", lambda: evict_inodes(mount.tree, session, mount.budget.names_max))
         Thread(target=run, name="fuse", daemon=True).start()
         mount_points.load_root_attributes(config.mount_point)
         mount_points.set_read_ahead(config.mount_point, _REQUEST_BYTES)
@@ -96,6 +110,17 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
             session.unmount()
         file_system.close()
         _LOG.info("unmounted", source=source)
+
+
+def _repeat(name: str, work: Callable[[], None]) -> None:
+    """Gives regular work that may wait a thread of its own."""
+
+    def run() -> None:
+        while True:
+            time.sleep(_TICK_S)
+            work()
+
+    Thread(target=run, name=name, daemon=True).start()
 
 
 def _root(volume: Volume, prefix: str) -> FileStat:

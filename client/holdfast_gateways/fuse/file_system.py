@@ -5,12 +5,13 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from time import monotonic
 from typing import Any
 
 import structlog
 
-from holdfast.errors import HoldfastError, Unavailable
+from holdfast.errors import HoldfastError, PermissionDenied, Unauthenticated, Unavailable
 from holdfast_gateways.fuse.attributes import Attributes
 from holdfast_gateways.fuse.files import Files
 from holdfast_gateways.fuse.listings import Listings
@@ -29,6 +30,7 @@ _LOGGED = (errno.EIO, errno.EACCES, errno.EDQUOT, errno.ENOSPC)
 """The errors whose number does not tell the user enough."""
 _BEFORE_WRITES = b"security.capability"
 """The kernel asks for this attribute before every write."""
+_KEY_CHECK_S = 2.0
 _WITH_ENTRY = ("lookup", "mknod", "mkdir", "symlink", "link")
 _READING = ("lookup", "getattr", "read", "readlink", "opendir", "readdirplus", "statfs", "flush")
 
@@ -45,10 +47,10 @@ class FileSystem:
         self, mount: MountedVolume, lock_lease_s: float, metrics: GatewayMetrics | None
     ) -> None:
         self._metrics = metrics
+        self._key_checked_at_s = -inf
         self._mount = mount
         self._tree = mount.tree
         self._requests = Requests(mount.tree, mount.posix.count_calls)
-        self._retries = mount.retries
         self._files = files = Files(mount)
         self._locks = Locks(mount, files, lock_lease_s, self._answer)
         attributes = Attributes(mount, files)
@@ -72,6 +74,8 @@ class FileSystem:
         node = self._tree.nodes[arguments[0]]
         if request is None:
             self._tree.release(node, arguments[1])
+            if node.references <= 0:
+                self._mount.kernel.forget(node)
         else:
             serve = partial(self._handlers[operation], request, node, *arguments[1:])
             opened = Open(request, operation, node, monotonic())
@@ -96,9 +100,35 @@ class FileSystem:
     def tick(self) -> None:
         """Does what is due. Call it a few times a second."""
         self._files.expire()
-        self._retries.expire()
+        self._mount.pins.expire()
+        self._mount.kernel.repeat_expiries()
         for request_id in self._requests.abandon_slow(self._is_needless):
             self._locks.interrupt(request_id)
+
+    def check_key(self) -> None:
+        """Stops the reads of open files while the cluster refuses the key. It may wait long.
+
+        The data nodes and the kernel's cache would go on serving them. A lease checks the key too.
+        """
+        mount, files = self._mount, self._files
+        is_due = monotonic() - self._key_checked_at_s > _KEY_CHECK_S
+        if not is_due or not files.open_nodes():
+            return
+        if mount.posix.quiet_since_s() < inf:
+            files.is_denied = False
+            return
+        self._key_checked_at_s = monotonic()
+        try:
+            mount.volume.info()
+            files.is_denied = False
+        except (PermissionDenied, Unauthenticated) as error:
+            if not files.is_denied:
+                _LOG.warning("open files can no longer be read", error=str(error))
+                files.is_denied = True
+                for node in files.open_nodes():
+                    mount.kernel.drop_pages(node)
+        except HoldfastError:
+            return
 
     def _is_needless(self, opened: Open) -> bool:
         """A child closes what it has inherited when it starts a program. It need not wait through
@@ -139,8 +169,6 @@ class FileSystem:
             finally:
                 self._requests.end(abandoned)
         elif number:
-            if number == errno.ESTALE:
-                self._retries.begin(request, is_open=operation == "open")
             request.fail(number)
         else:
             request.reply(value)
@@ -153,7 +181,7 @@ class FileSystem:
         """Takes back the handles and lookups of a reply that the kernel will never get."""
         operation, entries = abandoned.operation, []
         if operation not in _READING:  # The kernel takes the change to have failed.
-            self._mount.feed.doubt_everything()
+            self._mount.doubt_everything()
         if value is None:
             return
         if operation == "opendir":

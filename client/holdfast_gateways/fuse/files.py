@@ -13,7 +13,6 @@ from time import monotonic
 
 from holdfast import FileStat, PinnedFile
 from holdfast_gateways.fuse import protocol
-from holdfast_gateways.fuse.change_feed import LAG_S_MAX
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.open_file import OpenFile
 from holdfast_gateways.fuse.processes import CALLER, sees_results
@@ -23,8 +22,6 @@ from holdfast_native import FuseRequest
 
 _COMMIT_BYTES = 16 << 20
 """A file's changes are committed in the background once they have this size."""
-_DIRTY_BYTES_MAX = 256 << 20
-"""Of all files. Beyond it, a write waits for the commit of the largest one."""
 _DIRTY_S_MAX, _WRITE_BACK_DIRTY_S_MAX = 2.0, 0.4
 _WRITERS = 8
 
@@ -59,10 +56,16 @@ class Files:
         self._dirty_s_max = _WRITE_BACK_DIRTY_S_MAX if mount.write_back else _DIRTY_S_MAX
         mount.buffered_bytes = lambda: sum(it.growth_bytes for it in list(self._files.values()))
         mount.on_loss = self._note_loss
+        self.is_denied = False
+        """Whether the cluster has refused the mount's key."""
 
     def find(self, node: Node) -> OpenFile | None:
         """Returns the state of an inode that is open."""
         return self._files.get(node)
+
+    def open_nodes(self) -> list[Node]:
+        """Returns the inodes that are open."""
+        return list(self._files)
 
     def _note_loss(self, inode: int, number: int) -> None:
         if (node := self._mount.tree.find(inode)) and (file := self._files.get(node)):
@@ -70,26 +73,26 @@ class Files:
 
     # ------------------------------------------------------------------------ opening
 
-    def open(self, request: FuseRequest, node: Node, flags: int) -> tuple[int, int]:
+    def open(self, _: FuseRequest, node: Node, flags: int) -> tuple[int, int]:
         """Asks the cluster unless the mount has a lease, which gives close-to-open consistency."""
-        mount, path = self._mount, self._mount.tree.path(node)
-        is_writer = flags & (os.O_ACCMODE | os.O_TRUNC) != os.O_RDONLY
-        if is_writer and path and not path.startswith(mount.volume.permitted_prefixes("write")):
-            raise failure(errno.EACCES)  # The cluster's refusal would only come with the close.
-        pinned, since = mount.retries.take(request, node)
+        mount, since_s = self._mount, monotonic()
+        pinned: PinnedFile[FileStat] | None
         try:
-            if pinned is None:
-                since = mount.tree.tick()
-                pinned = mount.resolver.open(node, request)
+            pinned = mount.calls.on(mount.posix.open, node)
         except OSError:
-            if not node.is_deleted:  # or else it is reopened through /proc
+            mount.pins.note_replaced(node)
+            pinned, since_s = mount.pins.take(node)
+            if pinned is None and not node.is_deleted:  # or else it is reopened through /proc
                 raise
-        opened = self.add_handle(node, pinned, since, flags)
-        mount.retries.end(request)
-        return opened
+        is_writer = flags & (os.O_ACCMODE | os.O_TRUNC) != os.O_RDONLY
+        writable = mount.volume.permitted_prefixes("write") if is_writer else ("",)
+        if pinned is not None and not pinned.info.path.startswith(writable):
+            pinned.close()
+            raise failure(errno.EACCES)  # The cluster's refusal would only come with the close.
+        return self.add_handle(node, pinned, since_s, flags)
 
     def add_handle(
-        self, node: Node, pinned: PinnedFile[FileStat] | None, since: int, flags: int
+        self, node: Node, pinned: PinnedFile[FileStat] | None, since_s: float, flags: int
     ) -> tuple[int, int]:
         """Returns a new handle and its flags. Without `pinned`, the file must be open already."""
         with self._lock:
@@ -97,14 +100,14 @@ class Files:
             if file is None:
                 if pinned is None:
                     raise failure(errno.ESTALE)
-                file = self._files[node] = OpenFile(self._mount, node, pinned, since)
+                file = self._files[node] = OpenFile(self._mount, node, pinned, since_s)
                 pinned = None
             self._mount.tree.count_handle(node, 1)
             is_writer = flags & (os.O_ACCMODE | os.O_TRUNC) != os.O_RDONLY
             is_direct = is_writer and bool(flags & os.O_APPEND)
             file.direct_handles += is_direct
         if pinned is not None:
-            file.offer(pinned, since)
+            file.offer(pinned, since_s)
         if flags & os.O_TRUNC:
             self.truncate(file, 0)
         number = next(self._numbers)
@@ -126,10 +129,10 @@ class Files:
     ) -> memoryview | bytes | bytearray:
         """Reads. Before a direct read, the kernel does not ask whether the file has grown."""
         handle = self._handle(number)
-        if handle.is_direct:
-            self._mount.feed.catch_up(LAG_S_MAX)
-            if not (handle.file.node.is_fresh or handle.file.node.is_deleted):
-                handle.file.refresh()
+        if self.is_denied:
+            raise failure(errno.EACCES)
+        if handle.is_direct and not self._mount.is_recent(handle.file.node):
+            handle.file.refresh()
         return handle.file.read(offset, length)
 
     def write(
@@ -162,7 +165,7 @@ class Files:
         """Sets the size of a file."""
         self._grow(file, size - file.size, lambda: file.truncate(size))
         if not size:
-            self._mount.losses.clear(file.node.entry.inode)
+            self._mount.losses.clear(file.node.number)
 
     def _grow(self, file: OpenFile, nbytes: int, change: Callable[[], None]) -> None:
         """Makes a change. If it may not fit, it is committed at once, so that its caller hears."""
@@ -244,12 +247,12 @@ class Files:
         try:
             handle.file.commit()
             self._mount.posix.flush()
-            losses.report(node.entry.inode)
+            losses.report(node.number)
             self._check(handle.file, handle.failures)
         finally:
             handle.failures = handle.file.failures
         if handle.is_writer:
-            losses.clear(node.entry.inode)
+            losses.clear(node.number)
 
     def release(self, number: int) -> None:
         """Ends a handle. Writes through a memory map may have come after its `flush`."""
@@ -284,6 +287,7 @@ class Files:
                 self._mount.kernel.drop_attributes(node)
 
     def _limit_memory(self, file: OpenFile, written_bytes: int) -> None:
+        """Beyond the budget of all files, a write waits for the commit of the largest one."""
         if file.pending_bytes >= _COMMIT_BYTES:
             file.write_back(self._writers, wait=True)
         self._written_bytes += max(written_bytes, 4096)
@@ -291,7 +295,7 @@ class Files:
             return
         self._written_bytes = 0
         files = sorted(self._files.values(), key=lambda each: each.held_bytes)
-        excess = sum(each.held_bytes for each in files) - _DIRTY_BYTES_MAX
+        excess = sum(each.held_bytes for each in files) - self._mount.budget.share_bytes
         while excess > 0 and files:
             largest = files.pop()
             excess -= largest.held_bytes
@@ -302,5 +306,5 @@ class Files:
         """Raises if a further commit of the file has failed."""
         if file.failures != known_failures:
             if sees_results(CALLER.get()):
-                self._mount.losses.note_seen(file.node.entry.inode)
+                self._mount.losses.note_seen(file.node.number)
             raise failure(file.errno)

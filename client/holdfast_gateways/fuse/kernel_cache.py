@@ -1,39 +1,194 @@
-"""Tells the kernel what it must no longer answer from its caches."""
+"""Decides which names the kernel may cache, and tells it what it must forget.
+
+The kernel keeps a name for an hour, but only one that it got under a lease. Each walk through a
+directory needs that directory's attributes, which it keeps for a second at most, and never beyond
+the lease. When it asks for them again, the directory's names are expired first, unless nobody else
+has changed the subtree since they were granted. So an idle mount needs no lease.
+"""
 
 from __future__ import annotations
 
-import contextlib
+import errno
 from collections import deque
-from collections.abc import Callable
-from threading import Condition, Thread
-from time import monotonic
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import suppress
+from dataclasses import dataclass
+from threading import Lock
+from time import monotonic, sleep
 
-from holdfast_gateways.fuse.tree import Name, Node
+from holdfast import CachedPosix
+from holdfast_gateways.fuse.protocol import failure
+from holdfast_gateways.fuse.tree import Name, Node, Tree
 from holdfast_native import FuseSession
 
-_ABSENT_S = 1.0
-"""How long the kernel keeps that a name is absent. A recall waits this long if it cannot get the
-directory's lock, which a request may hold that waits for another mount's lease."""
-_REPLY_S = 0.05
-"""The kernel counts from when it gets the reply."""
+ATTRIBUTES_S = 1.0
+"""How long the kernel keeps the attributes of directories and open files, and an absent name."""
+LASTING_S = 3600.0
+"""How long it keeps what is expired explicitly, or cannot change."""
+_REPLY_S = 0.02
+"""The kernel counts from when it gets a reply."""
+_EXPIRY_S = 5.0
+"""Expiry needs the directory's lock in the kernel, which the caller who waits may hold."""
+_THREADS = 16
+_Names = tuple[int, list[str]]
+"""The number of a directory, and names in it."""
+
+
+@dataclass(slots=True)
+class _Grant:
+    """The names that the kernel has got for one directory."""
+
+    first_s: float
+    last_s: float
+    walkable_until_s: float
+    """When the directory's attributes run out."""
+    expiry: Future[None] | None = None
 
 
 class KernelCache:
     """Failures are ignored: they mean that the inode is forgotten, or the file system unmounted."""
 
-    def __init__(self) -> None:
-        self._session: FuseSession | None = None
-        self._changed = Condition()
-        self._names: dict[tuple[int, str], None] = {}
-        """To be expired. There are no more of them than the kernel has cached."""
-        self._is_expiring = False
+    def __init__(self, tree: Tree, posix: CachedPosix) -> None:
+        self.session: FuseSession | None = None
+        self._tree = tree
+        self._posix = posix
+        self._lock = Lock()
+        self._grants: dict[Node, _Grant] = {}
         self._absent: deque[tuple[float, int, str]] = deque()
-        """The names that the kernel may take to be absent, each until when at the latest."""
+        """The names that the kernel may take to be absent, each with when it was told."""
+        self._again: deque[tuple[float, _Names]] = deque()
+        """When to expire names once more, because their replies may have been overtaken."""
+        self._expirers = ThreadPoolExecutor(_THREADS, "holdfast-expiry")
 
-    def start(self, session: FuseSession) -> None:
-        """Starts to send notifications."""
-        self._session = session
-        Thread(target=self._expire_names, args=(session,), name="expiry", daemon=True).start()
+    def trusted_since_s(self) -> float:
+        """Returns the time from which on all that the mount has learned still holds."""
+        return max(self._posix.quiet_since_s(), self._tree.doubted_at_s)
+
+    # ------------------------------------------------------------------------ granting
+
+    def grant(self, directory: Node, since_s: float) -> bool:
+        """Returns whether the kernel may keep names that were read from a time on."""
+        with self._lock:
+            trusted_since_s, grant = self.trusted_since_s(), self._grants.get(directory)
+            if since_s <= trusted_since_s:
+                return False
+            left_s, now_s = self._posix.lease_left_s(), monotonic()
+            if grant is None:
+                if left_s < ATTRIBUTES_S + _REPLY_S:
+                    return False
+                self._grants[directory] = _Grant(since_s, now_s, now_s + ATTRIBUTES_S)
+                return True
+            if not left_s or grant.expiry is not None or grant.first_s <= trusted_since_s:
+                return False
+            grant.last_s = now_s
+            return True
+
+    def grant_absent(self, name: Name, since_s: float) -> float:
+        """Returns for how long the kernel may keep that a name is absent."""
+        with self._lock:
+            now_s = monotonic()
+            while self._absent and self._absent[0][0] < now_s - 2 * ATTRIBUTES_S:
+                self._absent.popleft()
+            valid_s = min(ATTRIBUTES_S, self._posix.lease_left_s() - _REPLY_S)
+            if valid_s <= 0 or since_s <= self.trusted_since_s():
+                return 0.0
+            self._absent.append((now_s, name[0].number, name[1]))
+            return valid_s
+
+    def limit_walks(self, directory: Node, valid_s: float) -> float:
+        """Returns how much of `valid_s` the kernel may keep a directory's attributes for."""
+        with self._lock:
+            if (grant := self._grants.get(directory)) is None:
+                return valid_s
+            if grant.expiry is not None or grant.first_s <= self.trusted_since_s():
+                return 0.0
+            valid_s = max(0.0, min(valid_s, self._posix.lease_left_s() - _REPLY_S))
+            grant.walkable_until_s = max(grant.walkable_until_s, monotonic() + valid_s)
+            return valid_s
+
+    def note_move(self, old: Node, name: Name, since_s: float) -> None:
+        """The kernel moves a name from the directory `old` with the time that it was granted."""
+        grant = self._grants.get(old)
+        is_trusted = grant is not None and grant.first_s > self.trusted_since_s()
+        if not (is_trusted and self.grant(name[0], since_s)):
+            self.expire_name(name)
+
+    def forget(self, directory: Node) -> None:
+        """Notes that the kernel has forgotten a directory."""
+        self._grants.pop(directory, None)
+
+    # ------------------------------------------------------------------------ expiring
+
+    def check_names(self, directory: Node) -> None:
+        """Returns once the kernel has no name in a directory that may be outdated.
+
+        If that takes too long, ESTALE makes the kernel walk the path again without its cache.
+        """
+        grant = self._grants.get(directory)
+        if grant is None or grant.first_s > self.trusted_since_s():
+            return
+        self._posix.request_lease()
+        if grant.first_s <= self.trusted_since_s():
+            with self._lock:
+                expiry = self._expire(directory, grant)
+            if wait([expiry], _EXPIRY_S).not_done:
+                raise failure(errno.ESTALE)
+
+    def expire_walkable(self, *, is_waiting: bool) -> None:
+        """Expires the names that the kernel can use without asking. It must grant no more.
+
+        The wait ends at the latest when the kernel must ask.
+        """
+        with self._lock:
+            recent_s = monotonic() - _REPLY_S
+            grants = {
+                it: of for it, of in self._grants.copy().items() if of.walkable_until_s > recent_s
+            }
+            absent, self._absent = self._absent, deque()
+        absent_at_s = absent[-1][0] if absent else 0.0
+        last_s = max([absent_at_s, *(grant.last_s for grant in grants.values())])
+        sleep(max(0.0, last_s + _REPLY_S - monotonic()))
+        with self._lock:
+            expiries = [self._expire(*each) for each in grants.items()]
+        if absent:
+            expiries.append(self._expirers.submit(self._send, [(it[1], [it[2]]) for it in absent]))
+        if is_waiting:
+            wait(expiries, ATTRIBUTES_S + _REPLY_S)
+
+    def expire_name(self, name: Name) -> None:
+        """Has the kernel look a name up again, soon."""
+        names = name[0].number, [name[1]]
+        self._expirers.submit(self._send, [names])
+        self._again.append((monotonic() + ATTRIBUTES_S, names))
+
+    def repeat_expiries(self) -> None:
+        """Does what is due. Call it regularly."""
+        due = []
+        while self._again and self._again[0][0] < monotonic():
+            due.append(self._again.popleft()[1])
+        if due:
+            self._expirers.submit(self._send, due)
+
+    def _expire(self, directory: Node, grant: _Grant) -> Future[None]:
+        def expire() -> None:
+            with self._tree.lock:
+                names = directory.number, list(directory.children or ())
+            if monotonic() - grant.last_s < ATTRIBUTES_S:
+                self._again.append((monotonic() + ATTRIBUTES_S, names))
+            self._send([names])
+            self.forget(directory)
+
+        grant.expiry = grant.expiry or self._expirers.submit(expire)
+        return grant.expiry
+
+    def _send(self, names: list[_Names]) -> None:
+        for directory, texts in names:
+            for text in texts:
+                with suppress(OSError):
+                    if self.session is not None:
+                        self.session.invalidate_entry(directory, text.encode())
+
+    # ------------------------------------------------------------------------ inodes
 
     def drop_attributes(self, node: Node) -> None:
         """Never blocks."""
@@ -43,54 +198,13 @@ class KernelCache:
         """Waits for the file's reads and writes, so it must not be called while serving one."""
         self._drop(node, data=True)
 
+    def drop_outdated_pages(self, node: Node) -> None:
+        """As `drop_pages`, if the content has changed without passing through them."""
+        if node.cached_generation != (generation := node.generation):
+            self.drop_pages(node)
+            node.cached_generation = generation
+
     def _drop(self, node: Node, *, data: bool) -> None:
-        if self._session is not None:
-            with contextlib.suppress(OSError):
-                self._session.invalidate_inode(node.number, data)
-
-    def expire(self, name: Name) -> None:
-        """Has the kernel look a name up again, soon.
-
-        A thread of its own does it, because it needs the directory's lock in the kernel, which a
-        request that is being served may hold.
-        """
-        if name.parent and name.parent.node:
-            self.expire_in(name.parent.node, name.text)
-
-    def expire_in(self, directory: Node, text: str) -> None:
-        """As `expire`."""
-        with self._changed:
-            self._names[directory.number, text] = None
-            self._changed.notify_all()
-
-    def keep_absent(self, directory: Node, text: str, lease_left_s: Callable[[], float]) -> float:
-        """Returns for how long the kernel may keep that a name is absent."""
-        with self._changed:
-            now_s = monotonic()
-            while self._absent and self._absent[0][0] < now_s:
-                self._absent.popleft()
-            if (valid_s := min(_ABSENT_S, lease_left_s() - _REPLY_S)) <= 0:
-                return 0.0
-            self._absent.append((now_s + _ABSENT_S + _REPLY_S, directory.number, text))
-            return valid_s
-
-    def expire_absent_names(self) -> None:
-        """Returns once the kernel takes no name to be absent. The lease must have ended."""
-        with self._changed:
-            now_s, absent, self._absent = monotonic(), self._absent, deque()
-            # Also those that are overdue: a pause of this process may have held their reply up.
-            self._names |= {(parent, text): None for _, parent, text in absent}
-            self._changed.notify_all()
-            left_s = absent[-1][0] - now_s if absent else 0.0
-            self._changed.wait_for(lambda: not (self._names or self._is_expiring), left_s)
-
-    def _expire_names(self, session: FuseSession) -> None:
-        while True:
-            with self._changed:
-                self._is_expiring = False
-                self._changed.notify_all()
-                self._changed.wait_for(lambda: self._names)
-                names, self._names, self._is_expiring = self._names, {}, True
-            for parent, text in names:
-                with contextlib.suppress(OSError):
-                    session.invalidate_entry(parent, text.encode())
+        if self.session is not None:
+            with suppress(OSError):
+                self.session.invalidate_inode(node.number, data)

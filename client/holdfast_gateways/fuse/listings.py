@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
+import errno
 import itertools
 from bisect import bisect_right
 from dataclasses import dataclass, field
-from weakref import WeakKeyDictionary
+from math import inf
+from time import monotonic
 
-from holdfast import FileRef, FileStat
+from holdfast import EntryRef, FileRef, FileStat
 from holdfast.errors import NotFound
 from holdfast_gateways.fuse import protocol
 from holdfast_gateways.fuse.attributes import Attributes
 from holdfast_gateways.fuse.mounted import MountedVolume
-from holdfast_gateways.fuse.protocol import DIRECTORY_ENTRY_BYTES, EntryReply, is_showable
+from holdfast_gateways.fuse.protocol import DIRECTORY_ENTRY_BYTES, EntryReply, failure, is_showable
 from holdfast_gateways.fuse.tree import Node
+from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_native import FuseRequest
 
 _DOTS = 2
 """The offset behind "." and ".."."""
+_EMPTY_NAMES = 3
+"""The offsets of an empty directory take as much memory as those of this many names."""
 
 
 @dataclass(slots=True)
@@ -25,17 +30,32 @@ class _Offsets:
     """An offset stands for the name after which a listing continues. So no entry is skipped or
     repeated when others are added or removed, and any handle can go on from the kernel's cache."""
 
-    cached_at: int
-    """The tick from which the kernel's cache was filled, or 0 if it must not be kept."""
-    names: list[str] = field(default_factory=lambda: [""])
-    """From `_DOTS` on. That of a directory ends with "/"."""
+    cached_at_s: float
+    """The time from which the kernel's cache was filled, unless it must not be kept."""
+    count_max: int
+    """At least this many of the latest offsets are kept."""
+    names: list[str] = field(default_factory=list)
+    """From the offset `first` on. That of a directory ends with "/"."""
+    first: int = _DOTS + 1
     by_name: dict[str, int] = field(default_factory=dict)
 
     def of(self, name: str) -> int:
         if (offset := self.by_name.get(name)) is None:
-            offset = self.by_name[name] = _DOTS + len(self.names)
+            if len(self.names) >= 2 * self.count_max:
+                for old in self.names[: self.count_max]:
+                    del self.by_name[old]
+                del self.names[: self.count_max]
+                self.first, self.cached_at_s = self.first + self.count_max, -inf
+            offset = self.by_name[name] = self.first + len(self.names)
             self.names.append(name)
         return offset
+
+    def name_at(self, offset: int) -> str | None:
+        if offset <= _DOTS:
+            return ""
+        if offset < self.first:
+            raise failure(errno.EINVAL)
+        return self.names[offset - self.first] if offset < self.first + len(self.names) else None
 
 
 @dataclass(slots=True)
@@ -45,7 +65,7 @@ class _Page:
     after: str
     until: str | None
     entries: list[tuple[str, FileStat]]
-    since: int
+    since_s: float
 
 
 @dataclass(slots=True)
@@ -66,27 +86,28 @@ class Listings:
         self._mount = mount
         self._attributes = attributes
         self._handles: dict[int, _Handle] = {}
-        self._offsets: WeakKeyDictionary[Node, _Offsets] = WeakKeyDictionary()
+        self._open: dict[Node, _Offsets] = {}
+        self._closed: LruCache[int, _Offsets] = LruCache(mount.budget.names_max)
+        """By the kernel's number: the offsets of the listings that it may have cached."""
         self._numbers = itertools.count(1)
         mount.on_lease_end = self._drop_cached
 
-    def opendir(self, request: FuseRequest, node: Node) -> tuple[int, int]:
+    def opendir(self, _: FuseRequest, node: Node) -> tuple[int, int]:
         """Under a lease, the kernel answers from its cache if the directory is unchanged."""
-        mount, tree, number = self._mount, self._mount.tree, next(self._numbers)
-        mount.resolver.check_walk(node, request)
-        with tree.lock:
-            offsets = self._offsets.get(node)
-            is_kept = (
-                bool(offsets and tree.is_current(node, offsets.cached_at)) and self._is_stable()
+        mount, number = self._mount, next(self._numbers)
+        with mount.tree.lock:
+            offsets, is_stable = (
+                self._open.get(node) or self._closed.pop(node.number),
+                self._is_stable(),
             )
-        if not (is_kept or node.is_deleted or mount.volume.is_snapshot):
-            mount.resolver.call(node, mount.posix.stat, request)  # It may have lost its name.
-        with tree.lock:
-            is_cached, offsets = is_kept, self._offsets.get(node)
+            is_cached = is_kept = (
+                offsets is not None and is_stable and mount.is_current(node, offsets.cached_at_s)
+            )
             if offsets is None or not (is_kept or node.handles):
-                is_cached = self._is_stable()
-                offsets = self._offsets[node] = _Offsets(tree.tick() if is_cached else 0)
-            tree.count_handle(node, 1)
+                is_cached = is_stable
+                offsets = _Offsets(monotonic() if is_cached else -inf, mount.budget.names_max // 2)
+            self._open[node] = offsets
+            mount.tree.count_handle(node, 1)
             self._handles[number] = _Handle(node, offsets, is_cached)
         return number, protocol.FOPEN_CACHE_DIR * is_cached | protocol.FOPEN_KEEP_CACHE * is_kept
 
@@ -102,7 +123,10 @@ class Listings:
     def releasedir(self, _: FuseRequest | None, node: Node, number: int) -> None:
         """Ends a handle."""
         del self._handles[number]
-        self._mount.tree.count_handle(node, -1)
+        with self._mount.tree.lock:
+            self._mount.tree.count_handle(node, -1)
+            if not node.handles and (offsets := self._open.pop(node)).cached_at_s > -inf:
+                self._closed.put(node.number, offsets, _EMPTY_NAMES + len(offsets.names))
 
     def fsyncdir(self, _: FuseRequest, __: Node) -> None:
         """Commits the deferred changes of the whole mount."""
@@ -116,25 +140,26 @@ class Listings:
         tree, handle, found = self._mount.tree, self._handles[number], []
         if not offset:
             handle.page = None
-        if (index := max(0, offset - _DOTS)) >= len(handle.offsets.names):
+        if (after := handle.offsets.name_at(offset)) is None:
             return []
-        page, first = self._page_after(handle, handle.offsets.names[index])
+        page, first = self._page_after(handle, after)
+        dots = [(b".", directory), (b"..", (directory.last_name or (directory,))[0])]
+        for position, (raw, node) in enumerate(dots[offset:], offset + 1):
+            found.append((raw, position, self._attributes.reply(node)))
+            capacity -= _entry_bytes(raw)
+        added = []
         with tree.lock:
-            above = directory.names[0].parent if directory.names else None
-            dots = [(b".", directory), (b"..", (above and above.node) or directory)]
-            for position, (raw, node) in enumerate(dots[offset:], offset + 1):
-                found.append((raw, position, self._attributes.reply(node)))
-                capacity -= _entry_bytes(raw)
-        for name, entry in page.entries[first : first + capacity // DIRECTORY_ENTRY_BYTES]:
-            text = name.removesuffix("/")
-            capacity -= _entry_bytes(raw := text.encode())
-            if capacity < 0:
-                break
-            with tree.lock:
-                node, position = tree.reference(entry, page.since), handle.offsets.of(name)
-                if is_current := tree.is_current(directory, page.since):
-                    tree.bind(directory, text, node)
-            found.append((raw, position, self._attributes.reply(node, is_name_current=is_current)))
+            for name, entry in page.entries[first : first + capacity // DIRECTORY_ENTRY_BYTES]:
+                text = name.removesuffix("/")
+                capacity -= _entry_bytes(raw := text.encode())
+                if capacity < 0:
+                    break
+                node = tree.reference(entry, page.since_s, (directory, text))
+                added.append((raw, handle.offsets.of(name), node))
+        name_s = self._mount.name_s(directory, page.since_s) if added else 0.0
+        found += [
+            (raw, at, self._attributes.reply_to_read(node, name_s)) for raw, at, node in added
+        ]
         if not found and handle.is_cached and not self._is_stable():
             self._mount.kernel.drop_pages(directory)
         return found
@@ -151,35 +176,45 @@ class Listings:
             name = page.until
 
     def _fetch(self, directory: Node, after: str) -> _Page:
-        mount, since = self._mount, self._mount.tree.tick()
+        mount, since_s = self._mount, monotonic()
 
-        def fetch(file: FileRef) -> _Page:
-            cursor = (file.path + after).encode() if after else b""
-            page, following = mount.posix.list_page(file, cursor)
-            files = {entry.path for entry in page if not entry.is_dir}
-            named = ((entry.path[len(file.path) :], entry) for entry in page)
+        def fetch(file: EntryRef) -> _Page:
+            page, following = mount.posix.list_page(
+                file, (file.path + after).encode() if after else b""
+            )
+            named = [(_last_component(entry.path), entry) for entry in page]
+            files = {name for name, entry in named if not entry.is_dir}
             entries = [
                 (name, entry)
                 for name, entry in named
                 if is_showable(name.removesuffix("/"))
-                and not self._is_shadowed(entry, files, cursor)
+                and not (
+                    entry.is_dir and self._is_shadowed(entry, name[:-1] > after, name[:-1] in files)
+                )
             ]
-            until = None if following is None else following.decode()[len(file.path) :]
-            return _Page(after, until, entries, since)
+            until = None if following is None else _last_component(following.decode())
+            return _Page(after, until, entries, since_s)
 
-        return mount.resolver.call(directory, fetch)
-
-    def _is_shadowed(self, entry: FileStat, files: set[str], cursor: bytes) -> bool:
-        """Returns whether this is a directory `a/` beside a file `a`, which sorts before it."""
-        if not entry.is_dir:
-            return False
-        path = entry.path[:-1]
-        if path.encode() > cursor:
-            return path in files
         try:
-            return not self._mount.posix.stat(FileRef(path)).is_dir
+            return mount.calls.on(fetch, directory)
+        except OSError:  # As on a local disk, a directory that is gone has no entries.
+            raise failure(errno.ESTALE if directory.is_retired else errno.ENOENT) from None
+
+    def _is_shadowed(self, directory: FileStat, is_in_page: bool, is_listed: bool) -> bool:
+        """Returns whether a directory `a/` has a file `a` beside it, which sorts before it.
+
+        `is_in_page` says whether the page would have that file, and `is_listed` whether it does.
+        """
+        if is_in_page:
+            return is_listed
+        try:
+            return not self._mount.posix.stat(FileRef(directory.path[:-1])).is_dir
         except NotFound:
             return False
+
+
+def _last_component(path: str) -> str:
+    return path[path.rfind("/", 0, -1) + 1 :]
 
 
 def _entry_bytes(name: bytes) -> int:

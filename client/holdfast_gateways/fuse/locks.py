@@ -11,7 +11,7 @@ from typing import Literal
 
 import structlog
 
-from holdfast import FileLock, FileRef, FileStat, LockSession
+from holdfast import EntryRef, FileLock, FileRef, FileStat, LockSession
 from holdfast.errors import Expired, HoldfastError, OutcomeUnknown
 from holdfast_gateways.fuse.files import Files
 from holdfast_gateways.fuse.mounted import MountedVolume
@@ -40,6 +40,8 @@ class _Holdings:
     """By owner and whether they are from `flock`."""
     handles: dict[tuple[int, bool], int] = field(default_factory=dict)
     """The handle through which each of them last locked."""
+    is_returned: bool = False
+    """Whether the cluster no longer has them, because the node is retired."""
 
 
 @dataclass(slots=True)
@@ -72,6 +74,7 @@ class Locks:
         self._held: dict[Node, _Holdings] = {}
         self._waiters: dict[int, _Waiter] = {}
         """By request."""
+        mount.resets.on_retired = self._retire
 
     # ------------------------------------------------------------------------ requests
 
@@ -209,13 +212,11 @@ class Locks:
 
     def _revalidate(self, file: OpenFile, entry: FileStat | None, is_first: bool) -> None:
         node = file.node
-        if is_first:  # the lock may guard other files too
-            self._mount.feed.catch_up()
+        if is_first:  # The lock may guard other files too.
+            self._mount.doubt_attributes(self._files.open_nodes())
         if entry is not None and entry.etag != node.etag:
             file.refresh()
-        if node.cached_generation != (generation := node.generation):
-            self._mount.kernel.drop_pages(node)
-            node.cached_generation = generation
+        self._mount.kernel.drop_outdated_pages(node)
 
     def _ask(
         self, node: Node, wanted: FileLock, *, test_only: bool
@@ -226,14 +227,16 @@ class Locks:
             session = holdings.session if holdings else self._open_session()
 
             def lock(
-                file: FileRef, session: LockSession = session
+                file: FileRef | EntryRef, session: LockSession = session
             ) -> tuple[FileLock | None, FileStat | None]:
                 return session.lock(file, wanted, test_only=test_only)
 
             try:
                 try:
-                    return session, *self._mount.resolver.call_on_open(node, lock)
-                except OSError:  # it has no name, so it is deleted
+                    return session, *self._mount.calls.on_open(lock, node)
+                except OSError:  # It has no name, so it is deleted.
+                    if node.is_retired:
+                        raise
                     return session, *lock(FileRef(self._mount.tree.prefix, node.entry.inode))
             except Expired:
                 self._note_lost(session)
@@ -276,10 +279,8 @@ class Locks:
 
     def _release(self, file: OpenFile, holdings: _Holdings, released: FileLock) -> None:
         node, key = file.node, (released.owner, released.is_flock)
-        try:
-            holdings.session.unlock(node.entry.inode, released)
-        except HoldfastError:  # ending the session is the only other way to release it
-            self._note_lost(holdings.session)
+        if not holdings.is_returned:
+            self._return(node, holdings, released)
         with self._lock:
             if rest := _without(holdings.ranges.pop(key, []), released):
                 holdings.ranges[key] = rest
@@ -288,6 +289,19 @@ class Locks:
             if not holdings.ranges and self._held.get(node) is holdings:
                 del self._held[node]
                 file.fence = None
+
+    def _return(self, node: Node, holdings: _Holdings, released: FileLock) -> None:
+        try:
+            holdings.session.unlock(node.entry.inode, released)
+        except HoldfastError:  # Ending the session is the only other way to release it.
+            self._note_lost(holdings.session)
+
+    def _retire(self, node: Node) -> None:
+        """The file that returns under the same inode must be free."""
+        if (holdings := self._held.get(node)) is not None:
+            holdings.is_returned = True
+            for owner, is_flock in list(holdings.ranges):
+                self._return(node, holdings, FileLock("shared", owner, 0, _END, is_flock))
 
     def _wake(self, node: Node) -> None:
         for waiter in list(self._waiters.values()):

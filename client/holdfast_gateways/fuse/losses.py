@@ -11,7 +11,10 @@ _ANY = 0
 
 
 class Losses:
-    """Thread-safe. It outlasts the handles, because many programs ignore a failed `close`."""
+    """Thread-safe. It outlasts the handles, because many programs ignore a failed `close`.
+
+    An inode is given by the kernel's number.
+    """
 
     def __init__(self) -> None:
         self._incomplete: LruCache[int, int] = LruCache(_FILES_MAX)

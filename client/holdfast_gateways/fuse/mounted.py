@@ -3,24 +3,29 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from math import inf
+from time import monotonic
 
 import structlog
 
 from holdfast import CachedPosix, FileStat, Volume
 from holdfast.errors import HoldfastError
-from holdfast_gateways.fuse.change_feed import ChangeFeed
+from holdfast_gateways.fuse.calls import Calls
 from holdfast_gateways.fuse.headroom import Headroom
-from holdfast_gateways.fuse.kernel_cache import KernelCache
+from holdfast_gateways.fuse.kernel_cache import LASTING_S, KernelCache
 from holdfast_gateways.fuse.losses import Losses
+from holdfast_gateways.fuse.memory import Budget
+from holdfast_gateways.fuse.pins import Pins
 from holdfast_gateways.fuse.protocol import number_of
 from holdfast_gateways.fuse.read_cache import ReadCache
-from holdfast_gateways.fuse.resolver import Resolver
-from holdfast_gateways.fuse.retries import Retries
-from holdfast_gateways.fuse.tree import Tree
+from holdfast_gateways.fuse.resets import Resets
+from holdfast_gateways.fuse.tree import Node, Tree
 
 _LOG = structlog.get_logger("mount")
+AGE_S_MAX = 0.5
+"""Without a lease, the mount answers from attributes up to this age."""
 _DEFERRED_SHARE = 0.5
 """Of the free space. The rest is a margin for what others write meanwhile."""
 _LOGGED_PATHS_MAX = 100
@@ -43,23 +48,36 @@ class IdMap:
 class MountedVolume:
     """A directory of a volume, and what is cached of it. It is the `CacheUser` of `posix`.
 
-    `position` is one in the change log from before `root` was read.
+    `position` is one in the change log from before `root` was read. The kernel keeps a name that no
+    lease vouches for during `name_cache_s`.
     """
 
-    def __init__(self, volume: Volume, root: FileStat, position: int, *, write_back: bool) -> None:
+    def __init__(
+        self,
+        volume: Volume,
+        root: FileStat,
+        position: int,
+        *,
+        write_back: bool,
+        budget: Budget | None = None,
+        name_cache_s: float = 0.0,
+    ) -> None:
         self.volume = volume
         self.write_back = write_back
-        self.posix = CachedPosix(volume.posix, root.path, self, write_back=write_back)
+        self.budget = budget = budget or Budget()
+        self.name_cache_s = name_cache_s
+        self.posix = CachedPosix(
+            volume.posix, root.path, self, write_back=write_back, memory_bytes=budget.share_bytes
+        )
         self.users, self.groups = IdMap(os.geteuid()), IdMap(os.getegid())
-        self.tree = Tree(root)
-        self.kernel = KernelCache()
-        self.blocks = ReadCache()
-        self.feed = ChangeFeed(volume, self.posix, position, self.tree, self.kernel)
-        self.retries = Retries()
-        self.resolver = Resolver(self.posix, self.tree, self.feed, self.kernel, self.retries)
+        self.tree = Tree(root, position)
+        self.kernel = KernelCache(self.tree, self.posix)
+        self.blocks = ReadCache(budget.share_bytes)
+        self.pins = Pins()
+        self.resets = Resets(volume, self.posix, self.tree)
+        self.calls = Calls(self.posix, self.tree, self.resets)
         self.headroom = Headroom(volume, self._uncommitted)
         self.losses = Losses()
-        self._leases = 0
         # The parts that serve requests set these.
         self.buffered_bytes: Callable[[], int] = lambda: 0
         self.on_lease_end: Callable[[], None] = lambda: None
@@ -70,21 +88,56 @@ class MountedVolume:
         deferred_bytes, files = self.posix.deferred_usage()
         return buffered_bytes + deferred_bytes, files
 
-    def lease_number(self) -> int:
-        """Returns a number that differs for each lease, or 0 if the mount has none now."""
-        number = self._leases
-        return number if self.posix.lease_left_s() else 0
+    def is_exact(self, node: Node) -> bool:
+        """Returns whether a lease vouches for a node's attributes.
+
+        A hard link may be changed through a name outside the mount, which recalls no lease.
+        """
+        entry = node.entry
+        is_linked = entry.links > 1 and bool(self.tree.prefix) and not entry.is_dir
+        return node.read_at_s > self.kernel.trusted_since_s() and not is_linked
+
+    def age_s(self, node: Node) -> float:
+        """Returns for how long others may have changed a node's attributes unnoticed."""
+        return monotonic() - node.read_at_s if node.read_at_s > self.tree.doubted_at_s else inf
+
+    def is_recent(self, node: Node) -> bool:
+        """Returns whether the mount may answer from a node's attributes."""
+        return self.is_exact(node) or self.age_s(node) < AGE_S_MAX or node.is_deleted
+
+    def is_current(self, directory: Node, since_s: float) -> bool:
+        """Returns whether a directory's entries are known not to have changed since a time."""
+        trusted_since_s = -inf if self.volume.is_snapshot else self.kernel.trusted_since_s()
+        return since_s > max(directory.edited_at_s, trusted_since_s)
+
+    def name_s(self, directory: Node, since_s: float) -> float:
+        """Returns for how long the kernel may keep the names of a read that began at a time."""
+        if self.volume.is_snapshot:
+            return LASTING_S
+        if since_s <= directory.edited_at_s:
+            return 0.0
+        return LASTING_S if self.kernel.grant(directory, since_s) else self.name_cache_s
+
+    def doubt_attributes(self, nodes: Iterable[Node]) -> None:
+        """Has the attributes that no lease vouches for read again. Other files get a lookup."""
+        for node in nodes:
+            if not self.is_exact(node):
+                node.read_at_s = -inf
+                self.kernel.drop_attributes(node)
+
+    def doubt_everything(self) -> None:
+        """Makes the kernel ask again for all names and attributes."""
+        self.tree.doubted_at_s = monotonic()
+        self.kernel.expire_walkable(is_waiting=False)
 
     def lease_begins(self) -> None:
         """See `CacheUser`."""
-        self._leases += 1
-        self.feed.catch_up()
         self.headroom.forget()
 
     def lease_ends(self) -> None:
         """See `CacheUser`."""
         self.on_lease_end()
-        self.kernel.expire_absent_names()
+        self.kernel.expire_walkable(is_waiting=True)
         self.headroom.forget()
 
     def may_defer(self, nbytes: int) -> bool:
@@ -95,7 +148,7 @@ class MountedVolume:
         """See `CacheUser`."""
         shown = list(dict.fromkeys(paths))[:_LOGGED_PATHS_MAX]
         _LOG.error("changes to files are lost", changes=len(paths), paths=shown, error=str(error))
-        self.losses.add_unreported(incomplete, number_of(error))
+        self.losses.add_unreported(set(map(self.tree.number_of, incomplete)), number_of(error))
         for inode in incomplete:
             self.on_loss(inode, number_of(error))
-        self.feed.doubt_everything()
+        self.doubt_everything()

@@ -7,20 +7,24 @@ import errno
 import os
 import stat
 from collections.abc import Callable
+from functools import partial
+from time import monotonic
 from typing import Any
 
-from holdfast import FileRef, FileStat, NameRef, PinnedFile
+from holdfast import EntryRef, FileStat, PinnedFile
 from holdfast.errors import AlreadyExists, NotFound, PermissionDenied
 from holdfast_gateways.fuse import protocol
-from holdfast_gateways.fuse.attributes import LASTING_S, Attributes
+from holdfast_gateways.fuse.attributes import Attributes
 from holdfast_gateways.fuse.files import Files
+from holdfast_gateways.fuse.kernel_cache import LASTING_S
 from holdfast_gateways.fuse.mounted import MountedVolume
-from holdfast_gateways.fuse.protocol import EntryReply, Stat, failure, name_of, text_of
-from holdfast_gateways.fuse.resolver import is_stale
-from holdfast_gateways.fuse.tree import Node
+from holdfast_gateways.fuse.protocol import EntryReply, Stat, failure, is_stale, name_of, text_of
+from holdfast_gateways.fuse.tree import Name, Node
+from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_native import FuseRequest
 
 _ATTEMPTS_MAX = 4
+_THREADS_MAX, _SAME_CALL_S = 1024, 1.0
 _ABSENT: Stat = (0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0)
 _ACCESS = {os.O_RDONLY: os.R_OK, os.O_WRONLY: os.W_OK}
 
@@ -35,66 +39,64 @@ class Names:
         self._tree = mount.tree
         self._files = files
         self._attributes = attributes
+        self._last_found: LruCache[int, tuple[Name, float]] = LruCache(_THREADS_MAX)
+        """By thread: the name and the time of its last lookup."""
 
     def lookup(self, request: FuseRequest, directory: Node, raw: bytes) -> EntryReply:
-        """The kernel keeps that a name is absent only while a lease vouches for it."""
-        tree, text = self._tree, _existing_name(raw)
-        lease = self._mount.lease_number()
-        if lease and self._mount.posix.lacks(directory.entry.inode, text):
-            self._mount.resolver.check_walk(directory, request)
-            return self._absent(directory, text, lease)
-        retry = self._mount.retries.find(request)
+        """The kernel keeps a name, or that it is absent, only while a lease vouches for it."""
+        mount, name, since_s = self._mount, (directory, _existing_name(raw)), monotonic()
+        if mount.posix.lacks(directory.entry.inode, name[1]) and not directory.is_retired:
+            return self._absent(name, since_s)
+        try:
+            entry, pinned = mount.calls.on(partial(self._find, name[1]), name)
+        except NotFound:
+            return self._absent(name, since_s)
+        except OSError:  # The directory is gone. After ESTALE, the kernel walks the path again.
+            is_outdated = directory.is_retired or mount.name_cache_s
+            raise failure(errno.ESTALE if is_outdated else errno.ENOENT) from None
+        if pinned is None and entry.links == 1:
+            self._check_not_renamed(request, name, entry.inode, since_s)
+        node = self._tree.reference(entry, since_s, name)
+        if entry.target:
+            node.link = entry
+        if pinned is not None:
+            mount.pins.add(node, pinned, since_s)
+        return self._attributes.reply_to_read(node, mount.name_s(directory, since_s))
 
-        def find(parent: FileRef) -> FileStat:
-            if retry is not None and not retry.is_over:
-                with contextlib.suppress(PermissionDenied):
-                    self._mount.retries.pin(request, None, since)
-                    pinned = self._mount.posix.open(_name(parent, text))
-                    self._mount.retries.pin(request, pinned, since)
-                    return pinned.info
-            return self._mount.posix.stat(_name(parent, text))
+    def _check_not_renamed(
+        self, request: FuseRequest, name: Name, inode: int, since_s: float
+    ) -> None:
+        """Raises ESTALE if the caller has just found a file with one link under another name.
 
-        for _ in range(_ATTEMPTS_MAX):
-            since, lease = tree.tick(), self._mount.lease_number()
-            try:
-                entry = self._mount.resolver.call(directory, find, request)
-            except NotFound:
-                return self._absent(directory, text, lease)
-            if is_current := tree.is_current(directory, since):
-                break
-        if (known := tree.find(entry.inode)) and not (retry and retry.is_open):
-            self._check_old_name(request, directory, text, known)
-        with tree.lock:
-            node = tree.reference(entry, since)
-            tree.bind(directory, text, node)
-        if retry is not None and not retry.is_over:
-            is_current = False
-            if entry.is_dir:
-                retry.directories.add(node.number)
-        return self._attributes.reply(node, is_name_current=is_current)
+        The kernel may be looking up the two names of a rename that another client has made first.
+        It would take them for hard links, and report success.
+        """
+        tree, last = self._tree, self._last_found.pop(request.pid)
+        node = tree.find(inode)
+        is_recent = last is not None and last[0] != name and since_s < last[1] + _SAME_CALL_S
+        if last is None or node is None or not is_recent or tree.child(last[0]) is not node:
+            last = name, monotonic()
+        elif tree.child(name) in (None, node):
+            raise failure(errno.ESTALE)
+        # Otherwise the kernel checks a name that it has. It ignores errors there, and asks again.
+        self._last_found.put(request.pid, last)
 
-    def _absent(self, directory: Node, text: str, lease: int) -> EntryReply:
+    def _find(self, text: str, name: EntryRef) -> tuple[FileStat, PinnedFile[FileStat] | None]:
+        if self._mount.pins.is_contended(text):
+            with contextlib.suppress(PermissionDenied):
+                pinned = self._mount.posix.open(name)
+                return pinned.info, pinned
+        return self._mount.posix.stat(name), None
+
+    def _absent(self, name: Name, since_s: float) -> EntryReply:
         mount = self._mount
         if mount.volume.is_snapshot:
             return _ABSENT, 0.0, LASTING_S
-        if not lease or lease != mount.lease_number():
+        if self._tree.child(name) is not None and since_s > name[0].edited_at_s:
+            self._tree.unbind(name)
+        if not (valid_s := mount.kernel.grant_absent(name, since_s)):
             raise failure(errno.ENOENT)
-        return _ABSENT, 0.0, mount.kernel.keep_absent(directory, text, mount.posix.lease_left_s)
-
-    def _check_old_name(self, request: FuseRequest, directory: Node, text: str, node: Node) -> None:
-        """Raises ESTALE if the same system call may hold the inode under its name before a rename.
-
-        The kernel would take the two names for hard links, and let a rename between them succeed.
-        """
-        if self._tree.child(directory, text) is not node:
-            self._mount.feed.catch_up()
-        with self._tree.lock:
-            name = directory.names[0].child(text) if directory.names else None
-            if name is not None and name.has_replaced:
-                # The kernel ignores an error here, and asks again when it gets another inode.
-                name.has_replaced = False
-                return
-        self._mount.resolver.check_walk(node, request)
+        return _ABSENT, 0.0, valid_s
 
     # ------------------------------------------------------------------------ adding
 
@@ -102,34 +104,33 @@ class Names:
         self, request: FuseRequest, directory: Node, raw: bytes, mode: int, flags: int
     ) -> tuple[EntryReply, int, int]:
         """Creates and opens a file. Without O_EXCL, it opens one that another client just made."""
-        mount, text = self._mount, name_of(raw)
+        mount, name = self._mount, (directory, name_of(raw))
         owned = self._owned(request, directory, mode)
         is_new = True
 
-        def create(parent: FileRef) -> PinnedFile[FileStat]:
+        def create(ref: EntryRef) -> PinnedFile[FileStat]:
             nonlocal is_new
             for _ in range(_ATTEMPTS_MAX):
                 try:
-                    return mount.posix.create(_name(parent, text), **owned)
+                    return mount.posix.create(ref, **owned)
                 except AlreadyExists:
                     if flags & os.O_EXCL:
                         raise
-                if pinned := self._open_existing(request, _name(parent, text), flags):
+                if pinned := self._open_existing(request, ref, flags):
                     is_new = False
                     return pinned
             raise failure(errno.ESTALE)
 
-        mount.retries.end(request)
-        since = self._tree.tick()
-        pinned = mount.resolver.call(directory, create, request)
-        node = self._added(directory, text, pinned.info, since)
-        opened = self._files.add_handle(node, pinned, since, flags & ~(os.O_TRUNC * is_new))
+        since_s = monotonic()
+        pinned = mount.calls.on(create, name)
+        node = self._added(name, pinned.info, since_s, is_new=is_new)
+        opened = self._files.add_handle(node, pinned, since_s, flags & ~(os.O_TRUNC * is_new))
         if file := self._files.find(node):
             file.is_new = is_new and flags & os.O_ACCMODE != os.O_RDONLY
-        return self._attributes.reply(node), *opened
+        return self._reply_added(node, directory, since_s), *opened
 
     def _open_existing(
-        self, request: FuseRequest, name: NameRef, flags: int
+        self, request: FuseRequest, name: EntryRef, flags: int
     ) -> PinnedFile[FileStat] | None:
         """The kernel checks no permission on a file that it takes to be new. What the plain mode
         bits do not allow is therefore sent back to it, to be looked up and opened as usual."""
@@ -156,16 +157,16 @@ class Names:
         special = 0 if stat.S_ISREG(mode) else stat.S_IFMT(mode)
         owned = self._owned(request, directory, mode)
 
-        def create(name: NameRef) -> FileStat:
+        def create(name: EntryRef) -> FileStat:
             with self._mount.posix.create(name, special=special, device=device, **owned) as pinned:
                 return pinned.info
 
-        return self._add(request, directory, raw, create)
+        return self._add(directory, raw, create)
 
     def mkdir(self, request: FuseRequest, directory: Node, raw: bytes, mode: int) -> EntryReply:
         """Creates a directory."""
         owned = self._owned(request, directory, mode | directory.entry.mode & stat.S_ISGID)
-        return self._add(request, directory, raw, lambda n: self._mount.posix.mkdir(n, **owned))
+        return self._add(directory, raw, lambda n: self._mount.posix.mkdir(n, **owned))
 
     def symlink(self, request: FuseRequest, directory: Node, raw: bytes, to: bytes) -> EntryReply:
         """Creates a symbolic link."""
@@ -174,33 +175,31 @@ class Names:
             text_of(to),
             self._owned(request, directory, 0o777),
         )
-        return self._add(request, directory, raw, lambda n: posix.symlink(target, n, **owned))
+        return self._add(directory, raw, lambda n: posix.symlink(target, n, **owned))
 
-    def link(self, request: FuseRequest, node: Node, parent: int, raw: bytes) -> EntryReply:
+    def link(self, _: FuseRequest, node: Node, parent: int, raw: bytes) -> EntryReply:
         """Gives a file another name."""
-        mount, directory, text = self._mount, self._tree.nodes[parent], name_of(raw)
+        mount, name = self._mount, (self._tree.nodes[parent], name_of(raw))
         with self._whole(node):
-            since = self._tree.tick()
-            entry = mount.resolver.call_with(
-                [node, directory], lambda file, to: mount.posix.link(file, _name(to, text)), request
-            )
-        return self._attributes.reply(self._added(directory, text, entry, since))
+            since_s = monotonic()
+            entry = mount.calls.on(mount.posix.link, node, name)
+        return self._reply_added(self._added(name, entry, since_s), name[0], since_s)
 
-    def _add(
-        self, request: FuseRequest, directory: Node, raw: bytes, add: Callable[[NameRef], FileStat]
-    ) -> EntryReply:
-        text, since = name_of(raw), self._tree.tick()
-        entry = self._mount.resolver.call(directory, lambda to: add(_name(to, text)), request)
-        return self._attributes.reply(self._added(directory, text, entry, since))
+    def _add(self, directory: Node, raw: bytes, add: Callable[[EntryRef], FileStat]) -> EntryReply:
+        name, since_s = (directory, name_of(raw)), monotonic()
+        node = self._added(name, self._mount.calls.on(add, name), since_s)
+        return self._reply_added(node, directory, since_s)
 
-    def _added(self, directory: Node, text: str, entry: FileStat, since: int) -> Node:
+    def _added(self, name: Name, entry: FileStat, since_s: float, *, is_new: bool = True) -> Node:
         with self._tree.lock:
-            node = self._tree.reference(entry, since)
-            self._tree.bind(directory, text, node)
-            self._tree.edited(directory, entry.is_dir, entry.ctime_ns)
-            if self._tree.disturbed_at > since and node.names:
-                self._mount.kernel.expire(node.names[0])
-        return node
+            if is_new:
+                self._tree.edited(name[0], entry.is_dir, entry.ctime_ns)
+            return self._tree.reference(entry, since_s, name)
+
+    def _reply_added(self, node: Node, directory: Node, since_s: float) -> EntryReply:
+        """The kernel has locked the directory, so the mount has made no other change in it."""
+        is_granted = self._mount.kernel.grant(directory, since_s)
+        return self._attributes.reply(node, LASTING_S if is_granted else self._mount.name_cache_s)
 
     def _owned(self, request: FuseRequest, directory: Node, mode: int) -> dict[str, Any]:
         """Returns the attributes of a new inode. The kernel has already applied the umask."""
@@ -210,68 +209,67 @@ class Names:
 
     # ------------------------------------------------------------------------ removing
 
-    def unlink(self, request: FuseRequest, directory: Node, raw: bytes) -> None:
+    def unlink(self, _: FuseRequest, directory: Node, raw: bytes) -> None:
         """Removes a file's name."""
-        self._remove(request, directory, name_of(raw), "")
+        self._remove(directory, name_of(raw), "")
 
-    def rmdir(self, request: FuseRequest, directory: Node, raw: bytes) -> None:
+    def rmdir(self, _: FuseRequest, directory: Node, raw: bytes) -> None:
         """Removes an empty directory."""
-        self._remove(request, directory, name_of(raw), "/")
+        self._remove(directory, name_of(raw), "/")
 
-    def _remove(self, request: FuseRequest, directory: Node, text: str, suffix: str) -> None:
+    def _remove(self, directory: Node, text: str, suffix: str) -> None:
         mount, tree = self._mount, self._tree
 
-        def remove(parent: FileRef) -> None:
-            with mount.resolver.removing():
-                entry = mount.posix.remove(_name(parent, text + suffix))
-                if node := tree.find(entry.inode):
-                    tree.unlinked(directory, text, node, entry.links)
-                tree.edited(directory, -entry.is_dir, entry.ctime_ns)
+        def remove(name: EntryRef) -> None:
+            with mount.calls.removing():
+                entry = mount.posix.remove(name)
+                with tree.lock:
+                    tree.unbind((directory, text))
+                    if node := tree.find(entry.inode):
+                        tree.unlinked(node, entry.links)
+                    tree.edited(directory, -entry.is_dir, entry.ctime_ns)
 
-        if (known := tree.child(directory, text)) and known.entry.links > 1:
+        if (known := tree.child((directory, text))) and known.entry.links > 1:
             self._commit(known)
-        mount.resolver.call(directory, remove, request)
+        mount.calls.on(remove, (directory, text + suffix))
 
     def rename(
-        self, request: FuseRequest, old: Node, raw: bytes, parent: int, new_raw: bytes, flags: int
+        self, _: FuseRequest, old: Node, raw: bytes, parent: int, new_raw: bytes, flags: int
     ) -> None:
         """Moves a name. The file's data is committed first, so that the new name never lacks it."""
         if flags & ~protocol.RENAME_NOREPLACE:
             raise failure(errno.EINVAL)
         mount, tree = self._mount, self._tree
-        new, text, new_text = tree.nodes[parent], name_of(raw), name_of(new_raw)
-        moved = tree.child(old, text)
+        source, target = (old, name_of(raw)), (tree.nodes[parent], name_of(new_raw))
+        moved = tree.child(source)
 
-        def rename(source: FileRef, target: FileRef) -> None:
-            with mount.resolver.removing():
-                since = tree.tick()
-                entry = mount.posix.rename(
-                    _name(source, text), _name(target, new_text), if_absent=bool(flags)
-                )
+        def rename(source_ref: EntryRef, target_ref: EntryRef) -> None:
+            with mount.calls.removing():
+                since_s = monotonic()
+                entry = mount.posix.rename(source_ref, target_ref, if_absent=bool(flags))
                 with tree.lock:
-                    self._renamed(old, text, new, new_text, entry, since)
-                    if moved and moved.entry.inode != entry.inode:
-                        # The kernel moves the inode that it had cached, not the one that moved.
-                        moved.is_fresh = False
-                        mount.kernel.expire_in(new, new_text)
+                    self._renamed(source, target, entry, since_s)
+            if moved is not None and moved.entry.inode == entry.inode:
+                mount.kernel.note_move(old, target, since_s)
+            else:  # The kernel moves the inode that it had looked up, not the one that moved.
+                mount.kernel.expire_name(target)
 
         with self._whole(moved):
-            mount.resolver.call_with([old, new], rename, request)
+            mount.calls.on(rename, source, target)
 
-    def _renamed(
-        self, old: Node, text: str, new: Node, new_text: str, entry: FileStat, since: int
-    ) -> None:
+    def _renamed(self, source: Name, target: Name, entry: FileStat, since_s: float) -> None:
         tree = self._tree
-        node, replaced = tree.find(entry.inode), tree.child(new, new_text)
+        node, replaced = tree.find(entry.inode), tree.child(target)
+        tree.unbind(source)
+        tree.unbind(target)
         if replaced is not None and replaced is not node:
-            tree.unlinked(new, new_text, replaced, max(0, replaced.entry.links - 1))
+            tree.unlinked(replaced, max(0, replaced.entry.links - 1))
         if node is not None:
-            tree.bind(new, new_text, node)
-            tree.unbind(old, text, node)
-            tree.record(node, entry, since, is_written=True)
-            node.is_fresh &= not node.handles or entry.etag == node.etag
-        tree.edited(new, entry.is_dir and replaced is None, entry.ctime_ns)
-        tree.edited(old, -entry.is_dir, entry.ctime_ns)
+            tree.bind(target, node)
+            tree.record(node, entry, since_s, is_written=True)
+            node.check_version()
+        tree.edited(target[0], entry.is_dir and replaced is None, entry.ctime_ns)
+        tree.edited(source[0], -entry.is_dir, entry.ctime_ns)
 
     def _commit(self, node: Node | None) -> None:
         if node is not None and (file := self._files.find(node)) is not None:
@@ -280,12 +278,8 @@ class Names:
     def _whole(self, node: Node | None) -> contextlib.AbstractContextManager[None]:
         """Commits a file, and keeps it from taking a good one's place if it has lost changes."""
         self._commit(node)
-        mount, inode = self._mount, node.entry.inode if node else 0
-        return mount.posix.provided(lambda: mount.losses.check_complete(inode))
-
-
-def _name(directory: FileRef, text: str) -> NameRef:
-    return NameRef(directory.path + text, directory.inode)
+        mount, number = self._mount, node.number if node else 0
+        return mount.posix.provided(lambda: mount.losses.check_complete(number))
 
 
 def _existing_name(raw: bytes) -> str:

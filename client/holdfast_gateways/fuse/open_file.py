@@ -7,20 +7,21 @@ from collections.abc import Iterator
 from concurrent.futures import Executor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
+from math import inf
 from threading import Lock
 from time import monotonic, time_ns
 from typing import Any
 
 import structlog
 
-from holdfast import FileRef, FileStat, FileWrite, LockSession, PinnedFile
+from holdfast import EntryRef, FileStat, FileWrite, LockSession, PinnedFile
 from holdfast.errors import Expired, HoldfastError, NotFound
 from holdfast_gateways.fuse.content import LocalContent, StoredContent
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.overlay import Overlay
 from holdfast_gateways.fuse.processes import CALLER
-from holdfast_gateways.fuse.protocol import failure, number_of
-from holdfast_gateways.fuse.resolver import is_stale
+from holdfast_gateways.fuse.protocol import failure, is_stale, number_of
 from holdfast_gateways.fuse.tree import Node
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.reasons import Reason
@@ -54,7 +55,7 @@ class OpenFile:
     """
 
     def __init__(
-        self, mount: MountedVolume, node: Node, pinned: PinnedFile[FileStat], since: int
+        self, mount: MountedVolume, node: Node, pinned: PinnedFile[FileStat], since_s: float
     ) -> None:
         self._mount = mount
         self.node = node
@@ -62,7 +63,7 @@ class OpenFile:
         self._commit_lock = Lock()
         """Held while the content is being replaced. Take it before `_lock`."""
         self._content: StoredContent | LocalContent = StoredContent(pinned, mount.blocks)
-        self._as_of = since
+        self._as_of_s = since_s
         self._sending: _Changes | None = None
         self._pending = _Changes()
         self.is_new = False
@@ -74,7 +75,7 @@ class OpenFile:
         self.direct_handles = 0
         self.fence: LockSession | None = None
         """The session of this mount's locks on the file."""
-        self._note(pinned.info, since, is_written=False)
+        self._note(pinned.info, since_s, is_written=False)
 
     # ------------------------------------------------------------------------ reading
 
@@ -243,28 +244,28 @@ class OpenFile:
         """Moves on to the present version. A file that is gone keeps the one that it has."""
         mount = self._mount
         with self._commit_lock:
-            since = mount.tree.tick()
+            since_s = monotonic()
             try:
-                pinned = mount.resolver.call_on_open(self.node, mount.posix.open)
+                pinned = mount.calls.on_open(mount.posix.open, self.node)
             except OSError as error:
                 if not is_stale(error):
                     raise
-                self.node.is_fresh = mount.tree.disturbed_at < since
+                self.node.read_at_s = since_s
                 return
-            self._adopt(pinned, since, is_expired=is_expired)
+            self._adopt(pinned, since_s, is_expired=is_expired)
 
-    def offer(self, pinned: PinnedFile[FileStat], since: int) -> None:
-        """Moves on to a version that was opened at the tick `since`, unless it has a later one."""
+    def offer(self, pinned: PinnedFile[FileStat], since_s: float) -> None:
+        """Moves on to a version that was opened at `since_s`, unless it has a later one."""
         with self._commit_lock:
-            if since > self._as_of:
-                self._adopt(pinned, since)
+            if since_s > self._as_of_s:
+                self._adopt(pinned, since_s)
             else:
                 pinned.close()
 
     def _adopt(
         self,
         pinned: PinnedFile[FileStat],
-        since: int,
+        since_s: float,
         *,
         is_written: bool = False,
         is_expired: bool = False,
@@ -273,16 +274,16 @@ class OpenFile:
         content = self._content if is_same else StoredContent(pinned, self._mount.blocks)
         with self._lock:
             old, self._content, self._sending = self._content, content, None
-            self._as_of = self._mount.tree.tick() if is_written else since
+            self._as_of_s = monotonic() if is_written else since_s
             if self._pending.is_append:
                 overlay = self._pending.overlay
                 overlay.shift(content.size - overlay.ranges[0].start)
-            self._note(pinned.info, since, is_written=is_written)
+            self._note(pinned.info, since_s, is_written=is_written)
         (pinned if is_same else old).close()
 
-    def _note(self, entry: FileStat, since: int, *, is_written: bool) -> None:
+    def _note(self, entry: FileStat, since_s: float, *, is_written: bool) -> None:
         node, before = self.node, self.node.entry
-        self._mount.tree.record(node, entry, since, is_written=is_written)
+        self._mount.tree.record(node, entry, since_s, is_written=is_written)
         if node.etag != (entry.previous_etag if is_written else entry.etag):
             node.generation += 1
             if node.etag or entry != before:
@@ -353,10 +354,10 @@ class OpenFile:
             with self._lock:
                 self._sending, self._pending = None, _Changes()
                 self.errno, self.failures = number_of(error), self.failures + 1
-            self._mount.losses.add(self.node.entry.inode, self.errno)
+            self._mount.losses.add(self.node.number, self.errno)
             if self.errno in (errno.EDQUOT, errno.ENOSPC):
                 self._mount.headroom.note_full()
-            self.node.is_fresh = False
+            self.node.read_at_s = -inf
             self._note_foreign_change()
 
     def _store_patiently(self, changes: _Changes) -> None:
@@ -371,21 +372,24 @@ class OpenFile:
 
     def _store(self, changes: _Changes, staged: ExitStack) -> None:
         mount, node, overlay = self._mount, self.node, changes.overlay
-        if node.is_deleted:
+        if node.is_deleted or node.is_retired:
             raise failure(errno.ESTALE)
         if not overlay:
-            since = mount.tree.tick()
-            entry = mount.resolver.call_on_open(
-                node, lambda file: mount.posix.set_attributes(file, **changes.attributes)
+            since_s = monotonic()
+            entry = mount.calls.on_open(
+                partial(
+                    mount.posix.set_attributes, ctime_ns=changes.ctime_ns, **changes.attributes
+                ),
+                node,
             )
             with self._lock:
-                mount.tree.record(node, entry, since, is_written=True)
-                node.is_fresh &= entry.etag == node.etag
+                mount.tree.record(node, entry, since_s, is_written=True)
+                node.check_version()
                 self._sending = None
             return
         writes, is_applied = self._writes(changes, staged), False
 
-        def update(file: FileRef) -> PinnedFile[FileStat]:
+        def update(file: EntryRef) -> PinnedFile[FileStat]:
             nonlocal is_applied
             if is_applied:
                 return mount.posix.open(file)
@@ -396,14 +400,15 @@ class OpenFile:
                     kept_bytes=overlay.cut,
                     size_min=0 if changes.is_append else overlay.end,
                     session=self.fence,
+                    ctime_ns=changes.ctime_ns,
                     **changes.attributes,
                 )
             except NotFound as error:
                 is_applied = "applied" in error.details
                 raise
 
-        since = mount.tree.tick()
-        self._adopt(mount.resolver.call_on_open(node, update), since, is_written=True)
+        since_s = monotonic()
+        self._adopt(mount.calls.on_open(update, node), since_s, is_written=True)
 
     def _writes(self, changes: _Changes, staged: ExitStack) -> list[FileWrite]:
         writes = []

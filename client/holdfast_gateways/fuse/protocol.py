@@ -71,6 +71,11 @@ def number_of(error: BaseException) -> int:
     return next((_NUMBERS[kind] for kind in type(error).__mro__ if kind in _NUMBERS), errno.EIO)
 
 
+def is_stale(error: BaseException) -> bool:
+    """Returns whether an error says that an inode is gone, or out of the mount's reach."""
+    return number_of(error) == errno.ESTALE
+
+
 def text_of(raw: bytes) -> str:
     """Decodes a name or a link's target. Volumes store them as UTF-8."""
     try:

@@ -11,11 +11,12 @@ from holdfast_kvstore.runtime.lru import LruCache
 
 BLOCK_BYTES = 1 << 20
 """The largest chunk, which is the least that a data node reads of a large file."""
-_CACHE_BYTES_MAX = 256 << 20
 _AHEAD_BLOCKS_MAX = 32
 _FETCH_BLOCKS_MAX = 8
 _BEHIND_BLOCKS = 4
 """How many blocks are kept behind a sequential reader. The kernel caches what it has read."""
+_RANDOM_STREAK_MAX = 2
+"""A random read may touch this many blocks: the kernel reads around each fault in a memory map."""
 _FETCHERS = 4
 Content = PinnedFile[FileStat]
 
@@ -34,9 +35,10 @@ class _Block:
 class ReadCache:
     """One for a mount. Read-ahead grows with the length of each sequential run of reads."""
 
-    def __init__(self) -> None:
+    def __init__(self, bytes_max: int) -> None:
+        self._ahead_blocks_max = min(_AHEAD_BLOCKS_MAX, bytes_max // BLOCK_BYTES // 4)
         self._lock = Lock()
-        self._blocks: LruCache[tuple[Content, int], _Block] = LruCache(_CACHE_BYTES_MAX)
+        self._blocks: LruCache[tuple[Content, int], _Block] = LruCache(bytes_max)
         self._indices: dict[Content, set[int]] = {}
         self._fetchers = ThreadPoolExecutor(_FETCHERS, "holdfast-read-ahead")
 
@@ -77,7 +79,7 @@ class ReadCache:
     def _read_ahead(self, content: Content, index: int, streak: int) -> None:
         if streak > _BEHIND_BLOCKS:
             self._remove(content, index - _BEHIND_BLOCKS)
-        window = min(_AHEAD_BLOCKS_MAX, 4 * (streak - 1))
+        window = min(self._ahead_blocks_max, 4 * (streak - _RANDOM_STREAK_MAX))
         blocks = -(-content.info.size // BLOCK_BYTES)
         first, last = index + 1, min(blocks, index + 1 + window)
         while first < last:

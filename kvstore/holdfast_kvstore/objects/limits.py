@@ -46,6 +46,8 @@ SUBTREE_LEASE_MS = 3_000
 LEASES_MAX = 4096
 """Read leases and delegations in one volume."""
 LEASED_PREFIX_BYTES_MAX = 400
+MOUNT_MEMORY_BYTES, MOUNT_MEMORY_BYTES_MIN = 1 << 30, 256 << 20
+"""The default and the least that a mount can be limited to."""
 GRANTED_INODES = 16_384
 """The inode numbers that come with each grant of a delegation."""
 ACCESS_KEYS_MAX = 100_000

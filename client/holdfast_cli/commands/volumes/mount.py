@@ -22,7 +22,8 @@ from holdfast_cli.options import MetricsListen, MetricsToken, home_expanded
 from holdfast_cli.output.console import inform
 from holdfast_gateways.fuse import mount_points
 from holdfast_gateways.runtime.metrics import MetricsEndpoint
-from holdfast_kvstore.settings.option_parsers import time_option
+from holdfast_kvstore.objects.limits import MOUNT_MEMORY_BYTES, MOUNT_MEMORY_BYTES_MIN
+from holdfast_kvstore.settings.option_parsers import size_option, time_option
 
 _SECONDS_MAX = 600.0
 _EXIT_S = 10.0
@@ -34,6 +35,17 @@ Timeout = Annotated[
 ]
 LockLease = Annotated[
     float, time_option("How long this mount's file locks outlast it if it dies or is cut off.", 1)
+]
+Memory = Annotated[
+    int, size_option("For the mount's caches and buffered writes.", least=MOUNT_MEMORY_BYTES_MIN)
+]
+NameCache = Annotated[
+    float,
+    time_option(
+        "How long the kernel keeps names while the mount has no lease. An open may then miss a "
+        "rename by another client.",
+        0,
+    ),
 ]
 Log = Annotated[
     Path | None,
@@ -71,6 +83,8 @@ def mount(
     log: Log = None,
     metrics_listen: MetricsListen = None,
     metrics_token: MetricsToken = None,
+    memory: Memory = MOUNT_MEMORY_BYTES,
+    name_cache: NameCache = 0.0,
 ) -> None:
     """Mount a volume as a directory.
 
@@ -82,13 +96,15 @@ def mount(
 
     name, path = parse_url(url)
     prefix = path.removesuffix("/") + "/" if path else ""
-    if max(timeout, lock_lease) > _SECONDS_MAX:
-        raise InvalidArgument("--timeout and --lock-lease can be at most 10m")
+    if max(timeout, lock_lease, name_cache) > _SECONDS_MAX:
+        raise InvalidArgument("--timeout, --lock-lease and --name-cache can be at most 10m")
     if foreground and log is not None:
         raise InvalidArgument("with --foreground the log goes to standard error: omit --log")
     metrics = MetricsEndpoint(metrics_listen, metrics_token)
     point = mount_points.prepare(directory)
-    config = MountConfig(prefix, point, read_only, allow_other, lock_lease, metrics, write_back)
+    config = MountConfig(
+        prefix, point, read_only, allow_other, lock_lease, metrics, write_back, memory, name_cache
+    )
     log_path = None if foreground else _prepared_log(log)
     _check_not_covered(point, log_path)
     detached = None if foreground else Detached()

@@ -1,0 +1,61 @@
+"""Lets an open succeed although other clients keep replacing its file.
+
+The kernel first looks a name up, and then opens the inode that it has found. If that is gone by
+then, the open gets ESTALE, and the kernel tries once more. So from then on, each lookup of such a
+name opens the file too, and the open can fall back on that.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from threading import Lock
+from time import monotonic
+
+from holdfast import FileStat, PinnedFile
+from holdfast_gateways.fuse.tree import Node
+from holdfast_kvstore.runtime.lru import LruCache
+
+_NAMES_MAX = _PINS_MAX = 1024
+_KEPT_S = 60.0
+
+
+class Pins:
+    """Closes each pinned file that no open takes over. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = Lock()
+        self._contended: LruCache[str, float] = LruCache(_NAMES_MAX)
+        """Until when, by the last component alone, since its directory may be replaced too."""
+        self._pins: deque[tuple[float, Node, PinnedFile[FileStat]]] = deque()
+        """Each with the time of its lookup, the oldest first."""
+
+    def note_replaced(self, node: Node) -> None:
+        """Notes that an open has come too late."""
+        if node.last_name is not None:
+            self._contended.put(node.last_name[1], monotonic() + _KEPT_S)
+
+    def is_contended(self, text: str) -> bool:
+        """Returns whether a lookup of this name should pin what it finds."""
+        return (until_s := self._contended.peek(text)) is not None and monotonic() < until_s
+
+    def add(self, node: Node, pinned: PinnedFile[FileStat], since_s: float) -> None:
+        """Keeps what a lookup has found."""
+        with self._lock:
+            self._pins.append((since_s, node, pinned))
+        self.expire()
+
+    def take(self, node: Node) -> tuple[PinnedFile[FileStat] | None, float]:
+        """Hands over a pin of the version that was last seen, with the time of its lookup."""
+        with self._lock:
+            for pin in reversed(self._pins):
+                if pin[1] is node and pin[2].info.etag == node.entry.etag:
+                    self._pins.remove(pin)
+                    return pin[2], pin[0]
+        return None, 0.0
+
+    def expire(self) -> None:
+        """Closes the old pins."""
+        with self._lock:
+            pins, oldest_s = self._pins, monotonic() - _KEPT_S
+            while pins and (len(pins) > _PINS_MAX or pins[0][0] < oldest_s):
+                pins.popleft()[2].close()
