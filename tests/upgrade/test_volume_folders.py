@@ -8,6 +8,7 @@ import pytest
 import holdfast
 from holdfast.local_cluster.directory import ClusterDirectory
 from holdfast.local_cluster.waiting import wait_for
+from tests.support.fuse.mounts import Mount, watchdog
 from tests.support.metanode.backups import restore, run
 from tests.support.patience import PATIENT
 from tests.upgrade import volume_folders as stored
@@ -105,3 +106,25 @@ def test_a_plain_copy_from_before_the_upgrade_restores(tmp_path, commit):
         wait_for("the reports", lambda: not local.admin.status().recovery.awaits_nodes, 90)
         local.wait_for_nodes(len(local.data_nodes))
         check_whole(local)
+
+
+@pytest.mark.parametrize("commit", stored.COMMITS)
+def test_volumes_snapshots_and_clones_can_be_mounted_at_once(tmp_path, commit):
+    def read_all(root):
+        return {str(it.relative_to(root)): it.read_bytes() for it in root.rglob("*/*")}
+
+    folder = unpack(tmp_path, commit, "plain")
+    with holdfast.LocalCluster(stored.layout("plain"), folder) as local, watchdog():
+        for source, files in {"files": LATER, "files@first": FILES}.items():
+            with Mount(local, source, tmp_path / "m") as root:
+                assert read_all(root) == files
+        with (
+            local.connect(timeouts=PATIENT) as cluster,
+            Mount(local, "copy", tmp_path / "m", "--write-back") as root,
+        ):
+            assert read_all(root) == FILES
+            with (root / "d/10").open("wb") as file:
+                cluster.volume("copy").rename("d", "e")
+                file.write(b"new")
+            (root / "e").rename(root / "d")
+            assert files_of(cluster.volume("copy")) == FILES | {"d/10": b"new"}

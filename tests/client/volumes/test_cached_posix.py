@@ -179,12 +179,7 @@ def test_random_calls_have_the_results_that_the_cluster_gives(client, volume_nam
         believed = files.tree()
     assert bool(deferred) == write_back
 
-    def comparable(entry):  # A change of attributes may be merged into that of a directory.
-        times = {"mtime_ns": 0, "ctime_ns": 0} if entry.is_dir else {}
-        return entry._replace(previous_etag="", hole_bytes=0, **times)
-
-    stored = Files(volume.posix, "w/").tree()
-    assert simplified(believed, comparable) == simplified(stored, comparable)
+    assert believed == Files(volume.posix, "w/").tree()
     assert volume.check().ok
 
 

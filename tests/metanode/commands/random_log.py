@@ -205,6 +205,8 @@ class RandomLog(MachineRig):
             "session": self.sessions[-1],
             "ranges": [ns.WrittenRange(offset=3, length=4)],
             "etag": "tag",
+            "ctime_ns": 7,
+            "lineage": ns.Lineage(directories=[1, choice([2, 3])], source_directories=[1]),
         }
         rare |= dict.fromkeys(("if_absent", "as_object", "by_number", "if_noncurrent"), True)
         for name in ("offset", "size", "version", "if_size", "kept_bytes", "new_size", "size_min"):
