@@ -14,7 +14,13 @@ from holdfast_gateways.fuse.files import Files
 from holdfast_gateways.fuse.kernel_cache import ATTRIBUTES_S, LASTING_S
 from holdfast_gateways.fuse.mount_points import FLUSH_XATTR
 from holdfast_gateways.fuse.mounted import AGE_S_MAX, MountedVolume
-from holdfast_gateways.fuse.protocol import NAME_BYTES_MAX, EntryReply, failure, text_of
+from holdfast_gateways.fuse.protocol import (
+    NAME_BYTES_MAX,
+    EntryReply,
+    failure,
+    text_of,
+    without_set_ids,
+)
 from holdfast_gateways.fuse.tree import Node
 from holdfast_native import FuseRequest
 
@@ -109,8 +115,13 @@ class Attributes:
         size: int | None,
         atime_ns: int | None,
         mtime_ns: int | None,
+        clears_set_ids: bool,
     ) -> EntryReply:
         """The changes to a file that is being written wait for its next commit."""
+        file = self._files.find(node)
+        if clears_set_ids and mode is None:
+            old = (file.attributes() if file else node.entry).mode
+            mode = None if without_set_ids(old) == old else without_set_ids(old)
         given = {
             "mode": None if mode is None else mode & 0o7777,
             "uid": None if uid is None else self._mount.users(uid),
@@ -119,7 +130,6 @@ class Attributes:
             "mtime_ns": mtime_ns,
         }
         attributes = {name: value for name, value in given.items() if value is not None}
-        file = self._files.find(node)
         if size is not None and handle is None:
             self._truncate_by_name(request, node, size, attributes)
         elif file and (size is not None or file.is_new or file.dirty_since_s or node.is_deleted):
@@ -135,7 +145,7 @@ class Attributes:
     def _truncate_by_name(
         self, request: FuseRequest, node: Node, size: int, attributes: dict[str, Any]
     ) -> None:
-        handle, _ = self._files.open(request, node, os.O_WRONLY)
+        handle, _ = self._files.open(request, node, os.O_WRONLY, False)
         try:
             file = self._files.find(node)
             assert file is not None

@@ -35,6 +35,8 @@ from holdfast_native import FuseSession
 
 _LOG = structlog.get_logger("mount")
 _REQUEST_BYTES = 1 << 20
+_READ_AHEAD_BYTES = 256 << 10
+"""The kernel also reads this much around each fault in a memory map."""
 _BACKGROUND_REQUESTS_MAX = 12
 _TICK_S = 0.25
 _YOUNG_OBJECTS_MAX = 20_000
@@ -98,7 +100,7 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
         _repeat("eviction", lambda: evict_inodes(mount.tree, session, mount.budget.names_max))
         Thread(target=run, name="fuse", daemon=True).start()
         mount_points.load_root_attributes(config.mount_point)
-        mount_points.set_read_ahead(config.mount_point, _REQUEST_BYTES)
+        mount_points.set_read_ahead(config.mount_point, _READ_AHEAD_BYTES)
         gc.freeze()
         gc.set_threshold(_YOUNG_OBJECTS_MAX)
         on_ready(read_only)

@@ -29,7 +29,7 @@ _LOG = structlog.get_logger("mount")
 _LOGGED = (errno.EIO, errno.EACCES, errno.EDQUOT, errno.ENOSPC)
 """The errors whose number does not tell the user enough."""
 _BEFORE_WRITES = b"security.capability"
-"""The kernel asks for this attribute before every write."""
+"""The kernel asks for this attribute before the first write to a file."""
 _KEY_CHECK_S = 2.0
 _WITH_ENTRY = ("lookup", "mknod", "mkdir", "symlink", "link")
 _READING = ("lookup", "getattr", "read", "readlink", "opendir", "readdirplus", "statfs", "flush")
@@ -63,23 +63,24 @@ class FileSystem:
 
     def dispatch(
         self, operation: str, request: FuseRequest | None, arguments: tuple[Any, ...]
-    ) -> None:
-        """Serves one request of the kernel."""
-        if operation == "interrupt":
-            self._locks.interrupt(*arguments)
-            return
-        if operation == "getxattr" and request is not None and arguments[1] == _BEFORE_WRITES:
-            request.fail(errno.EOPNOTSUPP)
-            return
-        node = self._tree.nodes[arguments[0]]
+    ) -> int:
+        """Serves one request of the kernel. Returns for how many microseconds to poll for more."""
         if request is None:
-            self._tree.release(node, arguments[1])
-            if node.references <= 0:
-                self._mount.kernel.forget(node)
-        else:
-            serve = partial(self._handlers[operation], request, node, *arguments[1:])
-            opened = Open(request, operation, node, monotonic())
-            self._requests.serve(opened, partial(self._answer, request, operation, serve))
+            (self._locks.interrupt if operation == "interrupt" else self._forget)(*arguments)
+            return 0
+        if operation == "getxattr" and arguments[1] == _BEFORE_WRITES:
+            request.fail(errno.EOPNOTSUPP)
+            return self._requests.poll_us()
+        node = self._tree.nodes[arguments[0]]
+        serve = partial(self._handlers[operation], request, node, *arguments[1:])
+        opened = Open(request, operation, node, monotonic())
+        self._requests.serve(opened, partial(self._answer, request, operation, serve))
+        return self._requests.poll_us()
+
+    def _forget(self, number: int, lookups: int) -> None:
+        self._tree.release(node := self._tree.nodes[number], lookups)
+        if node.references <= 0:
+            self._mount.kernel.forget(node)
 
     def flush(self, request: FuseRequest, node: Node, handle: int, owner: int) -> None:
         """Serves a `close`, which also ends the `fcntl` locks of its process on the file."""

@@ -73,7 +73,7 @@ class Files:
 
     # ------------------------------------------------------------------------ opening
 
-    def open(self, _: FuseRequest, node: Node, flags: int) -> tuple[int, int]:
+    def open(self, _: FuseRequest, node: Node, flags: int, clears_set_ids: bool) -> tuple[int, int]:
         """Asks the cluster unless the mount has a lease, which gives close-to-open consistency."""
         mount, since_s = self._mount, monotonic()
         pinned: PinnedFile[FileStat] | None
@@ -89,7 +89,10 @@ class Files:
         if pinned is not None and not pinned.info.path.startswith(writable):
             pinned.close()
             raise failure(errno.EACCES)  # The cluster's refusal would only come with the close.
-        return self.add_handle(node, pinned, since_s, flags)
+        opened = self.add_handle(node, pinned, since_s, flags)
+        if clears_set_ids:
+            self._files[node].clear_set_ids()
+        return opened
 
     def add_handle(
         self, node: Node, pinned: PinnedFile[FileStat] | None, since_s: float, flags: int
@@ -144,6 +147,7 @@ class Files:
         data: bytes,
         flags: int,
         is_from_page_cache: bool,
+        clears_set_ids: bool,
     ) -> int:
         """Buffers the data. It fails while the handle has an unreported failure."""
         handle = self._handle(number)
@@ -152,6 +156,8 @@ class Files:
         is_append = bool(flags & os.O_APPEND) and not is_from_page_cache
         growth = len(data) if is_append else max(len(data), offset + len(data) - file.size)
         self._grow(file, growth, lambda: file.write(offset, data, is_append=is_append))
+        if clears_set_ids:
+            file.clear_set_ids()
         if handle.is_direct and not is_from_page_cache:
             node.generation += 1
             if node.handles > file.direct_handles:  # The last page is cached with its old end.
@@ -194,7 +200,7 @@ class Files:
             raise failure(errno.EDQUOT)
 
     def fallocate(
-        self, _: FuseRequest, __: Node, number: int, offset: int, length: int, mode: int
+        self, request: FuseRequest, _: Node, number: int, offset: int, length: int, mode: int
     ) -> None:
         """Extends the file, or punches a hole."""
         zeroing = protocol.FALLOC_PUNCH_HOLE | protocol.FALLOC_ZERO_RANGE
@@ -207,6 +213,8 @@ class Files:
             (end - file.size) * may_grow,
             lambda: file.allocate(offset, end, is_zeroed=is_zeroed, may_grow=may_grow),
         )
+        if request.uid:
+            file.clear_set_ids()
         self._limit_memory(file, 0)
 
     def lseek(self, _: FuseRequest, __: Node, number: int, offset: int, whence: int) -> int:

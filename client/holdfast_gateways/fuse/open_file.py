@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Iterator
 from concurrent.futures import Executor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
@@ -21,7 +20,7 @@ from holdfast_gateways.fuse.content import LocalContent, StoredContent
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.overlay import Overlay
 from holdfast_gateways.fuse.processes import CALLER
-from holdfast_gateways.fuse.protocol import failure, is_stale, number_of
+from holdfast_gateways.fuse.protocol import failure, is_stale, number_of, without_set_ids
 from holdfast_gateways.fuse.tree import Node
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.reasons import Reason
@@ -138,10 +137,8 @@ class OpenFile:
         return [each for each in (self._sending, self._pending) if each and each.ctime_ns]
 
     def _size(self) -> int:
-        size = self._content.size
-        for changes in self._layers():
-            size = changes.overlay.size(size)
-        return size
+        size, sending = self._content.size, self._sending
+        return self._pending.overlay.size(size if sending is None else sending.overlay.size(size))
 
     # ------------------------------------------------------------------------ changing
 
@@ -186,44 +183,61 @@ class OpenFile:
 
     def write(self, offset: int, data: bytes, *, is_append: bool) -> None:
         """Buffers a write."""
-        with self._changing(is_append=is_append):
+        self._lock_for_change(is_append=is_append)
+        try:
             start = self._size() if is_append else offset
             _check_size(start + len(data))
             self._change(is_append=is_append).overlay.write(start, data)
+        finally:
+            self._lock.release()
         if start != offset:  # the kernel has cached the data at an outdated end
             self._note_foreign_change()
 
     def truncate(self, size: int) -> None:
         """Buffers a change of the size."""
         _check_size(size)
-        with self._changing():
+        self._lock_for_change()
+        try:
             self._change().overlay.truncate(size)
+        finally:
+            self._lock.release()
 
     def allocate(self, start: int, end: int, *, is_zeroed: bool, may_grow: bool) -> None:
         """Buffers an `fallocate`. No space is reserved, because every write takes new space."""
         if may_grow:
             _check_size(end)
-        with self._changing():
+        self._lock_for_change()
+        try:
             overlay = self._change().overlay
             if is_zeroed:
                 overlay.punch(start, min(end, self._size()))
             if may_grow:
                 overlay.end = max(overlay.end, end)
+        finally:
+            self._lock.release()
 
     def set_attributes(self, attributes: dict[str, Any]) -> None:
         """Buffers a change of the mode, owner or times."""
         with self._lock:
             self._touch().attributes.update(attributes)
 
-    @contextmanager
-    def _changing(self, *, is_append: bool = False) -> Iterator[None]:
-        """Holds the lock. Appends share no commit with other changes, which have fixed offsets."""
+    def clear_set_ids(self) -> None:
+        """Buffers the end of the set-ID bits, which comes with a change of the content."""
+        mode = self.node.entry.mode
+        for changes in self._layers():
+            mode = changes.attributes.get("mode", mode)
+        if (kept := without_set_ids(mode)) != mode:
+            self.set_attributes({"mode": kept & 0o7777})
+            self._mount.kernel.drop_attributes(self.node)
+
+    def _lock_for_change(self, *, is_append: bool = False) -> None:
+        """Acquires `_lock`. Appends share no commit with changes at fixed offsets."""
         while True:
-            with self._lock:
-                pending = self._pending
-                if pending.is_append == is_append or not pending.overlay or self.node.is_deleted:
-                    yield
-                    return
+            self._lock.acquire()
+            pending = self._pending
+            if pending.is_append == is_append or not pending.overlay or self.node.is_deleted:
+                return
+            self._lock.release()
             self.commit()
 
     def _touch(self) -> _Changes:

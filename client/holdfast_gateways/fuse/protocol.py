@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import stat
 
 from holdfast import errors
 from holdfast_kvstore.reasons import Reason
@@ -19,6 +20,7 @@ CAPABILITIES = (
     | 1 << 13  # DO_READDIRPLUS
     | 1 << 15  # ASYNC_DIO
     | 1 << 18  # PARALLEL_DIROPS
+    | 1 << 28  # HANDLE_KILLPRIV_V2, which saves a request before most writes
     | 1 << 36  # DIRECT_IO_ALLOW_MMAP
 )
 """WRITEBACK_CACHE is left out, because with it the kernel ignores sizes that others have set."""
@@ -74,6 +76,11 @@ def number_of(error: BaseException) -> int:
 def is_stale(error: BaseException) -> bool:
     """Returns whether an error says that an inode is gone, or out of the mount's reach."""
     return number_of(error) == errno.ESTALE
+
+
+def without_set_ids(mode: int) -> int:
+    """Returns the mode after a write or a change of the owner, as Linux sets it."""
+    return mode & ~(stat.S_ISUID | (stat.S_ISGID if mode & stat.S_IXGRP else 0))
 
 
 def text_of(raw: bytes) -> str:

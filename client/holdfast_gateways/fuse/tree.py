@@ -16,7 +16,7 @@ _ALIAS_SHIFT = 52
 """A volume's inode numbers stay below this bit."""
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, repr=False)
 class Node:
     """An inode that the kernel knows. Times are from `time.monotonic`."""
 

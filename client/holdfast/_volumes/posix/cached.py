@@ -2,38 +2,33 @@
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from math import inf
-from time import time_ns
 from typing import TypeVar
 
 from holdfast._volumes.data.pinned import PinnedFile
-from holdfast._volumes.data.reading import Layout
 from holdfast._volumes.posix import editing
 from holdfast._volumes.posix.cache import Cache
 from holdfast._volumes.posix.cached_reads import CachedReads
 from holdfast._volumes.posix.cached_rows import MissError, UncachedError
+from holdfast._volumes.posix.deferring import Deferring
 from holdfast._volumes.posix.delegated_locks import DelegatedLocks
-from holdfast._volumes.posix.editing import DEFERRED_BYTES_MAX, ON_INODES, MemoryContent
-from holdfast._volumes.posix.journal import Deferred, Journal
+from holdfast._volumes.posix.editing import ON_INODES
+from holdfast._volumes.posix.journal import Journal
 from holdfast._volumes.posix.lease_holder import CacheUser, LeaseHolder
 from holdfast._volumes.posix.locks import LockSession
-from holdfast._volumes.posix.posix import Posix, add_writes, target_of
-from holdfast._volumes.posix.subtree_lease import SubtreeLease
+from holdfast._volumes.posix.posix import Posix
 from holdfast._volumes.posix.values import (
     AnyFile,
     AnyName,
     FileRef,
     FileStat,
     FileWrite,
-    StagedData,
-    stat_at,
     stat_of,
 )
-from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable
+from holdfast.errors import HoldfastError, OutcomeUnknown
 from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.namespace.tree import DIRECTORY
 from holdfast_kvstore.objects.names import encode_literal
@@ -70,7 +65,7 @@ class CachedPosix(Posix):
         memory_bytes: int = 288 << 20,
     ) -> None:
         super().__init__(posix._reader, posix._writer)
-        self._user, self._write_back = user, write_back
+        self._write_back = write_back
         cache = Cache(ns.VolumeRecord(name=self._writer.volume.name), prefix, memory_bytes // 3)
         self._holder = LeaseHolder(self._reader, self._writer, cache, self.origin, user)
         self._holder.is_closed = bool(self._writer.volume.snapshot)
@@ -78,7 +73,7 @@ class CachedPosix(Posix):
         self._reads = CachedReads(self._reader, self._writer, self._holder)
         self._timeout_s = self._namespace.session.timeouts.metadata_s
         self._locks: DelegatedLocks | None = None
-        self._etag_prefix = secrets.token_hex(6)
+        self._deferring = Deferring(self._reader, self._holder, self._reads, user, self._timeout_s)
 
     def lease_left_s(self) -> float:
         """Returns for how long nobody else can change the subtree unnoticed, or 0."""
@@ -189,9 +184,8 @@ class CachedPosix(Posix):
         return LockSession(self._namespace.write, self._id, path, lease_s)
 
     def _apply(self, operation: _Kind) -> FileStat:
-        nbytes = len(operation.source.encode()) if operation.kind == _Kind.SYMLINK else 0
-        may_defer = self._may_defer(operation) and self._user.may_defer(nbytes)
-        if may_defer and (entry := self._defer(operation)) is not None:
+        may_defer = self._write_back and not _IS_UNDEFERRED.get()
+        if may_defer and (entry := self._deferring.apply(operation)) is not None:
             return entry
         with self._sent(operation) as note:
             if (check := _PRECONDITION.get()) is not None:
@@ -202,11 +196,9 @@ class CachedPosix(Posix):
     def _update(
         self, operation: _Kind, writes: Sequence[FileWrite], session: LockSession | None
     ) -> PinnedFile[FileStat]:
-        has_only_bytes = not any(
-            it.data is None or isinstance(it.data, StagedData) for it in writes
-        )
-        may_defer = has_only_bytes and self._may_defer(operation)
-        if may_defer and (pinned := self._defer_update(operation, writes, session)) is not None:
+        locks = None if session is None else self._locks
+        may_defer = self._write_back and session is locks and not _IS_UNDEFERRED.get()
+        if may_defer and (pinned := self._deferring.update(operation, writes, locks)) is not None:
             return pinned
         if session is not None:  # It may store locks, which must not wait for this change.
             operation.session = session._fence(operation.inode)
@@ -266,108 +258,6 @@ class CachedPosix(Posix):
         cache.changed_at[number] = holder.tick()
         if operation.kind == _Kind.UPDATE:
             cache.contents.pop(number)
-
-    # ------------------------------------------------------------------------ deferring
-
-    def _may_defer(self, operation: _Kind) -> bool:
-        """What has no bound on its metadata is sent at once, since the cluster may refuse it."""
-        if not self._write_back or _IS_UNDEFERRED.get():
-            return False
-        update = operation.attributes
-        if update.xattrs or update.removed_xattrs or update.set_metadata or update.set_tags:
-            return False
-        return self._holder.valid(is_delegation=True) is not None
-
-    def _defer(
-        self,
-        operation: _Kind,
-        content: MemoryContent | None = None,
-        session: LockSession | None = None,
-    ) -> FileStat | None:
-        """Applies a change to the cache and adds it to the journal, or else returns None."""
-
-        def defer(cache: Cache) -> FileStat | None:
-            lease = self._wait_for_turn(operation)
-            if lease is None or cache is not self._holder.cache:
-                return None
-            is_local = isinstance(session, DelegatedLocks) and session.is_local(operation.inode)
-            if session is not None and not (is_local and session is self._locks):
-                return None
-            tick = self._holder.tick()
-            chosen = _chosen(operation, f"{self._etag_prefix}-{tick:x}", lease.inode_next)
-            path, number, inode = editing.defer(cache, operation, chosen, content)
-            operation.ClearField("lineage")
-            operation.deferred.CopyFrom(chosen)
-            lease.inode_next += bool(chosen.inode)
-            growth = inode.size if operation.kind in (_Kind.UPDATE, _Kind.SYMLINK) else 0
-            change = Deferred(operation, number, content.data if content else b"", growth)
-            cache.steps[number] = lease.journal.add(change, content.updated() if content else None)
-            cache.changed_at[number] = tick
-            return stat_at(path.decode(), number, inode)
-
-        has_lineage = operation.HasField("lineage")
-        return self._reads.cached(defer, operation.lineage.position if has_lineage else None)
-
-    def _wait_for_turn(self, operation: _Kind) -> SubtreeLease | None:
-        """Returns the delegation, once its journal has room and no direct change is in the way."""
-        lease, inode, sending = self._holder.lease, operation.inode, self._holder.sending
-        if lease is None:
-            return None
-        journal = lease.journal
-
-        def is_ready() -> bool:
-            is_busy = journal.is_behind() or 0 in sending or inode in sending
-            return not is_busy or lease.is_ending or journal.refusal is not None
-
-        if not is_ready() and not self._changed.wait_for(is_ready, self._timeout_s):
-            raise Unavailable(
-                f"earlier changes could not be committed for {self._timeout_s:g} s: see "
-                "`holdfast status`"
-            )
-        is_usable = lease.left_s() and lease.inode_next < lease.inode_end and not journal.refusal
-        return lease if is_usable else None
-
-    def _defer_update(
-        self, original: _Kind, writes: Sequence[FileWrite], session: LockSession | None
-    ) -> PinnedFile[FileStat] | None:
-        file = target_of(original)
-        if (known := self._reads.cached_stat(file)) is None:
-            return None
-        is_cut = original.HasField("kept_bytes")
-        kept, old = min(known.size, original.kept_bytes) if is_cut else known.size, b""
-        if kept > DEFERRED_BYTES_MAX or (kept and known.hole_bytes):
-            return None
-        if kept:
-            with self.open(file) as pinned:
-                known, old = pinned.info, pinned.read(0, kept)
-        if len(writes) == 1 and writes[0].offset is None:  # A small append can then be inline.
-            writes = [writes[0]._replace(offset=kept)]
-        operation = _Kind()
-        operation.CopyFrom(original)
-        content = MemoryContent(old, known.etag, bytes(add_writes(operation, writes)))
-        # The old content may stay as a version.
-        size_max = kept + len(content.data) + len(operation.inline)
-        if len(old) != kept or not self._user.may_defer(size_max):
-            return None
-        if (entry := self._defer(operation, content, session)) is None:
-            return None
-        named = ns.NamedInode(number=entry.inode)
-        named.inode.size, named.inode.etag = entry.size, entry.etag
-        named.inode.inline = content.updated()
-        self._holder.cache.set_content(named, entry.size)
-        entry = entry._replace(previous_etag=known.etag)
-        return PinnedFile(self._reader, Layout(named, [], None), entry)
-
-
-def _chosen(operation: _Kind, etag: str, inode: int) -> ns.DeferredChange:
-    """Returns what a deferred change would get from the cluster, and gives it its other times."""
-    kind, update, now_ns = operation.kind, operation.attributes, operation.ctime_ns or time_ns()
-    is_new = kind in editing.CREATING
-    if (is_new or kind == _Kind.UPDATE) and not update.HasField("mtime_ns"):
-        update.mtime_ns = now_ns
-    if is_new and not update.HasField("atime_ns"):
-        update.atime_ns = now_ns
-    return ns.DeferredChange(ctime_ns=now_ns, etag=etag, inode=inode if is_new else 0)
 
 
 def _deleting(operation: _Kind) -> Callable[[Journal], bool]:

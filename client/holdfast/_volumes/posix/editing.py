@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 from holdfast._volumes.posix.cache import Cache
 from holdfast._volumes.posix.cached_rows import UncachedError
@@ -16,23 +16,38 @@ from holdfast_proto import namespace_pb2 as ns
 _Kind = ns.WriteOperation
 DEFERRED_BYTES_MAX = 4 << 20
 """Changes of a larger file are not deferred, because the cache would have to hold all of it."""
-CREATING = (_Kind.CREATE, _Kind.MKDIR, _Kind.SYMLINK)
 ON_INODES = (_Kind.UPDATE, _Kind.SET_ATTRIBUTES, _Kind.LOCK)
 """The other changes are of names."""
+
+
+class Chosen(NamedTuple):
+    """What the cluster would choose for a change, or has chosen."""
+
+    ctime_ns: int
+    inode: int
+    """Of what it creates."""
+    etag: str = ""
+
+
+class KeptContentError(Exception):
+    """An update keeps some of the old content, which must be read first."""
+
+    def __init__(self, kept_bytes: int) -> None:
+        super().__init__(kept_bytes)
+        self.kept_bytes = kept_bytes
 
 
 class MemoryContent:
     """The `Content` of a small file without holes. Anything else raises UncachedError.
 
     `kept` is what the update keeps of the content with the ETag `etag`, and `data` what it writes.
+    Without an ETag, it must keep nothing.
     """
 
-    def __init__(self, kept: bytes, etag: str, data: bytes) -> None:
+    def __init__(self, kept: bytes, etag: str | None, data: bytes) -> None:
         self.buffer, self.etag, self.data = bytearray(kept), etag, data
-
-    def updated(self) -> bytes:
-        """Returns the new content."""
-        return bytes(self.buffer)
+        self.updated = b""
+        """The new content, once the update is applied."""
 
     def cut(self, size: int) -> None:
         """See `Content`."""
@@ -60,15 +75,14 @@ class MemoryContent:
         """See `Content`."""
         if size != len(self.buffer):
             raise UncachedError
+        self.updated = bytes(self.buffer)
         return size
 
 
-def defer(
-    cache: Cache, message: _Kind, chosen: ns.DeferredChange, content: MemoryContent | None
-) -> Node:
-    """Returns what a change leaves, or what it deletes. `chosen` has its time, ETag and inode.
+def defer(cache: Cache, message: _Kind, chosen: Chosen, content: MemoryContent | None) -> Node:
+    """Returns what a change leaves, or what it deletes.
 
-    It raises the cluster's errors, MissError and UncachedError before it changes anything.
+    It raises the cluster's errors, or one of a cache that lacks something, before it changes anything.
     """
     cache.rows.refuses_outdated = True
     try:
@@ -78,14 +92,13 @@ def defer(
 
 
 def _apply(
-    cache: Cache, message: _Kind, chosen: ns.DeferredChange, content: MemoryContent | None = None
+    cache: Cache, message: _Kind, chosen: Chosen, content: MemoryContent | None = None
 ) -> Node:
     _check_within(cache.prefix, message)
     read, handler = _HANDLERS[message.kind]
     operation = translation.translate(message, read)
     editor = Editor(cache.tree, cache.rows, chosen.ctime_ns // 1_000_000, MOVES_LEVEL)
-    editor.changed_at_ns, editor.granted_inode = chosen.ctime_ns, chosen.inode
-    editor.chosen_etag = chosen.etag
+    editor.changed_at_ns, editor.granted_inode, editor.chosen_etag = chosen
     editor.tree.check_parent(message.path.encode(), message.parent)
     node = handler(editor, operation) if content is None else handler(editor, operation, content)
     editor.save()
@@ -100,7 +113,7 @@ def follow(cache: Cache, message: _Kind, result: ns.NamedInode) -> None:
     """Notes a change that the cluster has made. If this raises, the cache must be emptied."""
     number, inode = result.number, result.inode
     if message.kind not in ON_INODES:
-        _apply(cache, message, ns.DeferredChange(inode=number, ctime_ns=inode.ctime_ns))
+        _apply(cache, message, Chosen(inode.ctime_ns, number))
     if message.kind == _Kind.DELETE or number not in cache.rows.inodes:
         return
     row = ns.Inode()
@@ -139,8 +152,13 @@ def _set_attributes(editor: Editor, operation: ops.SetAttributes) -> Node:
 
 def _update(editor: Editor, operation: ops.Update, content: MemoryContent) -> Node:
     node = rules.find_regular_file(editor, operation.target)
-    if node.inode.etag != content.etag:
+    size, etag = node.inode.size, node.inode.etag
+    kept = size if operation.kept_bytes is None else min(size, operation.kept_bytes)
+    if content.etag is None and kept:
+        raise KeptContentError(kept)
+    if content.etag not in (None, etag) or kept != len(content.buffer):
         raise UncachedError
+    content.etag = etag
     files.update(editor, operation, node, content)
     return node
 

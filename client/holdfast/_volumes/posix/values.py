@@ -82,13 +82,14 @@ def stat_of(named: ns.NamedInode) -> FileStat:
     return stat_at(named.path, named.number, named.inode)
 
 
-def stat_at(path: str, number: int, inode: ns.Inode) -> FileStat:
+def stat_at(path: str, number: int, inode: ns.Inode, previous_etag: str = "") -> FileStat:
     """Converts an inode that was found at a path."""
-    is_directory = inode.kind == ns.INODE_KIND_DIRECTORY
+    kind, target = inode.kind, inode.target
+    is_directory = kind == ns.INODE_KIND_DIRECTORY
     return FileStat(
         path,
         number,
-        (inode.special or _TYPES[inode.kind]) | inode.mode,
+        (inode.special or _TYPES[kind]) | inode.mode,
         2 + inode.subdirectories if is_directory else inode.links,
         inode.uid,
         inode.gid,
@@ -98,11 +99,12 @@ def stat_at(path: str, number: int, inode: ns.Inode) -> FileStat:
         inode.mtime_ns,
         inode.ctime_ns,
         inode.etag,
-        inode.target,
+        target,
         dict(xattrs) if (xattrs := inode.xattrs) else {},
         inode.hole_bytes,
         inode.implicit,
-        link_limits=_link_limits(inode) if inode.target else (),
+        previous_etag,
+        _link_limits(inode) if target else (),
     )
 
 

@@ -2,10 +2,13 @@
 
 use std::cell::Cell;
 use std::ffi::OsStr;
+use std::fs::File;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use fuser::{
     BsdFileFlags, Errno, FileHandle, Filesystem, INodeNo, InitFlags, KernelConfig, LockOwner,
@@ -23,6 +26,8 @@ pub struct Forwarder {
     pub capabilities: InitFlags,
     pub write_bytes_max: u32,
     pub background_requests_max: u16,
+    /// `/dev/fuse`, once the session has opened it.
+    pub device: Arc<OnceLock<File>>,
 }
 
 impl Forwarder {
@@ -30,12 +35,19 @@ impl Forwarder {
     where
         A: for<'py> IntoPyObject<'py>,
     {
-        Python::try_attach(|py| {
+        let poll_us = Python::try_attach(|py| {
             keep_thread_state();
-            if let Err(error) = self.dispatch.call1(py, (operation, request, arguments)) {
-                error.write_unraisable(py, None);
-            }
+            let outcome = self.dispatch.call1(py, (operation, request, arguments));
+            outcome
+                .and_then(|it| it.extract(py))
+                .unwrap_or_else(|error| {
+                    error.write_unraisable(py, None);
+                    0
+                })
         });
+        if let (Some(poll_us @ 1..), Some(device)) = (poll_us, self.device.get()) {
+            poll_for_request(device, Duration::from_micros(poll_us));
+        }
     }
 
     fn forward<A>(&self, operation: &str, request: &Request, reply: Reply, arguments: A)
@@ -43,6 +55,20 @@ impl Forwarder {
         A: for<'py> IntoPyObject<'py>,
     {
         self.call(operation, Some(FuseRequest::new(request, reply)), arguments);
+    }
+}
+
+/// Returns once a request is waiting, or the time is up. A thread that sleeps must be woken first.
+fn poll_for_request(device: &File, limit: Duration) {
+    let began = Instant::now();
+    let mut wanted = libc::pollfd {
+        fd: device.as_raw_fd(),
+        events: libc::POLLIN,
+        revents: 0,
+    };
+    // SAFETY: `wanted` is one valid `pollfd`, and `device` keeps its descriptor open.
+    while unsafe { libc::poll(&raw mut wanted, 1, 0) } == 0 && began.elapsed() < limit {
+        std::thread::yield_now();
     }
 }
 
@@ -68,7 +94,7 @@ fn nanoseconds(time: TimeOrNow) -> i64 {
 }
 
 // One entry for each operation: the parameters between the request and the reply, the kind of
-// reply, and the arguments that Python receives.
+// reply, and the arguments that Python receives. `clears` asks to clear the set-ID bits.
 macro_rules! forwarded {
     ($($name:ident($($input:tt: $type:ty),*) -> $kind:ident($reply:ty) = $arguments:expr;)*) => {
         $(fn $name(&self, request: &Request, $($input: $type,)* reply: $reply) {
@@ -120,10 +146,10 @@ impl Filesystem for Forwarder {
             inode: INodeNo, mode: Option<u32>, uid: Option<u32>, gid: Option<u32>,
             size: Option<u64>, atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>,
             _: Option<SystemTime>, handle: Option<FileHandle>, _: Option<SystemTime>,
-            _: Option<SystemTime>, _: Option<SystemTime>, _: Option<BsdFileFlags>, _: bool
+            _: Option<SystemTime>, _: Option<SystemTime>, _: Option<BsdFileFlags>, clears: bool
         ) -> Attributes(ReplyAttr) = (
             inode.0, handle.map(|handle| handle.0), mode, uid, gid, size,
-            atime.map(nanoseconds), mtime.map(nanoseconds),
+            atime.map(nanoseconds), mtime.map(nanoseconds), clears,
         );
         readlink(inode: INodeNo) -> Data(ReplyData) = (inode.0,);
         mknod(parent: INodeNo, name: &OsStr, mode: u32, _: u32, device: u32, _: Owner)
@@ -143,7 +169,8 @@ impl Filesystem for Forwarder {
             -> Entry(ReplyEntry) = (inode.0, parent.0, name.as_bytes());
         create(parent: INodeNo, name: &OsStr, mode: u32, _: u32, flags: i32, _: bool, _: Owner)
             -> Create(ReplyCreate) = (parent.0, name.as_bytes(), mode, flags);
-        open(inode: INodeNo, flags: OpenFlags, _: bool) -> Open(ReplyOpen) = (inode.0, flags.0);
+        open(inode: INodeNo, flags: OpenFlags, clears: bool)
+            -> Open(ReplyOpen) = (inode.0, flags.0, clears);
         read(
             inode: INodeNo, handle: FileHandle, offset: u64, size: u32, _: OpenFlags,
             _: Option<LockOwner>
@@ -154,6 +181,7 @@ impl Filesystem for Forwarder {
         ) -> Write(ReplyWrite) = (
             inode.0, handle.0, offset, data, flags.0,
             origin.contains(WriteFlags::FUSE_WRITE_CACHE),
+            origin.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
         );
         flush(inode: INodeNo, handle: FileHandle, owner: LockOwner)
             -> Empty(ReplyEmpty) = (inode.0, handle.0, owner.0);
