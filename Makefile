@@ -151,6 +151,15 @@ build/release-%.stamp: | install
 		--grpc_python_out=. holdfast_proto/*.proto
 	@touch $@
 
+# A release's native module as users got it, for benchmarks beside that release.
+.PRECIOUS: build/release-%.stamp
+build/optimized-%.stamp: build/release-%.stamp
+	@echo "== optimizing the release $*"
+	@cd build/release-$*/native && maturin build --locked --quiet --out ../optimized-wheel
+	@$(PIP) install --no-deps --upgrade --target build/release-$*/optimized-site \
+		build/release-$*/optimized-wheel/*.whl
+	@touch $@
+
 # SEED= (random), MINUTES= of faults (3), CHAOS= options, as "--faults kill disk" or "--out FILE".
 # ONLY= cluster, sites, recovery, mistakes or producers. By default all run; with CHAOS=, only the cluster.
 chaos_modules := $(or $(ONLY),$(if $(CHAOS),cluster,cluster sites recovery mistakes producers))

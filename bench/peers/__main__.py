@@ -13,7 +13,7 @@ from rich.console import Console
 from bench.figure import Figure
 from bench.pairs import PAIRS
 from bench.peers import sites
-from bench.peers.gateways import clones, mount, s3, work_tree
+from bench.peers.gateways import agents, clones, mount, s3, work_tree
 from bench.peers.kv import comparison as kv
 from bench.peers.servers import enter_private_namespaces
 from bench.peers.sql import busy_table, tpch
@@ -35,6 +35,7 @@ PARTS: dict[str, Callable[[int], list[Figure]]] = {
     "mount": mount.measure,
     "work-tree": work_tree.measure,
     "clones": clones.measure,
+    "agents": agents.measure,
     "weights": weights.measure,
     "sites": sites.measure,
     "kafka": kafka.measure,

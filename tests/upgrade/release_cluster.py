@@ -24,16 +24,20 @@ from tests.support.processes import ExecutedDaemon
 ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_S = 180
 BUILD_S = 1800
-_FOLDERS = ("site", "proto", "kvstore", "datanode", "metanode", "client")
+_FOLDERS = ("proto", "kvstore", "datanode", "metanode", "client")
 
 
-def as_release(commit: str) -> tuple[str, ...]:
-    """Returns the prefix of a command that makes Python import a release, which it may build."""
+def as_release(commit: str, *, is_optimized: bool = False) -> tuple[str, ...]:
+    """Returns the prefix of a command that makes Python import a release, which it may build.
+
+    is_optimized: whether its native module is built as for users, which takes minutes longer.
+    """
     folder = ROOT / "build" / f"release-{commit}"
-    stamp = f"build/{folder.name}.stamp"
+    kind, site = ("optimized", "optimized-site") if is_optimized else ("release", "site")
+    stamp = f"build/{kind}-{commit}.stamp"
     if not (ROOT / stamp).exists():
         subprocess.run(["make", stamp], cwd=ROOT, check=True, timeout=BUILD_S)
-    return "env", "PYTHONPATH=" + os.pathsep.join(str(folder / it) for it in _FOLDERS)
+    return "env", "PYTHONPATH=" + os.pathsep.join(str(folder / it) for it in (site, *_FOLDERS))
 
 
 def runs_release(pid: int) -> bool:

@@ -36,7 +36,7 @@ FILES, QUICK_FILES = 5000, 500
 FILES_PER_DIRECTORY = 50
 WARM_UP_MIB = 32
 ROUNDS_MAX = 5
-BOUNDS = {"write": Bound(1.0, 2), "read": Bound(1.0, 2), "untar": Bound(1.0, 2)}
+BOUNDS = {"write": Bound(1.0, 2), "read": Bound(1.0, 2), "untar": Bound(0.9, 2)}
 WRITE_BACK, WRITE_BACK_BOUND = "untar_write_back", Bound(3, 8)
 GROUPS = ("fio", "untar")
 

@@ -31,6 +31,7 @@ class Holdfast(MountableStore):
     key_volumes: tuple[str, ...] | None = None
     mounted_volume = BUCKET
     """The volume of the next mount."""
+    gc_grace_s = holdfast.LocalLayout().gc_grace_s
 
     def serve_s3(self) -> Endpoint:
         self._start("s3")
@@ -75,7 +76,9 @@ class Holdfast(MountableStore):
         return pids | super().pids()
 
     def _start(self, *gateways: str) -> None:
-        layout = holdfast.LocalLayout(arena_mib=1024, durable_flash=True, serve=gateways)
+        layout = holdfast.LocalLayout(
+            arena_mib=1024, durable_flash=True, serve=gateways, gc_grace_s=self.gc_grace_s
+        )
         self._local = self.stack.enter_context(holdfast.LocalCluster(layout, self.folder / "data"))
 
 

@@ -24,13 +24,13 @@ FILES, FILES_PER_DIRECTORY = 2400, 15
 ROUNDS_MAX = 5
 STATUS_WARM_UPS, STATUS_RUNS = 2, 20
 BOUNDS = {
-    "git_clone": Bound(5, 2, at_least=False),
+    "git_clone": Bound(3.5, 2, at_least=False),
     "venv": Bound(2.5, 1.3, at_least=False),
     "git_status": Bound(5, 1.5, at_least=False),
 }
 _RACY_S = 1.1
 """git reads a file again and again while the index is of the same second."""
-_ENVIRONMENT = {
+GIT_ENVIRONMENT = {
     "GIT_CONFIG_GLOBAL": os.devnull,
     **{f"GIT_{role}_NAME": "Benchmark" for role in ("AUTHOR", "COMMITTER")},
     **{f"GIT_{role}_EMAIL": "benchmark@example.com" for role in ("AUTHOR", "COMMITTER")},
@@ -39,7 +39,7 @@ _ENVIRONMENT = {
 
 def seconds_of(*command: str | Path, directory: Path) -> float:
     """Returns the time of a command, which must print nothing."""
-    options: dict[str, Any] = {"cwd": directory, "env": os.environ | _ENVIRONMENT}
+    options: dict[str, Any] = {"cwd": directory, "env": os.environ | GIT_ENVIRONMENT}
     began_s = time.perf_counter()
     with subprocess.Popen(command, stdout=subprocess.PIPE, **options) as process:
         # A timeout of `communicate` would poll for the end, which distorts a short command's time.
@@ -54,13 +54,18 @@ def seconds_of(*command: str | Path, directory: Path) -> float:
     return seconds
 
 
+def path_of(number: int) -> str:
+    """Returns the path of one of the repository's files."""
+    directory = number // FILES_PER_DIRECTORY
+    return f"package{directory // 12}/module{directory}/file{number}.txt"
+
+
 def make_repository(root: Path) -> None:
     """Commits text files of 256 bytes to 64 KiB, with as many in each doubling."""
     random = Random(1)
     words = [random.randbytes(random.randint(1, 5)).hex() for _ in range(5000)]
     for number in range(FILES):
-        directory = number // FILES_PER_DIRECTORY
-        path = root / f"package{directory // 12}/module{directory}/file{number}.txt"
+        path = root / path_of(number)
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(" ".join(random.choices(words, k=int(2 ** random.uniform(8, 16)) // 7)))
     for command in ("init -q", "add .", "commit -qm files", "gc -q"):
