@@ -57,6 +57,8 @@ class Attributes:
             entry.mtime_ns,
             entry.ctime_ns,
         )
+        if name_s == LASTING_S and entry.is_dir and not self._is_snapshot:
+            name_s = mount.kernel.limit_directory_name(name_s)
         return stat, self._valid_s(node), name_s
 
     def reply_to_read(self, node: Node, name_s: float = 0.0) -> EntryReply:

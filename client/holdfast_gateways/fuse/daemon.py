@@ -95,7 +95,7 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
             os.write(writable, b"\0")
 
     try:
-        mount.kernel.session = session
+        mount.kernel.start(session)
         _repeat("key", file_system.check_key)
         _repeat("eviction", lambda: evict_inodes(mount.tree, session, mount.budget.names_max))
         Thread(target=run, name="fuse", daemon=True).start()

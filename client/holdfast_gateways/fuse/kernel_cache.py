@@ -17,7 +17,7 @@ from threading import Lock
 from time import monotonic, sleep
 
 from holdfast import CachedPosix
-from holdfast_gateways.fuse.protocol import failure
+from holdfast_gateways.fuse.protocol import ROOT, failure
 from holdfast_gateways.fuse.tree import Name, Node, Tree
 from holdfast_native import FuseSession
 
@@ -29,6 +29,8 @@ _REPLY_S = 0.02
 """The kernel counts from when it gets a reply."""
 _EXPIRY_S = 5.0
 """Expiry needs the directory's lock in the kernel, which the caller who waits may hold."""
+_UNEXPIRED_S = 0.2
+"""How long it keeps the name of a directory if that cannot be expired. A recall waits for it."""
 _THREADS = 16
 _Names = tuple[int, list[str]]
 """The number of a directory, and names in it."""
@@ -49,7 +51,9 @@ class KernelCache:
     """Failures are ignored: they mean that the inode is forgotten, or the file system unmounted."""
 
     def __init__(self, tree: Tree, posix: CachedPosix) -> None:
-        self.session: FuseSession | None = None
+        self._session: FuseSession | None = None
+        self._can_expire = False
+        """An older kernel can only drop a name, which must not be that of a working directory."""
         self._tree = tree
         self._posix = posix
         self._lock = Lock()
@@ -59,6 +63,13 @@ class KernelCache:
         self._again: deque[tuple[float, _Names]] = deque()
         """When to expire names once more, because their replies may have been overtaken."""
         self._expirers = ThreadPoolExecutor(_THREADS, "holdfast-expiry")
+
+    def start(self, session: FuseSession) -> None:
+        """Starts to send notifications."""
+        self._session = session
+        with suppress(OSError):
+            session.expire_entry(ROOT, b"any")
+            self._can_expire = True
 
     def trusted_since_s(self) -> float:
         """Returns the time from which on all that the mount has learned still holds."""
@@ -106,11 +117,18 @@ class KernelCache:
             grant.walkable_until_s = max(grant.walkable_until_s, monotonic() + valid_s)
             return valid_s
 
+    def limit_directory_name(self, granted_s: float) -> float:
+        """Returns how much of its granted time the kernel may keep the name of a directory for."""
+        if self._can_expire:
+            return granted_s
+        return max(0.0, min(_UNEXPIRED_S, self._posix.lease_left_s() - _REPLY_S))
+
     def note_move(self, old: Node, name: Name, since_s: float) -> None:
         """The kernel moves a name from the directory `old` with the time that it was granted."""
         grant = self._grants.get(old)
         is_trusted = grant is not None and grant.first_s > self.trusted_since_s()
-        if not (is_trusted and self.grant(name[0], since_s)):
+        moved = self._tree.child(name)
+        if not (is_trusted and self.grant(name[0], since_s)) and moved and self._expires(moved):
             self.expire_name(name)
 
     def forget(self, directory: Node) -> None:
@@ -147,7 +165,7 @@ class KernelCache:
             absent, self._absent = self._absent, deque()
         absent_at_s = absent[-1][0] if absent else 0.0
         last_s = max([absent_at_s, *(grant.last_s for grant in grants.values())])
-        sleep(max(0.0, last_s + _REPLY_S - monotonic()))
+        sleep(max(0.0, last_s + _REPLY_S + _UNEXPIRED_S * (not self._can_expire) - monotonic()))
         with self._lock:
             expiries = [self._expire(*each) for each in grants.items()]
         if absent:
@@ -172,7 +190,8 @@ class KernelCache:
     def _expire(self, directory: Node, grant: _Grant) -> Future[None]:
         def expire() -> None:
             with self._tree.lock:
-                names = directory.number, list(directory.children or ())
+                children = (directory.children or {}).items()
+                names = directory.number, [text for text, it in children if self._expires(it)]
             if monotonic() - grant.last_s < ATTRIBUTES_S:
                 self._again.append((monotonic() + ATTRIBUTES_S, names))
             self._send([names])
@@ -181,12 +200,17 @@ class KernelCache:
         grant.expiry = grant.expiry or self._expirers.submit(expire)
         return grant.expiry
 
+    def _expires(self, node: Node) -> bool:
+        return self._can_expire or not node.entry.is_dir
+
     def _send(self, names: list[_Names]) -> None:
+        if (session := self._session) is None:
+            return
+        send = session.expire_entry if self._can_expire else session.invalidate_entry
         for directory, texts in names:
             for text in texts:
                 with suppress(OSError):
-                    if self.session is not None:
-                        self.session.invalidate_entry(directory, text.encode())
+                    send(directory, text.encode())
 
     # ------------------------------------------------------------------------ inodes
 
@@ -205,6 +229,6 @@ class KernelCache:
             node.cached_generation = generation
 
     def _drop(self, node: Node, *, data: bool) -> None:
-        if self.session is not None:
+        if self._session is not None:
             with suppress(OSError):
-                self.session.invalidate_inode(node.number, data)
+                self._session.invalidate_inode(node.number, data)

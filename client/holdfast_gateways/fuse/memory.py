@@ -39,7 +39,7 @@ def evict_inodes(tree: Tree, session: FuseSession, count_max: int) -> None:
     with tree.lock:
         oldest = list(islice(tree.nodes.values(), max(0, len(tree.nodes) - count_max)))
         for node in oldest:  # One that stays must not keep the others from their turn.
-            tree.nodes[node.number] = tree.nodes.pop(node.number)
+            tree.nodes.move_to_end(node.number)
     oldest.reverse()  # A directory is in use while the kernel has a name in it.
     for start in range(0, len(oldest), _PRUNED_AT_ONCE):
         nodes = oldest[start : start + _PRUNED_AT_ONCE]
@@ -55,4 +55,4 @@ def _drop_names(session: FuseSession, nodes: list[Node]) -> None:
     for node in nodes:
         for directory, text in [] if node.entry.is_dir or node.handles else list(node.names):
             with suppress(OSError):
-                session.drop_entry(directory.number, text.encode())
+                session.invalidate_entry(directory.number, text.encode())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from collections import OrderedDict
 from dataclasses import dataclass, field
 from itertools import count
 from math import inf
@@ -75,7 +76,7 @@ class Tree:
         self.lock = RLock()
         self.prefix = root.path
         self.root = Node(ROOT, root, references=1)
-        self.nodes = {ROOT: self.root}
+        self.nodes = OrderedDict({ROOT: self.root})
         """By the kernel's number, the oldest first."""
         self.position = position
         """Of the change log. The nodes take account of every rollback and restore up to it."""

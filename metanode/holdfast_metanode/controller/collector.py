@@ -56,8 +56,8 @@ class Collector:
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
-        self._hidden = HiddenRowScan()
         self._grace_ms = member.config.volumes.gc_grace_s * 1000
+        self._hidden = HiddenRowScan(self._grace_ms)
         self._lifecycle = LifecycleScan(self._grace_ms)
         self.counts = Counter(
             gc_steps=0,
@@ -120,7 +120,8 @@ class Collector:
 
     async def _drop_hidden_rows(self) -> bool:
         with self._member.machine.view() as view:
-            rows = self._hidden.step(view.reader, view.applied().index)
+            now_ms = self._member.clock.monotonic_ms()
+            rows = self._hidden.step(view.reader, view.applied().index, now_ms)
         if rows:
             await self._propose(records.CollectGarbage(hidden_rows=rows))
         return bool(rows)

@@ -1444,10 +1444,12 @@ class FuseSession:
         """Serves requests on `threads` threads until the file system is unmounted."""
     def unmount(self) -> None:
         """Detaches the mount. `run` returns once its last open file is closed."""
+    def expire_entry(self, parent: int, name: bytes) -> None:
+        """Makes the kernel look a name up again. It waits for the directory's running requests.
+        Before Linux 6.2, it fails with ENOTSUP."""
     def invalidate_entry(self, parent: int, name: bytes) -> None:
-        """Makes the kernel look a name up again. It waits for the directory's running requests."""
-    def drop_entry(self, parent: int, name: bytes) -> None:
-        """As `invalidate_entry`, and frees the name. That detaches what is mounted on it."""
+        """As `expire_entry`, and frees the name. That detaches what is mounted on it, and makes
+        `getcwd` fail below it."""
     def prune(self, inodes: Sequence[int]) -> None:
         """Makes the kernel forget those of up to 65,535 inodes that are not in use. Before Linux
         6.18, it fails with EINVAL."""

@@ -131,7 +131,16 @@ def draw(rng):
     data = rng.randbytes(rng.choice((0, 10, 700, 5000)))
     weights, calls = zip(
         (5, (Files.create, path)),
-        (6, (Files.write, path, rng.choice((0, 0, None, 5)), data, rng.choice((None, None, 0, 3)))),
+        (
+            6,
+            (
+                Files.write,
+                path,
+                rng.choice((0, 0, None, 5, 2000)),
+                data,
+                rng.choice((None, None, 0, 3)),
+            ),
+        ),
         (3, (Files.read, path)),
         (3, (Files.mkdir, path)),
         (1, (Files.symlink, path, other)),
@@ -383,3 +392,27 @@ def test_one_attempt_recalls_every_lease_that_is_in_its_way(volume):
     namespace.writes.run([rename, kind(kind=kind.MKDIR, volume=number, path="c/d")])
     renewals = namespace.read_all([ns.ReadOperation(kind="LEASE", **each) for each in leases])
     assert ns.SubtreeLease.HELD not in [each.lease.state for each in renewals]
+
+
+@pytest.mark.usefixtures("patient_journal")
+def test_a_new_file_that_is_linked_and_unlinked_is_one_put(volume):
+    with cached(volume, "w/") as files:
+        position = volume.info().position
+        files.put("temporary", b"data" * 1000)
+        files.link("temporary", "final")
+        files.remove("temporary")
+        believed = files.stat(""), files.tree()
+    stored = Files(volume.posix, "w/")
+    assert believed == (stored.stat(""), stored.tree())
+    assert [(it.kind, it.path) for it in volume.changes(position)] == [("put", "w/final")]
+
+
+@pytest.mark.usefixtures("patient_journal")
+def test_gaps_in_a_tiny_file_are_deferred_as_zeros(volume):
+    with cached(volume, "w/") as files:
+        files.put("f", b"start")
+        assert files.write("f", 5000, b"end")[1] == b"start".ljust(5000, b"\0") + b"end"
+        assert files.posix.deferred_usage()[1] == 1
+        believed = files.tree()
+        assert Files(volume.posix, "w/").tree() == believed
+        assert files.write("f", 1 << 20, b"far")[0].hole_bytes == (1 << 20) - 5003

@@ -87,8 +87,11 @@ class Deferring:
         operation = _Kind()
         operation.CopyFrom(original)
         content = MemoryContent(old, old_etag, bytes(add_writes(operation, writes)))
-        # The old content may stay as a version.
-        if not self._user.may_defer(len(old) + len(content.data) + len(operation.inline)):
+        written = len(content.data) + len(operation.inline)
+        ends = [it.offset + it.length for it in operation.ranges]
+        end = max(operation.size_min, operation.new_size, operation.offset + written, *ends)
+        # All of it counts, because the old content may stay as a version.
+        if not self._user.may_defer(max(len(old) + written, end)):
             return None
         if (entry := self._defer(operation, content, locks)) is None:
             return None
@@ -119,6 +122,10 @@ class Deferring:
             deferred = operation.deferred
             deferred.ctime_ns, deferred.inode, deferred.etag = chosen
             lease.inode_next += bool(chosen.inode)
+            if content is not None and content.has_filled:
+                operation.inline = b""
+                del operation.ranges[:]
+                content.data = bytes(add_writes(operation, [FileWrite(0, content.updated)]))
             growth = inode.size if kind in (_UPDATE, _SYMLINK) else 0
             change = Deferred(operation, number, content.data if content else b"", growth)
             cache.steps[number] = lease.journal.add(change, content.updated if content else None)

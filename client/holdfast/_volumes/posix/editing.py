@@ -16,6 +16,8 @@ from holdfast_proto import namespace_pb2 as ns
 _Kind = ns.WriteOperation
 DEFERRED_BYTES_MAX = 4 << 20
 """Changes of a larger file are not deferred, because the cache would have to hold all of it."""
+_FILLED_BYTES_MAX = 128 << 10
+"""Storing zeros up to here costs less than sending a change at once. SQLite's index has gaps."""
 ON_INODES = (_Kind.UPDATE, _Kind.SET_ATTRIBUTES, _Kind.LOCK)
 """The other changes are of names."""
 
@@ -38,7 +40,7 @@ class KeptContentError(Exception):
 
 
 class MemoryContent:
-    """The `Content` of a small file without holes. Anything else raises UncachedError.
+    """The `Content` of a small file. A gap becomes zeros, or raises UncachedError.
 
     `kept` is what the update keeps of the content with the ETag `etag`, and `data` what it writes.
     Without an ETag, it must keep nothing.
@@ -46,6 +48,8 @@ class MemoryContent:
 
     def __init__(self, kept: bytes, etag: str | None, data: bytes) -> None:
         self.buffer, self.etag, self.data = bytearray(kept), etag, data
+        self.has_filled = False
+        """Whether it has zeros that the update did not write."""
         self.updated = b""
         """The new content, once the update is applied."""
 
@@ -55,8 +59,9 @@ class MemoryContent:
 
     def write_inline(self, offset: int, data: bytes) -> None:
         """See `Content`."""
-        if offset > len(self.buffer) or offset + len(data) > DEFERRED_BYTES_MAX:
+        if offset + len(data) > DEFERRED_BYTES_MAX:
             raise UncachedError
+        self._fill(offset)
         self.buffer[offset : offset + len(data)] = data
 
     def open_data(self, operation: ops.Update) -> int:
@@ -73,16 +78,22 @@ class MemoryContent:
 
     def finish(self, size: int) -> int:
         """See `Content`."""
-        if size != len(self.buffer):
-            raise UncachedError
+        self._fill(size)
         self.updated = bytes(self.buffer)
         return size
+
+    def _fill(self, end: int) -> None:
+        if end > len(self.buffer):
+            if end > _FILLED_BYTES_MAX:
+                raise UncachedError
+            self.buffer += bytes(end - len(self.buffer))
+            self.has_filled = True
 
 
 def defer(cache: Cache, message: _Kind, chosen: Chosen, content: MemoryContent | None) -> Node:
     """Returns what a change leaves, or what it deletes.
 
-    It raises the cluster's errors, or one of a cache that lacks something, before it changes anything.
+    It raises before it changes anything: as the cluster would, or if the cache lacks something.
     """
     cache.rows.refuses_outdated = True
     try:

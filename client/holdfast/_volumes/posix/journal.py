@@ -31,7 +31,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 _LOG = logging.getLogger("holdfast")
 _Kind = ns.WriteOperation
-_GATHER_S = 0.1
+_GATHER_S = 0.25
 """How long a change waits for others to share its batch."""
 _LAG_S_MAX = 0.8
 """While a change has waited for this long, new ones wait too. That bounds what a crash loses."""
@@ -132,6 +132,8 @@ class Journal:
                 self._data_bytes += len(newest.data) - before
                 newest.growth_bytes = max(newest.growth_bytes, change.growth_bytes)
                 return self.last
+            if self._merge_move(change.operation):
+                return self.last
         self.last += 1
         change.operation.deferred.step = self.last
         self._pending.append(change)
@@ -140,6 +142,23 @@ class Journal:
             Thread(target=self._run, name="holdfast-journal", daemon=True).start()
             self._is_running = True
         return self.last
+
+    def _merge_move(self, delete: _Kind) -> bool:
+        """Gives a new file its final name at once, if a link and a delete have just moved it.
+
+        That is how git stores each object.
+        """
+        if delete.kind != _Kind.DELETE or self.last - 1 <= max(self._sealed, self._wanted):
+            return False
+        new, link = self._pending[-2].operation, self._pending[-1].operation
+        is_move = link.kind == _Kind.LINK and new.path == link.source == delete.path
+        if not is_move or new.kind not in (_Kind.CREATE, _Kind.PUT) or new.parent != link.parent:
+            return False
+        new.path = link.path
+        new.deferred.ctime_ns = new.deferred.directory_ns = delete.deferred.ctime_ns
+        self._pending.pop()
+        self.last -= 1
+        return True
 
     def wait(self, step: int, timeout_s: float | None = None) -> None:
         """Returns once the changes up to a step are durable or lost. Raises if neither happens."""

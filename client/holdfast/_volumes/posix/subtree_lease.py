@@ -23,8 +23,9 @@ _VALID_S = 0.9 * SUBTREE_LEASE_MS / 1000
 _POLL_S = 0.8
 """How long a renewal waits for a recall. Two of them fit well into the lease."""
 _PAUSE_S = 0.05
-_IDLE_S = 5.0
-"""An unused lease is released, so that an idle mount costs nothing and delays nobody."""
+_IDLE_S = 2.0
+"""An unused lease is released, so that an idle mount costs nothing and delays nobody.
+Renewing it for this long costs about as much as acquiring it again."""
 
 
 class SubtreeLease:

@@ -143,18 +143,21 @@ class HiddenRowScan:
     It is a position in an endless scan over all layers that have no references.
 
     A layer that two clones share is neither deleted nor merged, so such files would keep their
-    data for as long as both clones exist. The search only reads, and runs outside of Raft.
+    data for as long as both clones exist. The search only reads, and runs outside of Raft. It
+    rests for `rest_ms` between passes, since each costs as much as the shared layers have files.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, rest_ms: int = 0) -> None:
+        self._rest_ms = rest_ms
+        self._next_pass_ms = 0
         self._layer = 0
         self._key = b""
         self._began_at = -1
 
-    def step(self, reader: Reader, applied: int) -> list[records.LayerRow]:
+    def step(self, reader: Reader, applied: int, now_ms: int = 0) -> list[records.LayerRow]:
         """Searches on for a bounded time. A new pass begins only if the state has changed."""
         if not self._layer:
-            if applied == self._began_at:
+            if applied == self._began_at or now_ms < self._next_pass_ms:
                 return []
             self._began_at = applied
         found: list[records.LayerRow] = []
@@ -179,5 +182,5 @@ class HiddenRowScan:
                     work += searched
                     if hidden:
                         found.append(records.LayerRow(layer=layer, key=INODE + self._key))
-        self._layer, self._key = 0, b""
+        self._layer, self._key, self._next_pass_ms = 0, b"", now_ms + self._rest_ms
         return found

@@ -104,16 +104,12 @@ impl FuseSession {
         Ok(py.detach(|| locked(&self.unmounter).unmount())?)
     }
 
-    fn invalidate_entry(&self, py: Python<'_>, parent: u64, name: &[u8]) -> PyResult<()> {
+    fn expire_entry(&self, py: Python<'_>, parent: u64, name: &[u8]) -> PyResult<()> {
         let (parent, name) = (INodeNo(parent), OsStr::from_bytes(name));
-        // Expiry keeps working directories below the name intact, but needs Linux 6.2.
-        Ok(py.detach(|| {
-            let expired = self.notifier.expire_entry(parent, name);
-            expired.or_else(|_| self.notifier.inval_entry(parent, name))
-        })?)
+        Ok(py.detach(|| self.notifier.expire_entry(parent, name))?)
     }
 
-    fn drop_entry(&self, py: Python<'_>, parent: u64, name: &[u8]) -> PyResult<()> {
+    fn invalidate_entry(&self, py: Python<'_>, parent: u64, name: &[u8]) -> PyResult<()> {
         let (parent, name) = (INodeNo(parent), OsStr::from_bytes(name));
         Ok(py.detach(|| self.notifier.inval_entry(parent, name))?)
     }
