@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Literal, get_args
 
 from ops.soft_roce.fault import RigError, run
-from ops.soft_roce.packages import INSTALL_LIMIT_S, download, install_missing
+from ops.soft_roce.packages import INSTALL_LIMIT_S, download, install_missing, unpack_source
 
 _ROOT = Path(__file__).resolve().parents[1]
 FOLDER = _ROOT / "build" / "programs"
@@ -126,6 +126,36 @@ class UnpackedDebian:
             archive, files = download(self.package, Path(scratch)), Path(scratch) / "files"
             run(("dpkg-deb", "--extract", str(archive), str(files)), INSTALL_LIMIT_S)
             files.rename(FOLDER / self.package)
+
+
+@dataclass(frozen=True)
+class DebianSource:
+    """A source package of Debian, for the test suite that its binary packages lack."""
+
+    package: str
+    build: tuple[str, ...] = ()
+    """A command to run in its folder."""
+    build_needs: tuple[str, ...] = ()
+    """The packages that this command needs."""
+
+    def __str__(self) -> str:
+        return f"Debian's source package {self.package}"
+
+    def locate(self, name: str) -> Path | None:
+        """Returns the folder."""
+        return self._folder() if (self._folder() / "installed").exists() else None
+
+    def install(self) -> None:
+        """Unpacks and builds the package, replacing one whose installation was interrupted."""
+        install_missing(("dpkg-dev", *self.build_needs), lambda _: None)
+        shutil.rmtree(self._folder(), ignore_errors=True)
+        unpack_source(self.package, self._folder())
+        if self.build:
+            run(self.build, INSTALL_LIMIT_S, self._folder())
+        (self._folder() / "installed").touch()
+
+    def _folder(self) -> Path:
+        return FOLDER.resolve() / f"{self.package}-source"
 
 
 @dataclass(frozen=True)
@@ -279,13 +309,18 @@ class Npm:
         return FOLDER.resolve() / f"{self.package}-{self.version}"
 
 
-Source = CondaForge | Debian | Extra | GoModules | Maven | Npm | UnpackedDebian | Wheel
+Source = (
+    CondaForge | Debian | DebianSource | Extra | GoModules | Maven | Npm | UnpackedDebian | Wheel
+)
 
 _FRANZ_GO = (
     "github.com/twmb/franz-go/pkg/kgo@v1.22.3",
     "github.com/twmb/franz-go/pkg/kadm@v1.20.0",
 )
 _CSI_SANITY = ("github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity@v5.6.0",)
+_GIT_OMITS = ("CURL", "EXPAT", "GETTEXT", "OPENSSL", "PERL", "PYTHON", "TCLTK")
+_GIT_BUILD = ("make", "--jobs=2", "CFLAGS=-O1", "USE_NSEC=1", *(f"NO_{it}=1" for it in _GIT_OMITS))
+"""With `USE_NSEC`, git notices every change of a file's times, also one within the same second."""
 _KAFKA_APPLICATIONS = (
     "org.apache.kafka:kafka-streams:4.4.0",
     "org.apache.kafka:connect-runtime:4.4.0",
@@ -309,6 +344,7 @@ PROGRAMS: dict[str, tuple[Group, Source]] = {
     "chromium": ("full", Debian("chromium")),
     "confluent-kafka-old": ("full", Wheel("confluent-kafka", "2.0.2")),
     "coreutils": ("test", CondaForge("coreutils", "9.11")),
+    "cpython-source": ("full", DebianSource("python3.11")),
     "csi-sanity": ("full", GoModules("csi-sanity-5.6.0", _CSI_SANITY)),
     "daft": ("full", Wheel("daft", "0.7.26")),
     "debootstrap": ("full", Debian("debootstrap")),
@@ -318,6 +354,7 @@ PROGRAMS: dict[str, tuple[Group, Source]] = {
     "franz-go": ("full", GoModules("franz-go-1.22.3", _FRANZ_GO)),
     "fusermount3": ("test", Debian("fuse3")),
     "garage": ("peers", CondaForge("garage", "2.2.0")),
+    "git-source": ("full", DebianSource("git", _GIT_BUILD, ("gcc", "make", "zlib1g-dev"))),
     "helm": ("test", CondaForge("kubernetes-helm", "4.2.0")),
     "kafka-3-jars": ("full", Maven("kafka-3.9.1", ("org.apache.kafka:kafka_2.13:3.9.1",))),
     "kafka-applications": ("full", Maven("kafka-applications-4.4.0", _KAFKA_APPLICATIONS)),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
@@ -80,3 +81,30 @@ def download(package: str, folder: Path) -> Path:
     run((*APT, *sandbox, "download", wanted), INSTALL_LIMIT_S, folder)
     (archive,) = folder.glob(f"{wanted}_*.deb")
     return archive
+
+
+def unpack_source(package: str, target: Path) -> None:
+    """Fetches a source package from this machine's mirror of Debian, and unpacks it as `target`.
+
+    Most machines list no sources. This uses lists of its own, and leaves apt's settings alone.
+    """
+    form = "deb-src $(REPO_URI) $(RELEASE) $(COMPONENT)"
+    if os.geteuid() == 0:
+        run((*APT, "update"), INSTALL_LIMIT_S)  # a mirror is known by its list of packages
+    ask = ("apt-get", "indextargets", "--format", form, "Created-By: Packages", "Origin: Debian")
+    mirrors = run(ask, ASK_LIMIT_S)
+    with tempfile.TemporaryDirectory() as scratch:
+        folder = Path(scratch)
+        (folder / "lists/partial").mkdir(parents=True)
+        (folder / "sources.list").write_text(mirrors)
+        settings = (
+            f"Dir::Etc::SourceList={folder}/sources.list",
+            f"Dir::Etc::SourceParts={os.devnull}",
+            f"Dir::State::Lists={folder}/lists",
+            f"Dir::Cache={folder}",
+        )
+        apt = (*APT, *(f"--option={setting}" for setting in settings))
+        run((*apt, "update"), INSTALL_LIMIT_S)
+        run((*apt, "source", "--download-only", package), INSTALL_LIMIT_S, folder)
+        (description,) = folder.glob("*.dsc")
+        run(("dpkg-source", "--no-copy", "--extract", str(description), str(target)), ASK_LIMIT_S)
