@@ -63,19 +63,18 @@ class FileSystem:
 
     def dispatch(
         self, operation: str, request: FuseRequest | None, arguments: tuple[Any, ...]
-    ) -> int:
-        """Serves one request of the kernel. Returns for how many microseconds to poll for more."""
+    ) -> None:
+        """Serves one request of the kernel."""
         if request is None:
             (self._locks.interrupt if operation == "interrupt" else self._forget)(*arguments)
-            return 0
+            return
         if operation == "getxattr" and arguments[1] == _BEFORE_WRITES:
             request.fail(errno.EOPNOTSUPP)
-            return self._requests.poll_us()
+            return
         node = self._tree.nodes[arguments[0]]
         serve = partial(self._handlers[operation], request, node, *arguments[1:])
         opened = Open(request, operation, node, monotonic())
         self._requests.serve(opened, partial(self._answer, request, operation, serve))
-        return self._requests.poll_us()
 
     def _forget(self, number: int, lookups: int) -> None:
         self._tree.release(node := self._tree.nodes[number], lookups)

@@ -20,8 +20,6 @@ _WATCH_S = 0.01
 _SHARED_S = 0.03
 """For how long all readers read after a request has waited for the cluster."""
 _IDLE_S = 0.05
-_POLL_US = int(__import__("os").environ.get("POLL", 200))
-"""A program usually makes its next call within this time. Waking a thread costs a good part."""
 _WAITING_MAX = 256
 """The threads that take requests over while all readers but one are busy."""
 _SLOW_S = 0.5
@@ -80,10 +78,6 @@ class Requests:
                 self._standby_readers += is_spare
         if is_spare:
             self._stand_by()
-
-    def poll_us(self) -> int:
-        """Returns for how long a reader polls for the next request. Only the last one does."""
-        return _POLL_US if self._standby_readers == READERS - 1 else 0
 
     def _stand_by(self) -> None:
         """Keeps this thread from reading while another gets through the requests quickly.

@@ -1425,7 +1425,7 @@ class FuseSession:
     def __new__(
         cls,
         mount_point: str,
-        dispatch: Callable[[str, FuseRequest | None, tuple[Any, ...]], int],
+        dispatch: Callable[[str, FuseRequest | None, tuple[Any, ...]], None],
         *,
         source: str,
         subtype: str,
@@ -1437,9 +1437,8 @@ class FuseSession:
         background_requests_max: int,
     ) -> Self:
         """Mounts. `dispatch` gets an operation's name, the request (None for `forget` and
-        `interrupt`) and the arguments that `binding/src/fuse/forwarder.rs` lists. It returns for
-        how many microseconds its thread polls for the next request before it sleeps.
-        `capabilities` are `FUSE_INIT` flags, of which those that the kernel offers are used."""
+        `interrupt`) and the arguments that `binding/src/fuse/forwarder.rs` lists. `capabilities`
+        are `FUSE_INIT` flags, of which those that the kernel offers are used."""
     def run(self) -> None:
         """Serves requests on `threads` threads until the file system is unmounted."""
     def unmount(self) -> None:

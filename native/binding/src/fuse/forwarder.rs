@@ -2,13 +2,10 @@
 
 use std::cell::Cell;
 use std::ffi::OsStr;
-use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use fuser::{
     BsdFileFlags, Errno, FileHandle, Filesystem, INodeNo, InitFlags, KernelConfig, LockOwner,
@@ -26,8 +23,6 @@ pub struct Forwarder {
     pub capabilities: InitFlags,
     pub write_bytes_max: u32,
     pub background_requests_max: u16,
-    /// `/dev/fuse`, once the session has opened it.
-    pub device: Arc<OnceLock<File>>,
 }
 
 impl Forwarder {
@@ -35,19 +30,12 @@ impl Forwarder {
     where
         A: for<'py> IntoPyObject<'py>,
     {
-        let poll_us = Python::try_attach(|py| {
+        Python::try_attach(|py| {
             keep_thread_state();
-            let outcome = self.dispatch.call1(py, (operation, request, arguments));
-            outcome
-                .and_then(|it| it.extract(py))
-                .unwrap_or_else(|error| {
-                    error.write_unraisable(py, None);
-                    0
-                })
+            if let Err(error) = self.dispatch.call1(py, (operation, request, arguments)) {
+                error.write_unraisable(py, None);
+            }
         });
-        if let (Some(poll_us @ 1..), Some(device)) = (poll_us, self.device.get()) {
-            poll_for_request(device, Duration::from_micros(poll_us));
-        }
     }
 
     fn forward<A>(&self, operation: &str, request: &Request, reply: Reply, arguments: A)
@@ -55,20 +43,6 @@ impl Forwarder {
         A: for<'py> IntoPyObject<'py>,
     {
         self.call(operation, Some(FuseRequest::new(request, reply)), arguments);
-    }
-}
-
-/// Returns once a request is waiting, or the time is up. A thread that sleeps must be woken first.
-fn poll_for_request(device: &File, limit: Duration) {
-    let began = Instant::now();
-    let mut wanted = libc::pollfd {
-        fd: device.as_raw_fd(),
-        events: libc::POLLIN,
-        revents: 0,
-    };
-    // SAFETY: `wanted` is one valid `pollfd`, and `device` keeps its descriptor open.
-    while unsafe { libc::poll(&raw mut wanted, 1, 0) } == 0 && began.elapsed() < limit {
-        std::thread::yield_now();
     }
 }
 

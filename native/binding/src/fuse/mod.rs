@@ -8,7 +8,7 @@ use std::io::Write;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use fuser::{
     Config, INodeNo, InitFlags, MountOption, Notifier, Session, SessionACL, SessionUnmounter,
@@ -73,9 +73,7 @@ impl FuseSession {
             config.acl = SessionACL::All;
         }
         config.n_threads = Some(threads);
-        let polled = Arc::new(OnceLock::new());
         let forwarder = Forwarder {
-            device: Arc::clone(&polled),
             dispatch,
             capabilities: InitFlags::from_bits_truncate(capabilities),
             write_bytes_max,
@@ -83,8 +81,6 @@ impl FuseSession {
         };
         let mut session = py.detach(|| Session::new(forwarder, mount_point, &config))?;
         let device = File::from(session.as_fd().try_clone_to_owned()?);
-        let copy = device.try_clone()?;
-        polled.get_or_init(|| copy);
         Ok(Self {
             unmounter: Mutex::new(session.unmount_callable()),
             notifier: session.notifier(),
