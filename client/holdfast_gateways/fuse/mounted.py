@@ -42,7 +42,7 @@ class IdMap:
 
     def __call__(self, number: int) -> int:
         """Translates in either direction."""
-        return {0: self.own, self.own: 0}.get(number, number)
+        return 0 if number == self.own else number or self.own
 
 
 class MountedVolume:

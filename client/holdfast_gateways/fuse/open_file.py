@@ -86,7 +86,9 @@ class OpenFile:
                 entry = _with_attributes(entry, changes)
                 stored += changes.overlay.data_bytes
             size = self._size()
-        return entry._replace(size=size, hole_bytes=max(0, size - stored))
+        hole_bytes = max(0, size - stored)
+        is_same = size == entry.size and hole_bytes == entry.hole_bytes
+        return entry if is_same else entry._replace(size=size, hole_bytes=hole_bytes)
 
     def read(self, start: int, length: int) -> memoryview | bytes | bytearray:
         """Returns a range, which is cut short at the file's end.
