@@ -23,9 +23,16 @@ class Headroom:
     Args:
         volume: The mounted volume.
         uncommitted: Returns the bytes and files that are accepted, and not yet part of the usage.
+        is_unlimited: Returns whether it is known without a call that no quota applies.
     """
 
-    def __init__(self, volume: Volume, uncommitted: Callable[[], tuple[int, int]]) -> None:
+    def __init__(
+        self,
+        volume: Volume,
+        uncommitted: Callable[[], tuple[int, int]],
+        is_unlimited: Callable[[], bool],
+    ) -> None:
+        self._is_unlimited = is_unlimited
         self._volume = volume
         self._uncommitted = uncommitted
         self._lock = Lock()
@@ -35,7 +42,9 @@ class Headroom:
         self._is_versioned = False
 
     def is_versioned(self) -> bool:
-        """Returns whether a change may keep what it replaces."""
+        """Returns whether a change may keep what it replaces, and a quota counts that."""
+        if self._is_unlimited():
+            return False
         with self._lock:
             self._refresh()
             return self._is_versioned
@@ -52,10 +61,12 @@ class Headroom:
 
     def claim(self, nbytes: int, files: int = 0, share: float = 1.0) -> bool:
         """Returns whether all claims together take at most a share of the free space."""
+        if (now_s := monotonic()) < self._full_until_s:
+            return False
+        if self._is_unlimited():
+            self._read_at_s = -inf  # The claims are no longer counted.
+            return True
         with self._lock:
-            now_s = monotonic()
-            if now_s < self._full_until_s:
-                return False
             for age_s_max in (_AGE_S_MAX, _RECHECK_S):
                 if now_s - self._read_at_s > age_s_max:
                     self._try_to_read()

@@ -76,7 +76,7 @@ class MountedVolume:
         self.pins = Pins()
         self.resets = Resets(volume, self.posix, self.tree)
         self.calls = Calls(self.posix, self.tree, self.resets)
-        self.headroom = Headroom(volume, self._uncommitted)
+        self.headroom = Headroom(volume, self._uncommitted, self.posix.is_unlimited)
         self.losses = Losses()
         # The parts that serve requests set these.
         self.buffered_bytes: Callable[[], int] = lambda: 0

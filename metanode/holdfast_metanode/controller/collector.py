@@ -42,6 +42,7 @@ _IDLE_S = 0.5
 _BUSY_S = 0.02
 """The pause between steps while there is work, which leaves most of the time to clients."""
 _CHUNKS_PER_STEP = 2048
+_GATHER_MS_MAX = 5000
 _WAITS_MAX = 12
 
 
@@ -58,6 +59,7 @@ class Collector:
         self._member = member
         self._grace_ms = member.config.volumes.gc_grace_s * 1000
         self._hidden = HiddenRowScan(self._grace_ms)
+        self._gathers_until_ms = 0
         self._lifecycle = LifecycleScan(self._grace_ms)
         self.counts = Counter(
             gc_steps=0,
@@ -157,6 +159,9 @@ class Collector:
             await asyncio.sleep(_IDLE_S)
 
     async def _delete_slices(self) -> bool:
+        """Garbage gathers after a step that was not full, since each has a high fixed cost."""
+        if self._member.clock.monotonic_ms() < self._gathers_until_ms:
+            return False
         with self._member.machine.view() as view:
             if next(due_slices(view.reader, self._member.clock.unix_ms()), None) is None:
                 return False
@@ -185,6 +190,10 @@ class Collector:
         )
         await self._propose(step)
         self.counts["gc_slices_deleted"] += len(deleted)
+        chunks_due = sum(count for each in garbage for _, count in each.slices)
+        if deleted and chunks_due + len(without_chunks) < _CHUNKS_PER_STEP:
+            rest_ms = min(self._grace_ms // 4, _GATHER_MS_MAX)
+            self._gathers_until_ms = self._member.clock.monotonic_ms() + rest_ms
         return bool(deleted) or not postponed
 
     def _due_garbage(self, view: StateView) -> tuple[list[_Garbage], list[bytes]]:

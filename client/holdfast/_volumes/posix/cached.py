@@ -89,6 +89,11 @@ class CachedPosix(Posix):
         lease = self._holder.lease
         return self._holder.quiet_since_s if lease and lease.is_held else inf
 
+    def is_unlimited(self) -> bool:
+        """Returns whether a lease has just said that no quota applies to the volume."""
+        lease = self._holder.lease
+        return lease is not None and lease.is_unlimited and lease.is_held
+
     def request_lease(self) -> None:
         """Asks for a lease now, unless there is one or others have just needed the subtree."""
         self._holder.valid(is_urgent=True)

@@ -31,8 +31,8 @@ from holdfast_proto import namespace_pb2 as ns
 
 _LOG = logging.getLogger("holdfast")
 _Kind = ns.WriteOperation
-_GATHER_S = 0.25
-"""How long a change waits for others to share its batch."""
+_GATHER_S, _GATHERED_MAX = 0.5, 200
+"""How long a change waits for others to share its batch, and for how many."""
 _LAG_S_MAX = 0.8
 """While a change has waited for this long, new ones wait too. That bounds what a crash loses."""
 _BACKOFF = Backoff(0.05, 1.0)
@@ -141,6 +141,8 @@ class Journal:
         if not self._is_running:
             Thread(target=self._run, name="holdfast-journal", daemon=True).start()
             self._is_running = True
+        elif self._has_enough():
+            self._changed.notify_all()
         return self.last
 
     def _merge_move(self, delete: _Kind) -> bool:
@@ -203,13 +205,18 @@ class Journal:
                 _LOG.exception("committing deferred changes failed unexpectedly")
                 self._drop(0, Internal(f"committing deferred changes failed: {error!r}"))
 
+    def _has_enough(self) -> bool:
+        return len(self._pending) >= _GATHERED_MAX or self._data_bytes > self._bytes_max // 8
+
     def _next_batch(self) -> list[Deferred]:
         with self._changed:
             if not self._pending:
                 self._is_running = False
                 return []
             left_s = self._pending[0].made_at_s + _GATHER_S - now_s()
-            self._changed.wait_for(lambda: self._wanted > self.committed, left_s)
+            self._changed.wait_for(
+                lambda: self._wanted > self.committed or self._has_enough(), left_s
+            )
             batch = list(islice(self._pending, BATCH_OPERATIONS_MAX))
             self._sealed = max(self._sealed, batch[-1].operation.deferred.step)
             return batch

@@ -23,9 +23,9 @@ _VALID_S = 0.9 * SUBTREE_LEASE_MS / 1000
 _POLL_S = 0.8
 """How long a renewal waits for a recall. Two of them fit well into the lease."""
 _PAUSE_S = 0.05
-_IDLE_S = 2.0
+_IDLE_S = 1.1
 """An unused lease is released, so that an idle mount costs nothing and delays nobody.
-Renewing it for this long costs about as much as acquiring it again."""
+By then, the kernel no longer uses a mount's names without asking."""
 
 
 class SubtreeLease:
@@ -59,6 +59,8 @@ class SubtreeLease:
         self.is_ending = self.was_recalled = self._has_lapsed = False
         self.inode_next = self.inode_end = self.hidden_changes = 0
         self.reset_position = 0
+        self.is_unlimited = False
+        """Whether no quota applied at its grant or last renewal."""
         self.locked: frozenset[int] | None = None
         """Unless locks must not stay in memory: the files that others have locked."""
         self.position = 0
@@ -101,7 +103,7 @@ class SubtreeLease:
                 self.position, self.hidden_changes = result.position, granted.hidden_changes
                 self._valid_until_s = began_s + _VALID_S
             self.inode_next, self.inode_end = granted.inode_next, granted.inode_end
-            self.reset_position = granted.reset_position
+            self.reset_position, self.is_unlimited = granted.reset_position, granted.is_unlimited
             self.locked = frozenset(granted.locked.inodes) if granted.HasField("locked") else None
         return True
 
@@ -140,6 +142,7 @@ class SubtreeLease:
             if is_held and (not home or home.location.is_local):
                 self._valid_until_s = began_s + _VALID_S
                 self.position = max(self.position, result.position)
+                self.is_unlimited = result.lease.is_unlimited
                 left_s = began_s + _PAUSE_S - now_s()  # in case the member has not waited
                 self._changed.wait_for(lambda: self.is_ending, left_s)
             elif not self.is_ending:

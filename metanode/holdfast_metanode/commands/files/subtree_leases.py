@@ -12,6 +12,7 @@ from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import rights_of
 from holdfast_metanode.state import levels
+from holdfast_metanode.state.namespace.catalog import is_unlimited
 from holdfast_metanode.state.namespace.change_log import reset_position
 from holdfast_metanode.state.namespace.rows import DELEGATION, LAPSED_DELEGATION, READ_LEASE
 from holdfast_metanode.state.namespace.subtree_leases import HELD, LeaseName, in_use, lost
@@ -64,6 +65,7 @@ def acquire(batch: Batch, operation: ops.AcquireLease, result: ns.OperationResul
     if batch.change.hot.level < INODES_LEVEL:
         return
     result.lease.reset_position = reset_position(volume)
+    result.lease.is_unlimited = is_unlimited(volume, batch.usage)
     if kind == DELEGATION:
         locked = batch.locks(volume.id).locked_by_others(operation.own_session)
         if locked is not None:

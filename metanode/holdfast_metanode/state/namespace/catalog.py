@@ -170,6 +170,11 @@ def check_quotas(volume: ns.VolumeRecord, usage: meta.VolumeUsage, nbytes: int, 
         raise QuotaExceeded("the sizes of the tenant's files would add up to more than 4 EiB")
 
 
+def is_unlimited(volume: ns.VolumeRecord, usage: meta.VolumeUsage) -> bool:
+    """Returns whether neither a volume nor its tenant has a quota."""
+    return not (volume.quota_bytes or volume.quota_files or usage.quota_bytes or usage.quota_files)
+
+
 def describe_room(volume: ns.VolumeRecord, usage: meta.VolumeUsage) -> None:
     """Adds to the record in a response by how much `check_quotas` would let the volume grow."""
     used_bytes = volume.used_bytes + volume.upload_bytes

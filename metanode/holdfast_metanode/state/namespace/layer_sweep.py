@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from itertools import islice
 
 from holdfast_kvstore.namespace.rows import INODE
@@ -144,7 +145,7 @@ class HiddenRowScan:
 
     A layer that two clones share is neither deleted nor merged, so such files would keep their
     data for as long as both clones exist. The search only reads, and runs outside of Raft. It
-    rests for `rest_ms` between passes, since each costs as much as the shared layers have files.
+    rests for `rest_ms` between passes.
     """
 
     def __init__(self, rest_ms: int = 0) -> None:
@@ -171,9 +172,8 @@ class HiddenRowScan:
             work += 1
             if record.references:
                 continue
-            prefix = rows_prefix(record.rows) + INODE
-            for row_key, row in reader.scan(prefix, self._key):
-                self._key = row_key[len(prefix) :]
+            for key, row in _candidates(reader, layer, record, self._key):
+                self._key = key
                 if work > _BUDGET + 1:
                     return found
                 work += 1
@@ -184,3 +184,25 @@ class HiddenRowScan:
                         found.append(records.LayerRow(layer=layer, key=INODE + self._key))
         self._layer, self._key, self._next_pass_ms = 0, b"", now_ms + self._rest_ms
         return found
+
+
+def _candidates(
+    reader: Reader, layer: int, record: records.LayerRecord, start: bytes
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yields a layer's inode keys from `start` on, with the rows of those that may be hidden.
+
+    A child that is in use must have such a key too, so the keys that it lacks are skipped.
+    """
+    prefix = rows_prefix(record.rows) + INODE
+    child = next((get_layer(reader, it) for it in children_of(reader, layer)), None)
+    if child is None or not child.references:
+        yield from ((key[len(prefix) :], row) for key, row in reader.scan(prefix, start))
+        return
+    above = rows_prefix(child.rows) + INODE
+    while (own := next(reader.scan(prefix, start), None)) is not None:
+        key = own[0][len(prefix) :]
+        if (other := next(reader.scan(above, key), None)) is None:
+            return
+        is_shared = other[0][len(above) :] == key
+        yield key, own[1] if is_shared else b""
+        start = key + b"\0" if is_shared else other[0][len(above) :]

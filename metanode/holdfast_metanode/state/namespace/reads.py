@@ -26,7 +26,7 @@ from holdfast_metanode.state import levels
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.audit.files import audit_level
 from holdfast_metanode.state.namespace.addressing import check_not_reset, present_path
-from holdfast_metanode.state.namespace.catalog import spaces_holding
+from holdfast_metanode.state.namespace.catalog import is_unlimited, spaces_holding, usage_of
 from holdfast_metanode.state.namespace.change_log import (
     changes_after,
     count_changes,
@@ -304,6 +304,8 @@ class Reads:
     def _lease(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         name = LeaseName(encode_literal(operation.path), operation.lease)
         SubtreeLeases(self._reader, tree.volume).describe(name, result)
+        usage = usage_of(self._reader, tree.volume.tenant_number)
+        result.lease.is_unlimited = is_unlimited(tree.volume, usage)
 
     def _uploads(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         prefix = self._rights(operation).require(operation.path, Action.LIST)
