@@ -29,6 +29,14 @@ _SECONDS_MAX = 600.0
 _EXIT_S = 10.0
 
 Directory = Annotated[Path, typer.Argument(help="The mount point.", callback=home_expanded)]
+WriteBack = Annotated[
+    bool,
+    typer.Option(
+        "--write-back",
+        help="Commit changes in batches, up to a second late. fsync and other clients wait "
+        "for them.",
+    ),
+]
 Timeout = Annotated[
     float,
     time_option("How long a call waits for an unavailable cluster before it fails with EIO.", 1),
@@ -70,14 +78,7 @@ def mount(
     create: Annotated[
         bool, typer.Option("--create", help="Create the volume and its directory if missing.")
     ] = False,
-    write_back: Annotated[
-        bool,
-        typer.Option(
-            "--write-back",
-            help="Commit changes in batches, up to a second late. fsync and other clients wait "
-            "for them.",
-        ),
-    ] = False,
+    write_back: WriteBack = False,
     timeout: Timeout = 120.0,
     lock_lease: LockLease = 15.0,
     log: Log = None,
