@@ -123,6 +123,12 @@ class KernelCache:
             return granted_s
         return max(0.0, min(_UNEXPIRED_S, self._posix.lease_left_s() - _REPLY_S))
 
+    def may_be_outdated(self, directory: Node, since_s: float) -> bool:
+        """Returns whether names that are due to expire were in the kernel's reach after a time."""
+        if (grant := self._grants.get(directory)) is None:
+            return False
+        return grant.walkable_until_s > since_s and grant.first_s <= self.trusted_since_s()
+
     def note_move(self, old: Node, name: Name, since_s: float) -> None:
         """The kernel moves a name from the directory `old` with the time that it was granted."""
         grant = self._grants.get(old)

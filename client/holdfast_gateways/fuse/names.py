@@ -24,7 +24,7 @@ from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_native import FuseRequest
 
 _ATTEMPTS_MAX = 4
-_THREADS_MAX, _SAME_CALL_S = 1024, 1.0
+_LOOKUPS_MAX, _SAME_CALL_S = 1024, 1.0
 _ABSENT: Stat = (0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0)
 _ACCESS = {os.O_RDONLY: os.R_OK, os.O_WRONLY: os.W_OK}
 
@@ -39,8 +39,8 @@ class Names:
         self._tree = mount.tree
         self._files = files
         self._attributes = attributes
-        self._last_found: LruCache[int, tuple[Name, float]] = LruCache(_THREADS_MAX)
-        """By thread: the name and the time of its last lookup."""
+        self._last_found: LruCache[tuple[int, int], tuple[Name, float]] = LruCache(_LOOKUPS_MAX)
+        """By thread and inode: the name and the time of the last lookup."""
 
     def lookup(self, request: FuseRequest, directory: Node, raw: bytes) -> EntryReply:
         """The kernel keeps a name, or that it is absent, only while a lease vouches for it."""
@@ -66,20 +66,29 @@ class Names:
     def _check_not_renamed(
         self, request: FuseRequest, name: Name, inode: int, since_s: float
     ) -> None:
-        """Raises ESTALE if the caller has just found a file with one link under another name.
+        """Raises ESTALE if the kernel has just found a file with one link under another name.
 
-        The kernel may be looking up the two names of a rename that another client has made first.
-        It would take them for hard links, and report success.
+        It may be looking up the two names of a rename that another client has made first. It would
+        take them for hard links, and report success. It has the first name from a lookup by the
+        same thread, or from its cache: a rename holds the lock that the expiry of a name needs.
         """
-        tree, last = self._tree, self._last_found.pop(request.pid)
-        node = tree.find(inode)
-        is_recent = last is not None and last[0] != name and since_s < last[1] + _SAME_CALL_S
-        if last is None or node is None or not is_recent or tree.child(last[0]) is not node:
-            last = name, monotonic()
+        tree, kernel, key = self._tree, self._mount.kernel, (request.pid, inode)
+        node, recent_s = tree.find(inode), since_s - _SAME_CALL_S
+        last, at_s = self._last_found.peek(key) or (None, recent_s)
+        others = [
+            other
+            for other in (node.names.copy() if node else ())
+            if other != name
+            and ((other == last and at_s > recent_s) or kernel.may_be_outdated(other[0], recent_s))
+        ]
+        if not others:
+            self._last_found.put(key, (name, monotonic()))
         elif tree.child(name) in (None, node):
+            for other in others:
+                tree.unbind(other)
+                kernel.expire_name(other)
             raise failure(errno.ESTALE)
         # Otherwise the kernel checks a name that it has. It ignores errors there, and asks again.
-        self._last_found.put(request.pid, last)
 
     def _find(self, text: str, name: EntryRef) -> tuple[FileStat, PinnedFile[FileStat] | None]:
         if self._mount.pins.is_contended(text):
