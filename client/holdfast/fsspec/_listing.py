@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from holdfast import Entry, Volume
 from holdfast.errors import HoldfastError, InvalidArgument, IsADirectory, NotFound, PermissionDenied
-from holdfast_kvstore.objects.names import encode_path
+from holdfast_kvstore.objects.names import is_valid_path
 
 Info = dict[str, Any]
 _Result = TypeVar("_Result")
@@ -114,9 +114,9 @@ def _infos(volume: Volume, named: Sequence[tuple[str, Entry]]) -> list[Info]:
 
 def _behind_links(volume: Volume, links: list[str]) -> dict[str, Entry]:
     """Returns the entry that each link leads to, if it can be followed."""
-    links = [path for path in links if _is_valid(path)]
+    links = [path for path in links if is_valid_path(path)]
     resolved = _found(links, volume.batch.resolve(links, return_exceptions=True))
-    resolved = {link: path for link, path in resolved.items() if _is_valid(path)}
+    resolved = {link: path for link, path in resolved.items() if is_valid_path(path)}
     behind = _found(list(resolved), volume.batch.stat(resolved.values(), return_exceptions=True))
     for link in [link for link, entry in behind.items() if entry.target]:
         # Below feature level 9, only the client follows links, and only to files.
@@ -131,12 +131,3 @@ def _found(paths: list[str], outcomes: list[Any]) -> dict[str, Any]:
             raise outcome
     pairs = zip(paths, outcomes, strict=True)
     return {path: it for path, it in pairs if not isinstance(it, HoldfastError)}
-
-
-def _is_valid(path: str) -> bool:
-    """Listings also have the paths that only S3 or a mount can use."""
-    try:
-        encode_path(path)
-    except InvalidArgument:
-        return False
-    return True

@@ -13,14 +13,13 @@ from threading import Lock
 from holdfast import Entry, Volume
 from holdfast.errors import (
     HoldfastError,
-    InvalidArgument,
     IsADirectory,
     NotADirectory,
     NotFound,
     PermissionDenied,
 )
 from holdfast_cli.files.store import url_of
-from holdfast_kvstore.objects.names import encode_path
+from holdfast_kvstore.objects.names import is_valid_path
 
 _Found = dict[str, Entry | HoldfastError]
 
@@ -91,7 +90,9 @@ class NameGuard:
         directory, _, name = path.rpartition("/")
         if name and not self._was_missing.get(directory):
             queries.append(f"{path}/")
-        return [query for query in queries if query.startswith(self._visible) and _is_valid(query)]
+        return [
+            query for query in queries if query.startswith(self._visible) and is_valid_path(query)
+        ]
 
     def _conflict(self, path: str, found: _Found) -> HoldfastError | None:
         for name in _parents(path):
@@ -125,11 +126,3 @@ def _parents(path: str) -> list[str]:
     """Returns "a" and "a/b" for "a/b/c" or "a/b/". No file can have the empty name in "a//b"."""
     names = (path[:end] for end, character in enumerate(path) if character == "/")
     return [name for name in names if name and not name.endswith("/")]
-
-
-def _is_valid(path: str) -> bool:
-    try:
-        encode_path(path)
-    except InvalidArgument:
-        return False
-    return True

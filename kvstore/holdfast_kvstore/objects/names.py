@@ -77,6 +77,15 @@ def encode_path(path: str) -> bytes:
     return data
 
 
+def is_valid_path(path: str) -> bool:
+    """Returns whether `encode_path` accepts it. Listings also have keys that only S3 can use."""
+    try:
+        encode_path(path)
+    except InvalidArgument:
+        return False
+    return True
+
+
 def encode_file_path(path: str) -> bytes:
     """As `encode_literal`, for a path that cannot be a directory's."""
     data = encode_literal(path)

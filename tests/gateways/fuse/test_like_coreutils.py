@@ -6,7 +6,6 @@ reference has the same trees on the local disk, where each file has only one nam
 
 import os
 import random
-import shutil
 import subprocess
 from pathlib import Path
 from types import NoneType, SimpleNamespace
@@ -27,6 +26,8 @@ OPTIONS = {
     "rm": ["", "-f", "-r", "-rf"],
     "sync": ["", "--delete", "--delete"],
 }
+FAULTS_OF_CP = (b"will not create hard link", b"File name too long")
+"""GNU cp skips the second source of `cp -r a a/. b`, and may copy its own copy without end."""
 
 
 def draw_tree(draw, top, depth=0):
@@ -166,15 +167,15 @@ def test_generated_commands(world, tmp_path):
         told = run_reference(theirs, command, option, paths)
         # The partial copy that cp then leaves may hold a file that a later source replaces.
         is_accident = command == "cp" and len(paths) > 2 and b"into itself" in told
+        is_accident |= any(message in told for message in FAULTS_OF_CP)
         done = world.run(command, *option.split(), *arguments, expect=None)
         kept = local_contents(ours).union(
             *(volume_contents(volume, prefix) for volume in (world.first, world.second))
         )
-        if (lost := local_contents(theirs) - kept) and not is_accident:
+        if not is_accident and (lost := local_contents(theirs) - kept):
             faults.append(f"{command} {option} {arguments} lost {lost} of {tree}: {done.stderr}")
         succeeded += not done.stderr
-        for top in (ours, theirs):
-            shutil.rmtree(top)
+        subprocess.run(["rm", "-rf", ours, theirs], check=True, timeout=WAIT_S)
     assert not faults, "\n".join(faults)
     assert succeeded > count // 8, "refusing everything would keep all content too"
 
