@@ -17,6 +17,7 @@ from holdfast_gateways.fuse.mounted import AGE_S_MAX, MountedVolume
 from holdfast_gateways.fuse.protocol import (
     NAME_BYTES_MAX,
     EntryReply,
+    Stat,
     failure,
     text_of,
     without_set_ids,
@@ -27,6 +28,8 @@ from holdfast_native import FuseRequest
 _XATTR_PREFIXES = (b"user.", b"trusted.")
 _FLUSH_XATTR = FLUSH_XATTR.encode()
 _BLOCK_BYTES = 4096
+_SIZE = 6
+"""Its index in a `Stat`."""
 _UNLIMITED_BYTES, _UNLIMITED_FILES = 1 << 50, 1 << 32
 
 
@@ -42,9 +45,28 @@ class Attributes:
 
     def reply(self, node: Node, name_s: float = 0.0) -> EntryReply:
         """Returns the node's attributes for the kernel, which may keep its name for `name_s`."""
+        stat = self._stat(node)
+        node.kernel_size = stat[_SIZE]
+        if name_s == LASTING_S and node.entry.is_dir and not self._is_snapshot:
+            name_s = self._mount.kernel.limit_directory_name(name_s)
+        return stat, self._valid_s(node), name_s
+
+    def reply_to_read(self, node: Node, name_s: float) -> EntryReply:
+        """As `reply`, for a lookup or a listing.
+
+        The kernel takes a new size before it drops its pages. A reader of the open file could then
+        pass the old end in an old page. After a drop, it ignores the attributes in the reply.
+        """
+        if not node.has_outdated_pages:
+            return self.reply(node, name_s)
+        stat = self._stat(node)
+        self._mount.kernel.drop_outdated_pages(node)
+        return stat, 0.0, name_s
+
+    def _stat(self, node: Node) -> Stat:
         mount, file = self._mount, self._files.find(node)
         entry = file.attributes() if file else node.entry
-        stat = (
+        return (
             node.number,
             entry.mode,
             entry.links,
@@ -57,20 +79,6 @@ class Attributes:
             entry.mtime_ns,
             entry.ctime_ns,
         )
-        if name_s == LASTING_S and entry.is_dir and not self._is_snapshot:
-            name_s = mount.kernel.limit_directory_name(name_s)
-        return stat, self._valid_s(node), name_s
-
-    def reply_to_read(self, node: Node, name_s: float = 0.0) -> EntryReply:
-        """As `reply`, for a request that changes nothing.
-
-        The kernel takes a new size before it drops its pages. A reader of the open file could then
-        pass the old end in an old page.
-        """
-        reply = self.reply(node, name_s)
-        if node.handles and not node.entry.is_dir:
-            self._mount.kernel.drop_outdated_pages(node)
-        return reply
 
     def _valid_s(self, node: Node) -> float:
         if self._is_snapshot:
@@ -84,21 +92,25 @@ class Attributes:
             node.is_lasting, valid_s = True, LASTING_S
         return self._mount.kernel.limit_walks(node, valid_s) if node.entry.is_dir else valid_s
 
-    def getattr(self, _: FuseRequest, node: Node) -> EntryReply:
+    def getattr(self, request: FuseRequest, node: Node) -> EntryReply:
         """Returns attributes. The kernel asks for those of a directory before it walks through."""
         if node.entry.is_dir:
             self._mount.kernel.check_names(node)
-        self._refresh(node)
-        return self.reply_to_read(node)
+        self._refresh(node, is_replying=True)
+        if not node.has_outdated_pages:
+            return self.reply(node)
+        stat = self._stat(node)
+        self._mount.kernel.drop_pages_for_reply(node, stat[_SIZE], request.pid)
+        return stat, 0.0, 0.0
 
-    def _refresh(self, node: Node) -> None:
+    def _refresh(self, node: Node, *, is_replying: bool = False) -> None:
         """Makes a node's attributes recent. One that is gone keeps those that it had."""
         mount = self._mount
         if mount.is_recent(node):
             return
         since_s = monotonic()
         if (file := self._files.find(node)) is not None:
-            file.refresh()
+            file.refresh(is_replying=is_replying)
             return
         try:
             mount.tree.record(node, mount.calls.on(mount.posix.stat, node), since_s)

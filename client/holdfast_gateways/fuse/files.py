@@ -113,6 +113,7 @@ class Files:
             file.offer(pinned, since_s)
         if flags & os.O_TRUNC:
             self.truncate(file, 0)
+            node.kernel_size = 0
         number = next(self._numbers)
         self._handles[number] = _Handle(file, is_writer, is_direct, node.generation, file.failures)
         is_cached = node.cached_generation == node.generation
@@ -156,6 +157,7 @@ class Files:
         is_append = bool(flags & os.O_APPEND) and not is_from_page_cache
         growth = len(data) if is_append else max(len(data), offset + len(data) - file.size)
         self._grow(file, growth, lambda: file.write(offset, data, is_append=is_append))
+        node.kernel_size = max(node.kernel_size, offset + len(data))
         if clears_set_ids:
             file.clear_set_ids()
         if handle.is_direct and not is_from_page_cache:
@@ -213,6 +215,7 @@ class Files:
             (end - file.size) * may_grow,
             lambda: file.allocate(offset, end, is_zeroed=is_zeroed, may_grow=may_grow),
         )
+        file.node.kernel_size = max(file.node.kernel_size, end * may_grow)
         if request.uid:
             file.clear_set_ids()
         self._limit_memory(file, 0)

@@ -31,6 +31,7 @@ _EXPIRY_S = 5.0
 """Expiry needs the directory's lock in the kernel, which the caller who waits may hold."""
 _UNEXPIRED_S = 0.2
 """How long it keeps the name of a directory if that cannot be expired. A recall waits for it."""
+_DROP_S = 0.2
 _THREADS = 16
 _Names = tuple[int, list[str]]
 """The number of a directory, and names in it."""
@@ -185,6 +186,19 @@ class KernelCache:
         self._expirers.submit(self._send, [names])
         self._again.append((monotonic() + ATTRIBUTES_S, names))
 
+    def drop_moved(self, name: Name) -> None:
+        """Has the kernel free the old name of a directory that another client has moved.
+
+        It cannot move that name to another parent during a rename, which would fail with ESTALE.
+        """
+
+        def drop(session: FuseSession) -> None:
+            with suppress(OSError):
+                session.invalidate_entry(name[0].number, name[1].encode())
+
+        if self._session is not None:  # The caller may hold the lock that this needs.
+            wait([self._expirers.submit(drop, self._session)], _DROP_S)
+
     def repeat_expiries(self) -> None:
         """Does what is due. Call it regularly."""
         due = []
@@ -233,6 +247,21 @@ class KernelCache:
         if node.cached_generation != (generation := node.generation):
             self.drop_pages(node)
             node.cached_generation = generation
+
+    def drop_pages_for_reply(self, node: Node, size: int, thread: int) -> None:
+        """Prepares the reply to a getattr of an open file whose cached pages are outdated.
+
+        The kernel ignores a reply that a drop has overtaken, and would seek or read with the old
+        size. So a new size comes without a drop, and makes the kernel drop the pages itself. The
+        caller keeps that reply out of the cache, so that other readers come here and wait for it.
+        """
+        with self._lock:
+            if size != node.kernel_size:
+                node.kernel_size, node.resized = size, (thread, monotonic())
+                return
+        if thread != node.resized[0]:
+            sleep(max(0.0, node.resized[1] + _REPLY_S - monotonic()))
+        self.drop_outdated_pages(node)
 
     def _drop(self, node: Node, *, data: bool) -> None:
         if self._session is not None:

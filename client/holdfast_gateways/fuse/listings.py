@@ -195,10 +195,8 @@ class Listings:
             until = None if following is None else _last_component(following.decode())
             return _Page(after, until, entries, since_s)
 
-        try:
-            return mount.calls.on(fetch, directory)
-        except OSError:  # As on a local disk, a directory that is gone has no entries.
-            raise failure(errno.ESTALE if directory.is_retired else errno.ENOENT) from None
+        # One that cannot be reached may have moved away, so it must not look empty.
+        return mount.calls.on(fetch, directory)
 
     def _is_shadowed(self, directory: FileStat, is_in_page: bool, is_listed: bool) -> bool:
         """Returns whether a directory `a/` has a file `a` beside it, which sorts before it.

@@ -57,6 +57,10 @@ class Names:
         if pinned is None and entry.links == 1:
             self._check_not_renamed(request, name, entry.inode, since_s)
         node = self._tree.reference(entry, since_s, name)
+        if entry.is_dir and len(node.names) > 1 and node.last_name == name:
+            for old in [it for it in node.names if it[0] is not directory]:
+                self._tree.unbind(old)
+                mount.kernel.drop_moved(old)
         if entry.target:
             node.link = entry
         if pinned is not None:

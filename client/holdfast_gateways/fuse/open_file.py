@@ -74,7 +74,8 @@ class OpenFile:
         self.direct_handles = 0
         self.fence: LockSession | None = None
         """The session of this mount's locks on the file."""
-        self._note(pinned.info, since_s, is_written=False)
+        if self._note(pinned.info, since_s, is_written=False):
+            mount.kernel.drop_attributes(node)
 
     # ------------------------------------------------------------------------ reading
 
@@ -256,8 +257,11 @@ class OpenFile:
 
     # ------------------------------------------------------------------------ versions
 
-    def refresh(self, *, is_expired: bool = False) -> None:
-        """Moves on to the present version. A file that is gone keeps the one that it has."""
+    def refresh(self, *, is_expired: bool = False, is_replying: bool = False) -> None:
+        """Moves on to the present version. A file that is gone keeps the one that it has.
+
+        With `is_replying`, the caller gives the kernel the new attributes.
+        """
         mount = self._mount
         with self._commit_lock:
             since_s = monotonic()
@@ -268,7 +272,7 @@ class OpenFile:
                     raise
                 self.node.read_at_s = since_s
                 return
-            self._adopt(pinned, since_s, is_expired=is_expired)
+            self._adopt(pinned, since_s, is_expired=is_expired, is_replying=is_replying)
 
     def offer(self, pinned: PinnedFile[FileStat], since_s: float) -> None:
         """Moves on to a version that was opened at `since_s`, unless it has a later one."""
@@ -285,6 +289,7 @@ class OpenFile:
         *,
         is_written: bool = False,
         is_expired: bool = False,
+        is_replying: bool = False,
     ) -> None:
         is_same = not (is_written or is_expired) and pinned.info.etag == self.node.etag
         content = self._content if is_same else StoredContent(pinned, self._mount.blocks)
@@ -294,19 +299,18 @@ class OpenFile:
             if self._pending.is_append:
                 overlay = self._pending.overlay
                 overlay.shift(content.size - overlay.ranges[0].start)
-            self._note(pinned.info, since_s, is_written=is_written)
+            if self._note(pinned.info, since_s, is_written=is_written) and not is_replying:
+                self._mount.kernel.drop_attributes(self.node)
         (pinned if is_same else old).close()
 
-    def _note(self, entry: FileStat, since_s: float, *, is_written: bool) -> None:
-        node, before = self.node, self.node.entry
+    def _note(self, entry: FileStat, since_s: float, *, is_written: bool) -> bool:
+        """Returns whether the kernel's attributes are outdated."""
+        node, before, etag = self.node, self.node.entry, self.node.etag
         self._mount.tree.record(node, entry, since_s, is_written=is_written)
-        if node.etag != (entry.previous_etag if is_written else entry.etag):
-            node.generation += 1
-            if node.etag or entry != before:
-                self._mount.kernel.drop_attributes(node)
-        elif entry != before and not is_written:
-            self._mount.kernel.drop_attributes(node)
+        is_foreign = etag != (entry.previous_etag if is_written else entry.etag)
+        node.generation += is_foreign
         node.etag = entry.etag
+        return bool(etag or entry != before) if is_foreign else entry != before and not is_written
 
     def _note_foreign_change(self) -> None:
         self.node.generation += 1

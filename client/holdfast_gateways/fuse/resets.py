@@ -2,45 +2,19 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from threading import Lock
 
 import structlog
 
-from holdfast import Change, Posix, Volume
+from holdfast import EntryRef, Posix, Volume
 from holdfast.errors import Expired, NotFound, PermissionDenied
+from holdfast_gateways.fuse.history import History, Place
 from holdfast_gateways.fuse.tree import Node, Tree
 
 _LOG = structlog.get_logger("mount")
 _CHANGES_MAX = 100_000
-
-
-@dataclass(slots=True)
-class _History:
-    """What the changes before a reset have removed."""
-
-    is_complete: bool = False
-    deleted: set[int] = field(default_factory=set)
-    names: Counter[int] = field(default_factory=Counter)
-    """By inode: how often it was created or linked."""
-    holders: dict[str, int] = field(default_factory=dict)
-    """By path: the last inode that was put or moved there."""
-
-    def add(self, change: Change) -> None:
-        if change.kind == "delete":
-            self.deleted.add(change.inode)
-        elif change.kind in ("put", "rename"):
-            self.holders[change.path] = change.inode
-            self.names[change.inode] += change.kind == "put"
-
-    def has_removed(self, node: Node, path: str) -> bool:
-        """The delete of a hard link does not count, since the file may have kept another."""
-        entry = node.entry
-        is_linked = not entry.is_dir and max(entry.links, self.names[entry.inode]) > 1
-        is_replaced = not entry.is_dir and self.holders.get(path, entry.inode) != entry.inode
-        return is_replaced or (entry.inode in self.deleted and not is_linked)
 
 
 class Resets:
@@ -66,12 +40,19 @@ class Resets:
             history = self._read(position)
             with tree.lock:
                 nodes = [it for it in tree.nodes.values() if not it.is_retired]
-                known: dict[Node, bool] = {tree.root: False}
-                retired = [it for it in nodes if self._was_removed(it, history, known)]
-            for node in nodes:
-                is_open = node.handles and not (node.entry.is_dir or known[node])
-                if is_open and not (history.is_complete and self._is_unchanged(node, position)):
-                    retired.append(node)
+                places: dict[Node, Place] = {}
+                retired = {
+                    it for it in nodes if it.is_deleted or _place(it, history, places).is_gone()
+                }
+                retired.discard(tree.root)
+            kept = [it for it in nodes if it not in retired and (it.handles or it.entry.is_dir)]
+            for node in sorted(kept, key=lambda it: it.entry.path.count("/")):
+                if node is not tree.root and node.entry.inode in history.sources:
+                    self._move_back(node, history.sources[node.entry.inode], position)
+            for node in kept:
+                is_file = not node.entry.is_dir
+                if is_file and not (history.is_complete and self._is_unchanged(node, position)):
+                    retired.add(node)
             for node in retired:
                 tree.retire(node)
                 self.on_retired(node)
@@ -79,10 +60,12 @@ class Resets:
         ended = [it.entry.path for it in retired if it.handles and not it.is_deleted]
         _LOG.info("the volume was rolled back or restored", stale_open_files=ended[:100])
 
-    def _read(self, until: int) -> _History:
-        history, known = _History(), self._tree.position
+    def _read(self, until: int) -> History:
+        history, known = History(), self._tree.position
         position = max(known, until - _CHANGES_MAX)
-        is_complete = position == known
+        # A key sees no change of the directories above its prefixes.
+        top = "".join(self._tree.prefix.partition("/")[:2])
+        is_complete = position == known and top.startswith(self._volume.permitted_prefixes("list"))
         try:
             while position < until:
                 page = self._volume.changes_page(position)
@@ -90,26 +73,25 @@ class Resets:
                 for change in page.changes:
                     if change.position <= until:
                         history.add(change)
+                    # An earlier rollback has moved files without a record.
+                    is_complete &= change.kind != "rollback" or change.position >= until
                 position = page.position if page.more else until
         except (Expired, PermissionDenied):
             is_complete = False
         history.is_complete = is_complete
         return history
 
-    def _was_removed(self, node: Node, history: _History, known: dict[Node, bool]) -> bool:
-        """A tree is deleted by one change of its top. `known` keeps the answers."""
-        below = []
-        while node not in known and node.last_name is not None:
-            below.append(node)
-            node = node.last_name[0]
-        is_removed = known.setdefault(node, False)
-        for each in reversed(below):
-            is_gone = each.is_deleted or each.is_retired
-            is_removed = (
-                is_removed or is_gone or history.has_removed(each, self._tree.ref(each).path)
-            )
-            known[each] = is_removed
-        return is_removed
+    def _move_back(self, node: Node, sources: Iterable[str], position: int) -> None:
+        """Finds an inode whose renames the reset may have undone. It has no record of them now."""
+        with suppress(OSError, NotFound, PermissionDenied):
+            self._posix.stat(self._tree.ref(node)._replace(position=position))
+            return
+        for path in sources:
+            if path.startswith(self._tree.prefix):
+                with suppress(NotFound, PermissionDenied):
+                    self._posix.stat(EntryRef(path, (), position, node.entry.inode))
+                    self._tree.relocate(node, path)
+                    return
 
     def _is_unchanged(self, node: Node, position: int) -> bool:
         try:
@@ -117,3 +99,17 @@ class Resets:
             return self._posix.stat(file).etag == node.etag
         except (OSError, NotFound):
             return False
+
+
+def _place(node: Node, history: History, known: dict[Node, Place]) -> Place:
+    """Returns where the log has left a node. `known` keeps the answers."""
+    top, below = node, []
+    while top not in known and top.last_name is not None:
+        below.append((top, *top.last_name))
+        top = top.last_name[0]
+    if top not in known:
+        known[top] = history.find(top.entry.inode, None, top.entry.path)
+    for each, directory, text in reversed(below):
+        name = f"{text}/" if each.entry.is_dir else text
+        known[each] = history.find(each.entry.inode, known[directory], name)
+    return known[node]

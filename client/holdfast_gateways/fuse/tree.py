@@ -47,6 +47,10 @@ class Node:
     """Counts the changes of the content that did not pass through the kernel's page cache."""
     cached_generation: int = -1
     """No page in the kernel's cache is older than this."""
+    kernel_size: int = 0
+    """The size that the kernel has, from the last reply that it took and from its writes since."""
+    resized: tuple[int, float] = (0, -inf)
+    """The thread whose getattr last gave the kernel another client's size, and when."""
     is_lasting: bool = False
     """Whether the kernel may keep the attributes for as long as it keeps the name."""
     is_retired: bool = False
@@ -58,6 +62,12 @@ class Node:
     def is_deleted(self) -> bool:
         """Whether this mount has removed its last name."""
         return not self.entry.links
+
+    @property
+    def has_outdated_pages(self) -> bool:
+        """Whether it is an open file whose content the kernel may have cached from before."""
+        is_open = self.handles > 0 and not self.entry.is_dir
+        return is_open and self.cached_generation != self.generation
 
     def check_version(self) -> None:
         """Has an open file read again if its attributes are those of other content."""
@@ -193,6 +203,13 @@ class Tree:
         """Cuts a node off from its inode."""
         with self.lock:
             node.is_retired, node.as_of_s = True, -inf
+
+    def relocate(self, node: Node, path: str) -> None:
+        """Notes that a node is at a path where the kernel has not looked it up."""
+        with self.lock:
+            node.last_name, node.entry = None, node.entry._replace(path=path)
+            node.read_at_s, node.as_of_s = -inf, monotonic()
+            self._moves += 1
 
     # ------------------------------------------------------------------------ names
 

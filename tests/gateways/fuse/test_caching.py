@@ -19,6 +19,7 @@ from holdfast._meta.metadata_methods import DESCRIBE_VOLUME
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_proto.namespace_pb2 import VolumeRequest
 from tests.support.fuse.mounts import WAIT_S, Mount, errno_of
+from tests.support.rounds import rounds
 
 MIB = 1 << 20
 TRY = fcntl.LOCK_EX | fcntl.LOCK_NB
@@ -127,6 +128,24 @@ def test_a_lock_in_memory_is_lost_with_its_delegation(flash_cluster, volume, tmp
             mine.process.send_signal(signal.SIGCONT)
             errno_of(os.close, holder)
         assert volume.get("f") == b"other"
+
+
+def test_a_recall_loses_none_of_many_locks(flash_cluster, volume, tmp_path):
+    names = [f"f{number}" for number in range(rounds(300, 900))]
+    volume.batch.put(dict.fromkeys(names, b""))
+    with (
+        Mount(flash_cluster, volume.name, tmp_path / "m", "--write-back") as root,
+        Mount(flash_cluster, volume.name, tmp_path / "other") as other,
+        contextlib.ExitStack() as stack,
+    ):
+        files = [stack.enter_context((root / name).open("r+b", 0)) for name in names]
+        for file in files:
+            fcntl.flock(file, TRY)
+        for name in (*names[::50], names[-1]):
+            with (other / name).open("rb") as file:
+                assert errno_of(fcntl.flock, file, TRY) == errno.EAGAIN
+        files[0].write(b"mine")
+        os.fsync(files[0].fileno())
 
 
 def test_a_revoked_key_stops_the_reads_of_open_files(flash_cluster, client, volume, tmp_path):

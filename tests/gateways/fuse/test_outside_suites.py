@@ -43,6 +43,7 @@ CPYTHON_MODULES = "test_os test_shutil test_tarfile test_mmap test_sqlite3"
 KNOWN_DIFFERENCES = {
     r"test_os\.Pep383Tests\.": "Names must be UTF-8.",
     r"test_sqlite3\..*\.test_open_(with_)?undecodable_": "Names must be UTF-8.",
+    r"test_tarfile\..*\.test_sparse_file_": "Write-back stores a small file's gaps as zeros.",
 }
 """Patterns of cases that need not pass in a mount, each with the limit that the guide states."""
 

@@ -109,3 +109,58 @@ def test_without_the_whole_change_log_no_open_file_is_trusted(flash_cluster, vol
         volume.rollback("before")
         assert errno_of(write_through, old["f"]) == errno.ESTALE
         assert (root / "f").read_bytes() == GOOD
+
+
+@pytest.mark.variations
+@pytest.mark.parametrize(
+    "steps",
+    [
+        "mv w/d w/trash/d, rm w/trash",
+        "rm w",
+        "mv w/d/f w/d/g, put w/d/g",
+        "mv w/d w/e, put w/e/f",
+        "put w/d/f, mv w/d/f w/d/g, mv w/d w/e",
+        "put w/new, mv w/new w/d/f",
+        "mv w/d w/e, rollback before, rm w/d",
+    ],
+)
+def test_a_file_that_was_removed_in_any_way_returns_as_a_new_one(
+    flash_cluster, volume, tmp_path, steps
+):
+    commands = {
+        "mv": volume.rename,
+        "rm": lambda path: volume.delete(path, recursive=True),
+        "put": lambda path: volume.put(path, b"other"),
+        "rollback": volume.rollback,
+    }
+    volume.put("w/d/f", GOOD)
+    volume.snapshot("before")
+    mount = Mount(flash_cluster, f"{volume.name}/w", tmp_path / "m")
+    with mount as root, opened([root / "d/f"]) as old:
+        for command, *arguments in map(str.split, steps.split(",")):
+            commands[command](*arguments)
+        volume.rollback("before")
+        assert errno_of(write_through, old["f"]) == errno.ESTALE
+        assert (root / "d/f").read_bytes() == volume.get("w/d/f") == GOOD
+
+
+@pytest.mark.variations
+def test_what_a_rollback_only_moves_back_goes_on_working(root, volume):
+    volume.put("d/sub/f", b"old")
+    volume.delete("d", recursive=True)
+    volume.batch.put({"d/sub/f": GOOD, "d/g": GOOD})
+    volume.snapshot("before")
+    with (
+        opened([root / "d/sub"], os.O_RDONLY) as old,
+        opened([root / "d/sub/f", root / "d/g"]) as files,
+    ):
+        (root / "d/g").rename(root / "h")
+        (root / "d").rename(root / "e")
+        (root / "e").rename(root / "last")
+        volume.rollback("before")
+        assert os.listdir(old["sub"]) == ["f"]
+        os.mkdir("new", dir_fd=old["sub"])
+        for descriptor in files.values():
+            write_through(descriptor)
+    assert volume.batch.get(["d/sub/f", "d/g"]) == [b"SCRATCH" + GOOD[7:]] * 2
+    assert sorted(os.listdir(root / "d/sub")) == ["f", "new"]

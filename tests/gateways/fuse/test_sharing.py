@@ -5,6 +5,7 @@
 
 import contextlib
 import errno
+import fcntl
 import os
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -205,6 +206,50 @@ def test_what_the_kernel_has_cached_under_a_lease_ends_with_it(shared):
             assert sorted(os.listdir(descriptor)) == names
     finally:
         os.close(descriptor)
+
+
+@pytest.mark.variations
+def test_the_first_call_after_a_lock_on_another_file_has_the_present_size(shared):
+    (shared.a / "f").write_bytes(b"first")
+    with (shared.a / "f").open("rb", 0) as file:
+        for data in (b"longer" * 2, b"LONGER" * 2, b"short"):
+            for is_seek in (False, True):
+                os.pread(file.fileno(), 100, 0)
+                (shared.b / "f").write_bytes(content := data * (1 + is_seek))
+                with (shared.a / "lock").open("w") as lock:
+                    fcntl.flock(lock, fcntl.LOCK_EX)
+                    if is_seek:
+                        assert file.seek(0, os.SEEK_END) == len(content)
+                    assert os.pread(file.fileno(), 100, 0) == content
+        (shared.b / "f").write_bytes(content.upper())
+        with (shared.a / "lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            assert os.pread(file.fileno(), 100, 0) == content.upper()
+
+
+@pytest.mark.variations
+def test_a_directory_that_another_client_has_moved_can_be_moved_on(shared):
+    for name in ("todo/job", "doing", "done"):
+        (shared.a / name).mkdir(parents=True)
+    (shared.a / "todo/job/f").touch()
+    (shared.b / "todo/job").rename(shared.b / "doing/job")
+    (shared.a / "doing/job").rename(shared.a / "done/job")
+    (shared.b / "done/job").rename(shared.b / "todo/job")
+    (shared.a / "todo/job").rename(shared.a / "done/again")
+    assert os.listdir(shared.b / "done/again") == ["f"]
+
+
+def test_a_directory_that_has_left_the_mount_does_not_look_empty(flash_cluster, volume, tmp_path):
+    volume.batch.put({"w/moved/f": b"", "w/kept": b""})
+    with Mount(flash_cluster, f"{volume.name}/w", tmp_path / "m") as root:
+        moved = os.open(root / "moved", os.O_RDONLY)
+        try:
+            volume.rename("w/moved", "outside")
+            assert errno_of(os.listdir, moved) == errno.ESTALE
+        finally:
+            os.close(moved)
+        volume.rename("w", "elsewhere")
+        assert errno_of(os.listdir, root) == errno.ESTALE
 
 
 def test_writes_of_two_mounts_to_different_ranges_are_merged(shared):

@@ -20,6 +20,8 @@ from holdfast_proto import namespace_pb2 as ns
 _Table = dict[int, list[ns.FileLock]]
 """By inode. It has no empty list."""
 _END = 2**64 - 1
+_IN_MEMORY_MAX = 256
+"""Further locks are stored at once, because a recall leaves only a few seconds to store these."""
 
 
 class DelegatedLocks(LockSession):
@@ -49,7 +51,7 @@ class DelegatedLocks(LockSession):
         self._stored: _Table = {}
         """As the cluster has them."""
         self._files: dict[int, AnyFile] = {}
-        """Those whose last lock was taken in memory."""
+        """Those whose locks have changed in memory since they were stored."""
         self._lease: SubtreeLease | None = None
         """The delegation under which the two tables came to differ."""
         self._is_lost = self._was_used = False
@@ -86,7 +88,7 @@ class DelegatedLocks(LockSession):
         check_lock(wanted)
         entry = self._cached_stat(file) if self._holder.valid(is_delegation=True) else None
         with self._mutex:
-            if entry is not None and self.is_local(entry.inode):
+            if entry is not None and self.is_local(entry.inode) and self._has_room(entry.inode):
                 held = self._held.get(entry.inode, [])
                 conflict = next((each for each in held if conflicts(each, wanted)), None)
                 if conflict is None and not wanted.test_only:
@@ -99,8 +101,11 @@ class DelegatedLocks(LockSession):
             if conflict is None and not wanted.test_only:
                 self._set(inode := entry.inode if entry else file.inode, wanted)
                 self._note_stored(inode)
-                self._files.pop(inode, None)
             return conflict, entry
+
+    def _has_room(self, inode: int) -> bool:
+        counts = (max(1, len(self._held.get(it, ()))) for it in {inode, *self._files})
+        return sum(counts) < _IN_MEMORY_MAX
 
     def _unlock(self, inode: int, released: ns.FileLock) -> None:
         with self._mutex:
@@ -143,9 +148,11 @@ class DelegatedLocks(LockSession):
             self._held[inode] = held
         else:
             self._held.pop(inode, None)
-            self._files.pop(inode, None)
+            if inode not in self._stored:
+                self._files.pop(inode, None)
 
     def _note_stored(self, inode: int) -> None:
+        self._files.pop(inode, None)
         self._stored.pop(inode, None)
         if held := self._held.get(inode):
             self._stored[inode] = held
@@ -157,8 +164,7 @@ class DelegatedLocks(LockSession):
             try:
                 self._use()
                 with self._holder.direct():
-                    for inode in changed:
-                        self._send(inode)
+                    self._send(changed)
                 is_gained = any(inode in self._held for inode in changed)
                 self._is_lost = is_gained and not (self._lease and self._lease.is_still_held())
             except HoldfastError:
@@ -169,24 +175,28 @@ class DelegatedLocks(LockSession):
                 reason=Reason.LOCKS_LOST,
             )
 
-    def _send(self, inode: int) -> None:
-        owners = {(each.owner, each.is_flock) for each in self._stored.get(inode, [])}
-        releases = [
-            self._operation(
-                FileRef(self._path, inode), ns.FileLock(end=_END, owner=owner, is_flock=is_flock)
-            )
-            for owner, is_flock in owners
-        ]
+    def _send(self, inodes: list[int]) -> None:
+        files = {it: self._files.get(it, FileRef(self._path, it)) for it in inodes}
+        if missing := self._send_to(files):  # Only other names of these are left.
+            by_number = {it: files[it]._replace(by_number=True) for it in missing}
+            if self._send_to(by_number):
+                raise NotFound("a locked file cannot be found")
+        for inode in inodes:
+            self._note_stored(inode)
 
-        def send(file: AnyFile) -> None:
-            locks = [self._operation(file, each) for each in self._held.get(inode, [])]
-            for outcome in self._namespace.write_all(releases + locks):
-                if checked(outcome).HasField("conflict"):
-                    raise Expired("another client has taken a lock")
-
-        file = self._files.get(inode, FileRef(self._path, inode))
-        try:
-            send(file)
-        except NotFound:  # Only hard links of other names are left.
-            send(file._replace(by_number=True))
-        self._note_stored(inode)
+    def _send_to(self, files: dict[int, AnyFile]) -> set[int]:
+        """Replaces the stored locks of files in one batch. Returns those that were not found."""
+        changes: list[tuple[int, AnyFile, ns.FileLock]] = []
+        for inode, file in files.items():
+            for owner, is_flock in {(it.owner, it.is_flock) for it in self._stored.get(inode, [])}:
+                release = ns.FileLock(end=_END, owner=owner, is_flock=is_flock)
+                changes.append((inode, FileRef(self._path, inode), release))
+            changes += [(inode, file, lock) for lock in self._held.get(inode, [])]
+        outcomes = self._namespace.write_all([self._operation(*it[1:]) for it in changes])
+        missing = set()
+        for (inode, _, _), outcome in zip(changes, outcomes, strict=True):
+            if isinstance(outcome, NotFound):
+                missing.add(inode)
+            elif checked(outcome).HasField("conflict"):
+                raise Expired("another client has taken a lock")
+        return missing
