@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+import holdfast
 from tests.support.fuse.mounts import Mount, watchdog
 from tests.support.privileges import require_fuse
 
@@ -37,6 +38,14 @@ def mounts(flash_cluster, client, tmp_path_factory):
     }
     with contextlib.ExitStack() as stack:
         yield volume, {name: stack.enter_context(mount) for name, mount in started.items()}
+
+
+@pytest.fixture
+def own_cluster(daemons):
+    """For a test that writes so much that it would leave the others too little room."""
+    layout = holdfast.LocalLayout(data_nodes=4, arena_mib=128, flash_mib=512, down_after_ms=15_000)
+    with holdfast.LocalCluster(layout) as running:
+        yield running
 
 
 def _shared(mounts, mode):

@@ -176,17 +176,18 @@ def bytes_sent(cluster):
 
 
 @pytest.mark.full
-def test_a_random_sample_of_a_mapped_file_fetches_little(flash_cluster, volume, tmp_path):
-    volume.put("tokens", b"\1" * (96 * MIB))
+def test_a_random_sample_of_a_mapped_file_fetches_little(own_cluster, tmp_path):
+    with own_cluster.connect() as cluster:
+        cluster.volume("data", create=True).put("tokens", b"\1" * (96 * MIB))
     offsets = [number * 8 * MIB + number * 80_000 + 140_000 for number in (7, 2, 9, 4, 1, 8, 3, 6)]
     with (
-        Mount(flash_cluster, volume.name, tmp_path / "m") as root,
+        Mount(own_cluster, "data", tmp_path / "m") as root,
         (root / "tokens").open("rb") as file,
         mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as tokens,
     ):
-        before = bytes_sent(flash_cluster)
+        before = bytes_sent(own_cluster)
         assert [tokens[at] for at in offsets] == [1] * len(offsets)
-        assert bytes_sent(flash_cluster) - before <= 1.5 * MIB * len(offsets)
+        assert bytes_sent(own_cluster) - before <= 1.5 * MIB * len(offsets)
 
 
 @pytest.mark.full

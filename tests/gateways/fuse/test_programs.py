@@ -99,9 +99,7 @@ def test_safetensors_loads_weights_through_a_memory_map(shared):
 
 @pytest.mark.heavy
 @pytest.mark.parametrize("options", [(), ("--write-back",)])
-def test_git_pip_npm_and_sqlite_work_in_a_mounted_clone(
-    flash_cluster, volume, source, tmp_path, options
-):
+def test_git_pip_npm_and_sqlite_work_in_a_mounted_clone(own_cluster, source, tmp_path, options):
     if shutil.which("npm") is None:
         pytest.fail("this test needs npm")
     (source / "package.json").write_text('{"name": "local", "version": "1.0.0", "main": "i.js"}')
@@ -109,18 +107,19 @@ def test_git_pip_npm_and_sqlite_work_in_a_mounted_clone(
     npm = f"npm --offline --no-audit --no-fund --no-update-notifier --cache {tmp_path}/npm"
     shell(f"git init -q && git add . && git commit -qm first && {npm} pack", source)
     wheel = make_wheel(tmp_path)
-    with Mount(flash_cluster, volume.name, tmp_path / "base", "--write-back") as base:
+    with Mount(own_cluster, "base", tmp_path / "base", "--write-back", "--create") as base:
         shell(f"git clone -q file://{source} repository", base)
-        clone = volume.clone(volume.name + "-clone")
+        with own_cluster.connect() as cluster:
+            cluster.volume("base").clone("clone")
     use = """git -C repository fsck --strict; git -C repository status -s
     venv/bin/python -c 'import numpy; print(numpy.eye(3).sum())'; node -p 'require("local")'
     venv/bin/python -c 'import sqlite3; print(*sqlite3.connect("db").execute("SELECT * FROM t"))'"""
-    with Mount(flash_cluster, clone.name, tmp_path / "clone", *options) as point:
+    with Mount(own_cluster, "clone", tmp_path / "clone", *options) as point:
         shell("echo x > new; git add new; git commit -qm second; git gc -q", point / "repository")
         shell(f"{sys.executable} -m venv venv; venv/bin/pip -q install --no-index {wheel}", point)
         shell(f"echo {{}} > package.json; {npm} install {source}/local-1.0.0.tgz", point)
         with contextlib.closing(sqlite3.connect(point / "db")) as database:
             database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE t AS SELECT 7")
         assert shell(use, point) == "3.0\n42\n(7,)\n"
-    with Mount(flash_cluster, clone.name, tmp_path / "again") as point:
+    with Mount(own_cluster, "clone", tmp_path / "again") as point:
         assert shell(use, point) == "3.0\n42\n(7,)\n"
