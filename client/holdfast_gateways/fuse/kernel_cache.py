@@ -32,6 +32,7 @@ _EXPIRY_S = 5.0
 _UNEXPIRED_S = 0.2
 """How long it keeps the name of a directory if that cannot be expired. A recall waits for it."""
 _DROP_S = 0.2
+"""How long a lookup waits for the kernel to free the old name of a moved directory."""
 _THREADS = 16
 _Names = tuple[int, list[str]]
 """The number of a directory, and names in it."""
