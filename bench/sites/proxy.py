@@ -19,7 +19,7 @@ class _Direction:
     """The bandwidth that all connections share in one direction."""
 
     def __init__(self, bytes_per_s: float | None) -> None:
-        self._bytes_per_s = bytes_per_s
+        self.bytes_per_s = bytes_per_s
         self._lock = Lock()
         self._free_at_s = 0.0
         self.nbytes = 0
@@ -27,8 +27,8 @@ class _Direction:
     def departure_s(self, nbytes: int) -> float:
         with self._lock:
             self.nbytes += nbytes
-            start_s = max(self._free_at_s, time.monotonic())
-            self._free_at_s = start_s + (nbytes / self._bytes_per_s if self._bytes_per_s else 0)
+            start_s, rate = max(self._free_at_s, time.monotonic()), self.bytes_per_s
+            self._free_at_s = start_s + (nbytes / rate if rate else 0)
             return self._free_at_s
 
 
@@ -50,6 +50,11 @@ class DelayingProxy:
     def nbytes(self) -> int:
         """What has entered the link, in both directions."""
         return sum(direction.nbytes for direction in self._directions)
+
+    def limit(self, bytes_per_s: float | None) -> None:
+        """Changes the bandwidth of each direction. None lifts the limit."""
+        for direction in self._directions:
+            direction.bytes_per_s = bytes_per_s
 
     def cut(self) -> None:
         """Delivers nothing, without telling either end, until `heal`."""
