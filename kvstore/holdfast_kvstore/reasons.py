@@ -66,6 +66,8 @@ class Reason(StrEnum):
     """Nothing was changed: send the call again in a moment."""
     ADOPT = "adopt"
     """The data of a write may lie at the previous home: have it copied, and commit again."""
+    LINK_FAILED = "link_failed"
+    """The other site did not respond."""
     NOT_APPLIED = "not_applied"
     RESIDENCY = "residency"
 

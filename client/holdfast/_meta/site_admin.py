@@ -55,8 +55,12 @@ class SiteAdmin:
         return self._call(methods.UPDATE_SITE, _request(name, address, labels))
 
     def remove(self, name: str, *, force: bool = False) -> pb.SiteList:
-        """Forgets a peer. With `force`, this ends the sharing of volumes with it."""
+        """Unpairs a peer. With `force`, this ends the sharing of volumes with it."""
         return self._call(methods.REMOVE_SITE, _request(name, force=force))
+
+    def forget(self, name: str) -> pb.SiteList:
+        """Ends the purges that wait for a removed site. You vouch that its copies are gone."""
+        return self._call(methods.FORGET_SITE, _request(name))
 
     def link(self, tenant: str, site: str) -> pb.SiteList:
         """Lets a tenant share volumes with its namesake at a peer. Both sites must do this."""

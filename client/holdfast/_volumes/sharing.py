@@ -44,6 +44,8 @@ class SiteCopy:
     problem: str
     is_refused: bool = False
     """Whether the problem keeps the site from carrying out the latest change of the sharing."""
+    held_bytes: int = 0
+    """About how much flash the home cannot free until the replica has caught up."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +64,8 @@ class SharingStatus:
     """The home reports on every other site, and another site on itself."""
     problem: str
     """Why the home does not serve the volume at present."""
+    is_cut_off: bool = False
+    """Whether the site that reports cannot reach the home."""
 
     def copy_at(self, site: str) -> SiteCopy | None:
         """Returns the report on one site, or None."""
@@ -238,6 +242,7 @@ def _status_of(status: pb.SharingStatus) -> SharingStatus:
             each.as_of_ms,
             each.problem,
             bool(each.problem) and not (each.is_current or each.is_replication_problem),
+            each.held_bytes,
         )
         for each in status.copies
     )
@@ -249,4 +254,5 @@ def _status_of(status: pb.SharingStatus) -> SharingStatus:
         sharing.moving_to,
         copies,
         status.problem,
+        status.is_cut_off,
     )

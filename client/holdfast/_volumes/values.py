@@ -209,6 +209,22 @@ def info_of(record: ns.VolumeRecord) -> VolumeInfo:
     )
 
 
+def oldest_first(snapshots: list[ns.VolumeRecord]) -> list[ns.VolumeRecord]:
+    """Sorts the snapshots of one volume. Each of its homes has had its own ids and its own clock.
+
+    Times decide only between snapshots of the same position, if one is from below level 10.
+    """
+    by_time = {it.position for it in snapshots if not it.revision}
+    return sorted(
+        snapshots,
+        key=lambda it: (
+            it.position,
+            it.created_at_ms if it.position in by_time else it.revision,
+            it.id,
+        ),
+    )
+
+
 def _free(
     record: ns.VolumeRecord, field: Literal["free_bytes", "free_files"], quota: int, used: int
 ) -> int | None:

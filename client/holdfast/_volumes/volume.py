@@ -34,6 +34,7 @@ from holdfast._volumes.values import (
     VolumeInfo,
     entry_of,
     info_of,
+    oldest_first,
 )
 from holdfast.errors import FailedPrecondition, InvalidArgument, NotFound
 from holdfast_kvstore.checks import check_integer, check_text, checked_ms
@@ -329,7 +330,7 @@ class Volume(Files):
     def snapshots(self) -> builtins.list[VolumeInfo]:
         """Returns the volume's snapshots, oldest first."""
         records = self._namespace.volume_records(self._record.name)
-        return [info_of(record) for record in sorted(records, key=lambda record: record.id)]
+        return [info_of(record) for record in oldest_first(list(records))]
 
     def delete_snapshot(self, name: str) -> None:
         """Deletes a snapshot. Clones that were made from it are not affected."""

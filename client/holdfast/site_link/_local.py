@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Sequence
-from threading import Lock
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from threading import BoundedSemaphore, Lock
 
 from holdfast._cluster import Cluster
 from holdfast._connect import connect
@@ -17,7 +18,7 @@ from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.transfer import Transfer
 from holdfast._volumes.leases import Lease, Leases, now_s
 from holdfast._volumes.namespace import Namespace
-from holdfast.errors import InvalidArgument
+from holdfast.errors import Busy, InvalidArgument
 from holdfast_kvstore.cluster.sites import LINK_TOKEN
 from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
@@ -26,6 +27,7 @@ from holdfast_kvstore.settings.addresses import split_addresses
 from holdfast_proto import sites_pb2 as pb
 
 _STORE_S = 20.0
+_IMPORTS_AT_ONCE = 8
 
 
 class LocalSite:
@@ -37,6 +39,7 @@ class LocalSite:
         credential = BearerCredential(lambda: self._token)
         self._metadata = MetadataClient(split_addresses(address), credential, pems_of(tls))
         self._lock = Lock()
+        self._imports = BoundedSemaphore(_IMPORTS_AT_ONCE)
         self._tenants: dict[str, Cluster] = {}
         self._clock = (0, now_s())
         endless = Leases(lambda _: [])
@@ -70,6 +73,16 @@ class LocalSite:
     def store(self, command: pb.SiteCommand) -> pb.SiteReply:
         """Logs a command."""
         return self._metadata.call(methods.STORE_FROM_SITE, command, _STORE_S)
+
+    @contextmanager
+    def importing(self) -> Iterator[None]:
+        """Keeps the local work of many replicas from crowding out this site's clients."""
+        if not self._imports.acquire(timeout=3 * _STORE_S):
+            raise Busy("this site is slow to store what its replicas receive")
+        try:
+            yield
+        finally:
+            self._imports.release()
 
     # ------------------------------------------------------------------------ chunks
 

@@ -14,13 +14,24 @@ import structlog
 from holdfast._volumes.leases import now_s
 from holdfast.errors import Busy, HoldfastError, PermissionDenied, Unauthenticated, Unavailable
 from holdfast.site_link._local import LocalSite
-from holdfast_kvstore.cluster.sites import LEASE_MS, LINK_OPTIONS, checked_reply, link_credentials
+from holdfast.site_link._window import CALLS_MAX, Grant, Window
+from holdfast_kvstore.cluster.sites import (
+    LEASE_MS,
+    LINK_OPTIONS,
+    PAGE_BYTES_MAX,
+    checked_reply,
+    link_credentials,
+)
+from holdfast_kvstore.reasons import Reason
 from holdfast_proto import sites_pb2 as pb
 
 _LOG = structlog.get_logger("gateway")
 CALL_S = 1.7
 """For a call that a client waits for: less than the deadline of the relay."""
 _BULK_S = 60.0
+_GRANTED_S = 30.0
+_BYTES_PER_S_MIN = 4 << 10
+"""A call that cannot be made smaller gets the time that it needs at this rate."""
 _POLL_S = 3.0
 _LOST_POLLS, _LOST_S = 3, 5.0
 """A site counts as unreachable once this many polls in a row have failed, over this much time."""
@@ -65,7 +76,10 @@ class Connection:
         except grpc.RpcError as error:
             if error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED:
                 raise Busy(f"the gateway of {where} has too many calls in progress") from None
-            raise Unavailable(f"{where} is unreachable: {(error.details() or '')[:300]}") from None
+            raise Unavailable(
+                f"{where} is unreachable: {(error.details() or '')[:300]}",
+                reason=Reason.LINK_FAILED,
+            ) from None
         except ValueError:  # The channel was closed.
             raise Unavailable(f"the link to {where} is being closed") from None
 
@@ -73,15 +87,25 @@ class Connection:
 class Peer:
     """Polls the other site until it is closed. Thread-safe."""
 
-    def __init__(self, info: pb.SiteInfo, identity: pb.LocalSite, local: LocalSite) -> None:
+    def __init__(
+        self,
+        info: pb.SiteInfo,
+        identity: pb.LocalSite,
+        local: LocalSite,
+        on_directory: Callable[[str, pb.Directory], None],
+    ) -> None:
         self.info = info
         self.holder = os.urandom(16)
         self.transfers = ThreadPoolExecutor(_TRANSFERS, f"holdfast-site-{info.name}")
         """Runs the transfers of chunks, so that a slow site holds up no other."""
+        self.window = Window()
+        self.downloads = ThreadPoolExecutor(CALLS_MAX, f"holdfast-fetch-{info.name}")
+        """Runs the calls that the window has granted."""
+        self.serves_ranges = False
         self.local_version = 0
         self.has_refused = False
         """Both are set from this site's state. They make its directory be merged again."""
-        self._local = local
+        self._local, self._on_directory = local, on_directory
         # Leases and small calls must not queue behind chunks.
         self._control, *self._bulk = (
             Connection(info, identity.private_key, identity.info.certificate, self._count)
@@ -108,14 +132,28 @@ class Peer:
         for connection in (self._control, *self._bulk):
             connection.channel.close()
         self.transfers.shutdown(wait=False)
+        self.downloads.shutdown(wait=False)
 
     def call(self, call: pb.SiteCall, deadline_s: float = CALL_S) -> pb.SiteReply:
         """Makes a small call."""
         return self._control.call(call, deadline_s)
 
-    def bulk_call(self, call: pb.SiteCall) -> pb.SiteReply:
+    def bulk_call(self, call: pb.SiteCall, deadline_s: float = _BULK_S) -> pb.SiteReply:
         """Makes a call that carries chunks or rows."""
-        return self._bulk[next(self._turn) % len(self._bulk)].call(call, _BULK_S)
+        return self._bulk[next(self._turn) % len(self._bulk)].call(call, deadline_s)
+
+    def granted_call(self, call: pb.SiteCall, grant: Grant) -> pb.SiteReply:
+        """Fetches chunks or rows, and tells the window how that went."""
+        # A single row can be large, and a home of 0.3.0 chooses the size of a page itself.
+        least_bytes = PAGE_BYTES_MAX if call.HasField("rows") else grant.unit_bytes
+        try:
+            reply = self.bulk_call(call, _GRANTED_S + least_bytes / _BYTES_PER_S_MIN)
+        except Unavailable as error:
+            if error.reason is Reason.LINK_FAILED:
+                self.window.note_failure()
+            raise
+        self.window.note_reply(grant, call.fetch.length or reply.ByteSize())
+        return reply
 
     def held_leases(self) -> frozenset[int]:
         """Returns the serial numbers of the leases that hold at this moment."""
@@ -125,13 +163,19 @@ class Peer:
     def status(self) -> pb.LinkStatus:
         """Returns how the last poll went, and the traffic so far."""
         with self._lock:
-            return pb.LinkStatus.FromString(self._status.SerializeToString())
+            status = pb.LinkStatus.FromString(self._status.SerializeToString())
+        status.is_cut_off = not status.is_up and now_s() - self._heard_at_s > _LEASE_S
+        return status
 
     def check_reachable(self) -> None:
         """Raises Unavailable if polls have been failing for as long as a lease lasts."""
         status = self.status()
-        if not status.is_up and now_s() - self._heard_at_s > _LEASE_S:
-            raise Unavailable(f"site {self.info.name!r} is cut off: {status.problem}")
+        if self._closed.is_set():
+            raise Unavailable(f"the link to site {self.info.name!r} is being closed")
+        if status.is_cut_off:
+            raise Unavailable(
+                f"site {self.info.name!r} is cut off: {status.problem}", reason=Reason.LINK_FAILED
+            )
 
     def _count(self, sent_bytes: int, received_bytes: int) -> None:
         with self._lock:
@@ -140,22 +184,26 @@ class Peer:
 
     def _poll(self) -> None:
         """Only this loop changes the leases, so a late reply cannot bring back a released one."""
-        poll, directory = pb.Poll(), pb.Directory()
+        poll, directory, deadline_s = pb.Poll(), pb.Directory(), _POLL_S
         while not self._closed.is_set():
             began_s = now_s()
             asked = pb.PeerDirectory(
                 asked_at_ms=self._local.now_ms(), asked_at_version=self.local_version
             )
             try:
-                reply = self.call(pb.SiteCall(poll=poll, holder=self.holder), _POLL_S).poll
+                reply = self.call(pb.SiteCall(poll=poll, holder=self.holder), deadline_s).poll
             except HoldfastError as error:
                 self._note(error.message, began_s)
+                if self._failures[0] >= _LOST_POLLS:
+                    deadline_s = _next_deadline_s(began_s)
                 self._closed.wait(_RETRY_S)
                 continue
+            deadline_s, self.serves_ranges = _next_deadline_s(began_s), reply.serves_ranges
             self._leases, self._heard_at_s = (frozenset(reply.held), began_s + _LEASE_S), now_s()
             self._note("", began_s)
             if reply.HasField("directory"):
                 directory = reply.directory
+                self._on_directory(self.info.name, directory)
             poll = pb.Poll(
                 directory_version=directory.version,
                 lease_changes=reply.lease_changes,
@@ -176,7 +224,9 @@ class Peer:
             return
         asked.directory.CopyFrom(directory)
         try:
-            self._local.store(pb.SiteCommand(site=name, merge_directory=asked))
+            self._local.store(
+                pb.SiteCommand(site=name, merge_directory=asked, certificate=self.info.certificate)
+            )
             self._merged = (*versions, now_s())
         except HoldfastError as error:
             _LOG.info("failed to store a site's directory", site=name, error=error.message)
@@ -195,3 +245,8 @@ class Peer:
             _LOG.info(
                 "link is down" if problem else "link is up", site=self.info.name, error=problem
             )
+
+
+def _next_deadline_s(began_s: float) -> float:
+    """A slow link or a large directory may need more time than a poll usually gets."""
+    return min(max(2 * (now_s() - began_s), _POLL_S), _BULK_S)

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection
 from threading import Lock
 from typing import NamedTuple
 
+from holdfast._volumes.leases import now_s
 from holdfast.errors import HoldfastError, NotFound
 from holdfast.site_link._peer import Peer
+from holdfast.site_link._snapshots import KnownSnapshots
 from holdfast_kvstore.cluster.sites import not_now
 from holdfast_kvstore.errors import to_wire
 from holdfast_kvstore.objects.access import Action
+from holdfast_kvstore.reasons import Reason, reason_of
 from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
@@ -19,6 +23,8 @@ _BYTES_MAX = 256 << 20
 _ENTRY_BYTES = 400
 """What Python needs for an entry, beyond its content."""
 _REPLY_BYTES_MAX = 4 << 20
+_RECORD_S = 4.0
+"""No lease covers the room in the tenant's quota, which a volume's record shows."""
 _Kind = ns.ReadOperation
 _CACHED_KINDS = (_Kind.STAT, _Kind.OPEN, _Kind.LIST, _Kind.VERSIONS, _Kind.CHANGES, _Kind.RESOLVE)
 _Key = tuple[int, bytes, bytes]
@@ -29,16 +35,20 @@ class _Entry(NamedTuple):
     data: bytes
     holder: bytes
     lease: int
-    is_of_snapshot: bool
+    snapshot: int
+    """Its id, or 0 for a result of the volume itself."""
+    until_s: float = math.inf
 
 
 class ReadCache:
     """The least recently used results go first. Thread-safe.
 
-    A snapshot never changes, so its results are also served while the home is unreachable.
+    A snapshot never changes, so its results are also served while the home is unreachable,
+    unless it is known to be deleted.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, snapshots: KnownSnapshots) -> None:
+        self._snapshots = snapshots
         self._lock = Lock()
         self._entries: LruCache[_Key, _Entry] = LruCache(_BYTES_MAX)
         self._grace_ms = 0
@@ -68,19 +78,16 @@ class ReadCache:
                 if not error.retryable:
                     raise
                 for index in missing:
-                    results[index] = self._of_snapshot(keys[index]) or _waiting(error)
+                    results[index] = self._without_home(keys[index], operations[index], error)
             else:
                 self._grace_ms = reply.batch.grace_ms
                 for index, result in zip(missing, reply.batch.results, strict=False):
                     data = results[index] = result.SerializeToString()
+                    snapshot = self._note_result(call.volume, operations[index], result)
                     is_final = result.error.code in ("", NotFound.code)
                     if is_final and operations[index].kind in _CACHED_KINDS:
-                        is_of_snapshot = operations[index].volume != call.volume
-                        self._keep(
-                            keys[index],
-                            _Entry(data, peer.holder, reply.lease, is_of_snapshot),
-                            reply,
-                        )
+                        entry = _Entry(data, peer.holder, reply.lease, snapshot)
+                        self._keep(keys[index], entry, reply)
         answer, nbytes = pb.SiteReply(batch=ns.BatchResults(grace_ms=self._grace_ms)), 0
         for found in results:
             if found is None or nbytes > _REPLY_BYTES_MAX:
@@ -99,13 +106,37 @@ class ReadCache:
             except HoldfastError as error:
                 if not error.retryable:
                     self._entries.pop(key)
+                if isinstance(error, NotFound) and "@" in name:
+                    self._snapshots.note_deleted(
+                        call.volume, call.describe.id, name.partition("@")[2]
+                    )
                 if (data := self._of_snapshot(key)) is None:
                     raise
             else:
                 data = reply.volume.SerializeToString()
+                self._snapshots.note_reply(call, reply)
+                entry = _Entry(data, peer.holder, reply.lease, reply.volume.id * ("@" in name))
                 if not reply.volume.is_deleting:
-                    self._keep(key, _Entry(data, peer.holder, reply.lease, "@" in name), reply)
+                    self._keep(key, entry._replace(until_s=now_s() + _RECORD_S), reply)
         return pb.SiteReply(volume=ns.VolumeRecord.FromString(data))
+
+    def _note_result(
+        self, volume: int, operation: ns.ReadOperation, result: ns.OperationResult
+    ) -> int:
+        """Notes whether the snapshot of a read exists, and returns its id, or 0 for a volume."""
+        if operation.volume == volume:
+            return 0
+        if reason_of(result.error.details) is Reason.VOLUME_GONE:
+            self._snapshots.note_deleted(volume, operation.volume)
+        elif not result.HasField("error"):
+            self._snapshots.note_existing(volume, ns.VolumeRecord(id=operation.volume))
+        return operation.volume
+
+    def _without_home(self, key: _Key, operation: ns.ReadOperation, error: HoldfastError) -> bytes:
+        """After `not_now`, the client tries again for a while, without holding up other reads."""
+        if self._snapshots.is_deleted(key[0], operation.volume):
+            return _failure(NotFound("the snapshot was deleted", reason=Reason.VOLUME_GONE))
+        return self._of_snapshot(key) or _failure(not_now(error.message))
 
     def _ask(self, peer: Peer, call: pb.SiteCall) -> pb.SiteReply:
         peer.check_reachable()
@@ -116,14 +147,14 @@ class ReadCache:
         entry = self._entries.get(key)
         if entry is None or entry.holder != peer.holder or entry.lease not in peer.held_leases():
             return None
-        return entry.data
+        return entry.data if now_s() < entry.until_s else None
 
     def _of_snapshot(self, key: _Key) -> bytes | None:
         entry = self._entries.peek(key)
-        return entry.data if entry is not None and entry.is_of_snapshot else None
+        return entry.data if entry and self._snapshots.exists(key[0], entry.snapshot) else None
 
     def _keep(self, key: _Key, entry: _Entry, reply: pb.SiteReply) -> None:
-        may_cache = reply.may_cache and (entry.lease or entry.is_of_snapshot)
+        may_cache = reply.may_cache and (entry.lease or entry.snapshot)
         with self._lock:
             if may_cache and key[0] in self._volumes:
                 size = _ENTRY_BYTES + len(key[1]) + len(key[2]) + len(entry.data)
@@ -151,8 +182,7 @@ def _without_client(operation: ns.ReadOperation) -> bytes:
     return copy.SerializeToString(deterministic=True)
 
 
-def _waiting(error: HoldfastError) -> bytes:
-    """The client tries again for a while, without holding up the reads that can be answered."""
-    code, message, details = to_wire(not_now(error.message))
+def _failure(error: HoldfastError) -> bytes:
+    code, message, details = to_wire(error)
     failure = ns.OperationError(code=code, message=message, details=details)
     return ns.OperationResult(error=failure).SerializeToString()

@@ -14,11 +14,14 @@ import structlog
 
 from holdfast._meta.tls import Tls
 from holdfast.errors import Closed, FailedPrecondition, HoldfastError, PermissionDenied, Unavailable
+from holdfast.site_link._download import call_like, reply_to
 from holdfast.site_link._local import LocalSite
 from holdfast.site_link._peer import CALL_S, Connection, Peer
 from holdfast.site_link._read_cache import ReadCache
-from holdfast.site_link._replication import Replication, SliceCopy
-from holdfast.site_link._transfers import Jobs, Transfers, Work, call_like, keys_of_write_keys
+from holdfast.site_link._replication import Replication
+from holdfast.site_link._slice_copy import SliceCopy
+from holdfast.site_link._snapshots import KnownSnapshots
+from holdfast.site_link._transfers import Jobs, Transfers, Work, keys_of_write_keys
 from holdfast_kvstore.cluster.sites import MESSAGE_BYTES_MAX, new_identity, normalized_certificate
 from holdfast_kvstore.errors import to_wire
 from holdfast_kvstore.security.secret import Secret
@@ -75,10 +78,11 @@ class SiteLink:
         self._listen, self._observe = listen, observe
         self._local = LocalSite(address, secret, tls)
         self._peers: dict[str, Peer] = {}
-        self._cache, self._jobs, self._transfers = ReadCache(), Jobs(), Transfers(self._local)
-        self._replication = Replication(self._local, self._peer)
+        self._stopped, self._snapshots = Event(), KnownSnapshots()
+        self._cache = ReadCache(self._snapshots)
+        self._jobs, self._transfers = Jobs(), Transfers(self._local)
+        self._replication = Replication(self._local, self._peer, self._snapshots, self._stopped)
         self._adoptions = ThreadPoolExecutor(8, "holdfast-adopt")
-        self._stopped = Event()
         # Until the cluster is a site, nobody knows the key that could connect.
         key, certificate = new_identity()
         self._identity = pb.LocalSite(info=pb.SiteInfo(certificate=certificate), private_key=key)
@@ -106,7 +110,7 @@ class SiteLink:
         except RuntimeError as error:
             raise FailedPrecondition(f"cannot listen on {self._listen}: {error}") from error
         self._server.start()
-        for job in (self._watch, partial(self._replication.run, self._stopped)):
+        for job in (self._watch, self._replication.run):
             Thread(target=job, name="holdfast-site-state", daemon=True).start()
         return f"{self._listen.rpartition(':')[0]}:{port}"
 
@@ -156,22 +160,19 @@ class SiteLink:
                 info.certificate,
             )
             peer = peers[info.name] = (
-                old.pop(info.name) if is_same else Peer(info, own, self._local)
+                old.pop(info.name)
+                if is_same
+                else Peer(info, own, self._local, self._snapshots.note_directory)
             )
             peer.local_version, peer.has_refused = state.version, info.name in state.refused_peers
         self._peers = peers
         for peer in old.values():
             peer.close()
-        self._cache.keep_only(
-            {
-                e.id
-                for e in state.volumes
-                if own.info.name not in (e.sharing.home, *e.sharing.uncached)
-            }
-        )
-        self._replication.volumes = [
-            e for e in state.volumes if own.info.name in e.sharing.replicas
-        ]
+        name = own.info.name
+        cached = {e.id for e in state.volumes if name not in (e.sharing.home, *e.sharing.uncached)}
+        self._snapshots.keep_only(cached)
+        self._cache.keep_only(cached)
+        self._replication.volumes = {e.id: e for e in state.volumes if name in e.sharing.replicas}
 
     def _peer(self, name: str) -> Peer:
         if (peer := self._peers.get(name)) is None:
@@ -232,7 +233,9 @@ class SiteLink:
             return self._cache.read(peer, call)
         if kind == "describe":
             return self._cache.describe(peer, call)
-        return peer.call(call)
+        reply = peer.call(call)
+        self._snapshots.note_reply(call, reply)
+        return reply
 
     def _call(self, call: pb.SiteCall) -> pb.SiteReply:
         """Takes a call from another site. The metadata nodes admit it, or not."""
@@ -242,9 +245,10 @@ class SiteLink:
         reply = self._local.serve(call, _SLOW_SERVE_S if kind in _SLOW_CALLS else _SERVE_S)
         if kind == "fetch":
             chunks = call.fetch
-            return pb.SiteReply(
-                data=self._local.get(call.tenant, reply.spaces, chunks.size_class, chunks.keys)
-            )
+            data = self._local.get(call.tenant, reply.spaces, chunks.size_class, chunks.keys)
+            return reply_to(chunks, data)
+        if kind == "poll":
+            reply.poll.serves_ranges = True
         if kind == "push":
             keys = keys_of_write_keys(call.push.keys)
             self._local.put(call.tenant, reply.spaces, call.push.size_class, keys, data)
@@ -265,6 +269,7 @@ class SiteLink:
         def copy() -> int:
             request = call_like(base)
             request.staged.CopyFrom(call.adopt)
-            return SliceCopy(self._local, peer, base).run(peer.bulk_call(request).slices)
+            slices = peer.bulk_call(request).slices
+            return SliceCopy(self._local, peer, base, peer.check_reachable).run(slices)
 
         return self._jobs.run(call, peer, lambda: Work([self._adoptions.submit(copy)]))

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, wait
+from functools import partial
 from threading import Lock
 from time import monotonic
 from typing import NamedTuple
 
 from holdfast.errors import Busy
+from holdfast.site_link._download import Download, call_like
 from holdfast.site_link._local import LocalSite
 from holdfast.site_link._peer import Peer
+from holdfast.site_link._window import Flow
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, SLICE_ID_BYTES, chunk_key, slice_id_of
 from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_proto import sites_pb2 as pb
@@ -34,12 +37,6 @@ def pieces_of(keys: Sequence[bytes], size_class: int) -> Iterator[list[bytes]]:
     """Cuts the keys of chunks into those of one message each."""
     step = _MESSAGE_BYTES // CHUNK_BYTES[size_class]
     return (list(keys[first : first + step]) for first in range(0, len(keys), step))
-
-
-def call_like(call: pb.SiteCall) -> pb.SiteCall:
-    """Returns an empty call by the same caller on the same volume."""
-    key = call.key if call.HasField("key") else None
-    return pb.SiteCall(volume=call.volume, tenant=call.tenant, key=key)
 
 
 def keys_of_write_keys(write_keys: Sequence[bytes]) -> list[bytes]:
@@ -115,7 +112,8 @@ class Transfers:
                 peer.check_reachable()
                 request = call_like(call)
                 request.fetch.CopyFrom(pb.Chunks(size_class=size_class, keys=far))
-                local.put(tenant, call.cache_spaces, size_class, far, peer.bulk_call(request).data)
+                store = partial(local.put, tenant, call.cache_spaces, size_class)
+                Download(peer, Flow(tenant, peer.check_reachable), request, store).run()
             return len(far) * CHUNK_BYTES[size_class]
         finally:
             with self._lock:

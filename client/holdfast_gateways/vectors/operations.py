@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 from holdfast import Entry, Vector, VectorIndex, VectorIndexInfo, Volume
 from holdfast.errors import AlreadyExists, InvalidArgument, NotEmpty, NotFound, PermissionDenied
 from holdfast_gateways.runtime.client import Client
+from holdfast_gateways.runtime.reachable import if_served
 from holdfast_kvstore.checks import check_integer
 
 Json = dict[str, Any]
@@ -169,12 +170,16 @@ def _get_vector_bucket(call: Call) -> Json:
 
 
 def _list_vector_buckets(call: Call) -> Json:
+    volumes = {volume.name: volume for volume in call.cluster.describe_volumes()}
+
     def describe(name: str) -> Json:
         with suppress(NotFound, PermissionDenied):
-            return _describe_bucket(call, name)
+            return (
+                if_served(call.cluster, volumes[name], lambda: _describe_bucket(call, name)) or {}
+            )
         return {}
 
-    return call.page("vectorBuckets", call.cluster.volumes(), describe)
+    return call.page("vectorBuckets", list(volumes), describe)
 
 
 def _delete_vector_bucket(call: Call) -> Json:

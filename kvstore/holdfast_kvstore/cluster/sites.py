@@ -11,6 +11,7 @@ import grpc
 from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, from_wire
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.security.bearer import TokenKind
+from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
 LEASE_MS = 4_000
@@ -22,7 +23,11 @@ TWO_HOMES = "it was restored from a backup, and serves an old state of the volum
 REPLICA_DAMAGED = "the replica has lost chunks, which it fetches from the home again"
 IMPORT_GRACE_MS = 600_000
 """For how long a slice that is copied from another site is kept without a renewal."""
+SHARED_MAX = 1024
+"""Shared volumes of one site."""
 MESSAGE_BYTES_MAX = 16 << 20
+PAGE_BYTES_MAX = 512 << 10
+"""A page of rows for a replica ends with the row that exceeds this."""
 LINK_TOKEN = TokenKind("site", "a site gateway's token", "holdfast gateway site", 3650)
 """The site gateway makes it from the cluster secret. It also opens every tenant's chunks."""
 LABEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/-]{0,62}")
@@ -43,6 +48,11 @@ def not_now(message: str) -> HoldfastError:
     """Returns the error for a call that may succeed in a moment. It is not `retryable`, because a
     retry under the same sequence number would only recall this result."""
     return FailedPrecondition(message, reason=Reason.WAIT)
+
+
+def is_deleted(snapshot: ns.VolumeRecord, existing: pb.SnapshotIds) -> bool:
+    """Returns whether a list lacks a snapshot that was taken before the list was made."""
+    return snapshot.revision <= existing.revision and snapshot.id not in existing.ids
 
 
 def checked_reply(reply: pb.SiteReply) -> pb.SiteReply:
@@ -97,7 +107,7 @@ LINK_OPTIONS: tuple[tuple[str, int | str], ...] = (
     ("grpc.enable_retries", 0),
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", 3000),  # also the time that a handshake may take
+    ("grpc.min_reconnect_backoff_ms", 10_000),  # also the time that a handshake may take
     ("grpc.max_reconnect_backoff_ms", 1000),
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.http2.max_pings_without_data", 0),

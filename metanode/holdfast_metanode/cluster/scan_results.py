@@ -41,6 +41,8 @@ class ScanResults:
         """Whether something was repaired that the last scan reports."""
         self.ended = asyncio.Event()
         """Set and replaced whenever a scan ends."""
+        self.held_bytes: dict[tuple[int, str], int] = {}
+        """By volume and site: the flash held for a replica that is behind, on every member."""
 
     def request(self) -> int:
         """Asks for a scan that begins from now on, and returns its number."""

@@ -17,6 +17,7 @@ from holdfast_kvstore.errors import (
 from holdfast_metanode.commands.limited import is_held_to_limits, keeps_accounts, within_limits
 from holdfast_metanode.commands.operation import failure_of
 from holdfast_metanode.commands.registry import OPERATIONS, check_level
+from holdfast_metanode.commands.sites.propagation import is_propagated, propagating
 from holdfast_metanode.commands.write_group import SharedParts, UndoneError, Workspace, recall
 from holdfast_metanode.state import history, levels, tables
 from holdfast_metanode.state.accounting import census
@@ -301,7 +302,7 @@ class StateMachine:
     def _note_appends(self, ledger: Ledger, change: Change) -> None:
         self.appended_to |= change.appended_to
         while ledger.written_volumes:
-            self.appended_to.add((ledger.written_volumes.pop(), CHANGE_LOG))
+            self.appended_to.add((ledger.written_volumes.popitem()[0], CHANGE_LOG))
 
     def _workspace_of(self, writer: Writer) -> Workspace:
         if self._workspace is None:
@@ -358,17 +359,24 @@ class StateMachine:
                 check_level(command, change.hot.level)
             if is_audited := command.HasField("audit"):
                 _find_audited_tenant(change, command)
-            handler, arguments = OPERATIONS[name].handler, getattr(command, name)
-            if ledger.is_active and is_held_to_limits(command):
-                with within_limits(change, ledger, name):
-                    result = handler(change, arguments)
+            if is_propagated(change, name):
+                with propagating(change, ledger):
+                    result = _handle(change, ledger, name, command)
             else:
-                result = handler(change, arguments)
+                result = _handle(change, ledger, name, command)
             if is_audited and change.is_audited:
                 _record(change, command)
         except HoldfastError as error:
             result = failure_of(error)
         return result
+
+
+def _handle(change: Change, ledger: Ledger, name: str, command: records.Command) -> records.Result:
+    handler, arguments = OPERATIONS[name].handler, getattr(command, name)
+    if ledger.is_active and is_held_to_limits(command):
+        with within_limits(change, ledger, name):
+            return handler(change, arguments)
+    return handler(change, arguments)
 
 
 def _allowance_of_caller(change: Change, command: records.Command) -> Allowance | None:

@@ -97,7 +97,9 @@ class Collector:
     async def _paced(self, step: Callable[[], Awaitable[bool]]) -> float:
         try:
             return _BUSY_S if await step() else _IDLE_S
-        except HoldfastError:
+        except HoldfastError as error:
+            if error.reason is Reason.WAIT:  # Another site is giving up a read lease.
+                return _IDLE_S
             self.counts["gc_failures"] += 1
             raise
 

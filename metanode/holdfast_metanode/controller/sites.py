@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import time
+from collections import Counter
 
 from holdfast_kvstore.cluster.sites import ABSENCE_MS, LEASE_MS
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.state import tables
+from holdfast_metanode.commands.sites.purges import ended_sharings
+from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.namespace.catalog import volume_of_id
 from holdfast_metanode.state.sites.gate import newer_homes
+from holdfast_metanode.state.sites.held_space import held_after
 from holdfast_metanode.state.sites.records import heartbeat_at_ms, read_leases
+from holdfast_metanode.state.sites.revisions import lagging_replicas
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import sites_pb2 as pb
 
@@ -17,6 +22,9 @@ _IDLE_S, _BUSY_S = 0.5, 0.1
 _TWO_HOMES_S = 1.0
 _HEARTBEAT_MS = ABSENCE_MS // 10
 _NAMED_MAX = 20
+_SURVEY_S = 2.0
+_MEASURED_LAG_MS = 5_000
+"""The space that a replica holds is measured once it is this far behind."""
 
 
 class SiteJobs:
@@ -36,6 +44,8 @@ class SiteJobs:
             )
             tasks.create_task(repeat("site_heartbeat", self._log_heartbeat, _IDLE_S, when=leads))
             tasks.create_task(repeat("find_two_homes", self._report_two_homes, _TWO_HOMES_S))
+            tasks.create_task(repeat("end_sharings", self._end_sharings, _SURVEY_S, when=leads))
+            tasks.create_task(repeat("measure_held_space", self._measure_held_space, _SURVEY_S))
 
     async def _expire_leases(self) -> float:
         """Removes the recalled read leases of sites that do not release them.
@@ -63,6 +73,31 @@ class SiteJobs:
         if has_peers and is_due:
             command = pb.SiteCommand(heartbeat=True)
             await member.proposer.propose(records.Command(change_sites=command))
+
+    async def _end_sharings(self) -> None:
+        """Ends those that have waited for a lease, a promotion or the feature level."""
+        member = self._member
+        with member.machine.view() as view:
+            is_due = bool(ended_sharings(view.reader, member.clock.unix_ms()))
+        if is_due and member.has_level(levels.SITE_IDENTITIES):
+            command = pb.SiteCommand(end_sharings=True)
+            await member.proposer.propose(records.Command(change_sites=command))
+
+    async def _measure_held_space(self) -> None:
+        """Works for `scan.busy_percent` of the time at most."""
+        member, held_bytes = self._member, Counter[tuple[int, str]]()
+        with member.machine.view() as view:
+            lagging = lagging_replicas(view.reader)
+        for since_ms, volume, site in lagging:
+            has_more, cursor = since_ms < member.clock.unix_ms() - _MEASURED_LAG_MS, b""
+            while has_more:
+                began_s = time.monotonic()
+                with member.machine.view() as view:
+                    nbytes, cursor = held_after(view.reader, volume.id, site, cursor)
+                held_bytes[volume.id, site] += nbytes
+                has_more, worked_s = bool(cursor), min(time.monotonic() - began_s, 1.0)
+                await asyncio.sleep(worked_s * (100 / member.config.scan.busy_percent - 1))
+        member.scans.held_bytes = held_bytes
 
     async def _report_two_homes(self) -> None:
         """Reports restored volumes whose home had moved to another site after their backup.

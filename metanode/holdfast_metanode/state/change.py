@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from typing import Any
 
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.cluster.map_codec import encode_map
@@ -12,7 +13,7 @@ from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.hot_records import HotRecords
 from holdfast_metanode.state.sessions import charge_of, charge_of_plain
 from holdfast_metanode.state.view import MapCache, StateView
-from holdfast_metanode.store.interface import Writer
+from holdfast_metanode.store.interface import Savepoint, Writer
 from holdfast_proto import command_pb2 as records
 
 
@@ -53,6 +54,11 @@ class Change(StateView):
         except BaseException:
             self._cache.clear()
             raise
+
+    def undo(self, savepoint: Savepoint[Any]) -> None:
+        """Returns to a savepoint of the writer, also with the map."""
+        savepoint.undo()
+        self._cache.clear()
 
     def allowance(self, tenant_number: int) -> Allowance:
         """Returns a tenant's account and limits. Raises NotFound."""

@@ -28,6 +28,9 @@ DISK_FAULTS = 10
 of slices that backups do not hold, and pools that a restore adopts; pipelined record batches;
 committed offsets that are negative, that expire, and that only their tenant's account limits; file
 operations that are addressed by inode."""
+SITE_IDENTITIES = DISK_FAULTS
+"""Sites that are known by their identities and confirm purges; revisions of volumes; rounds of
+replication that resume."""
 
 LEVEL_MAX = DISK_FAULTS
 """Highest level that this build supports; commands carry the level that they need."""

@@ -93,6 +93,7 @@ EXPORTS = b"je"
 REPLICAS = b"jr"
 MOVED_SNAPSHOTS = b"jm"
 DIVERGED_COPIES = b"jd"
+PURGES = b"jx"
 
 AUDIT_STATE = b"maudit"
 AUDIT_RECORDS = b"e"

@@ -132,13 +132,24 @@ def update(context: typer.Context, name: Name, gateway: Gateway = "", label: Lab
 
 @app.command("remove")
 def remove(context: typer.Context, name: Name, force: Force = False) -> None:
-    """Forget a peer, which can no longer connect. Replicas of its volumes stay.
+    """Unpair a peer, which can no longer connect. Replicas of its volumes stay.
 
     Example: [bold]holdfast site remove us[/]
     """
     with connection_of(context).admin() as admin:
         admin.sites.remove(name, force=force)
     say(f"removed site {name}")
+
+
+@app.command("forget")
+def forget(context: typer.Context, name: Name) -> None:
+    """End the purges that wait for a removed site. You vouch that its copies are gone.
+
+    Example: [bold]holdfast site forget us[/]
+    """
+    with connection_of(context).admin() as admin:
+        admin.sites.forget(name)
+    say(f"no purge waits for the removed site {name} any more")
 
 
 @app.command("link")

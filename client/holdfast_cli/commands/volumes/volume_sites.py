@@ -98,11 +98,19 @@ def sites(context: typer.Context, name: Name, as_json: AsJson = False) -> None:
         print_json(asdict(status))
         return
     moving = f"moving to {status.moving_to}" if status.moving_to else "-"
-    rows = [(status.home, "home", "-", status.problem or moving)]
+    state = "unreachable" if status.is_cut_off else status.problem or moving
+    rows = [(status.home, "home", "-", state)]
     for copy in status.copies:
         state = copy.problem or ("-" if copy.is_current else "has not confirmed yet")
         rows.append((copy.site, copy.role, _lag(status, copy), state))
     table(("site", "role", "lag", "state"), rows)
+    for copy in status.copies:
+        if copy.held_bytes:
+            say(
+                f"{human_bytes(copy.held_bytes)} of deleted data are kept here until {copy.site} "
+                f"has caught up, or is given up with `holdfast volume unshare {name} --site "
+                f"{copy.site} --force`"
+            )
 
 
 @app.command("prefetch")

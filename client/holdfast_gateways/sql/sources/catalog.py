@@ -11,6 +11,7 @@ import pyarrow as pa
 from pyiceberg.exceptions import NoSuchNamespaceError, NoSuchTableError
 
 from holdfast.errors import InvalidArgument, NotFound, PermissionDenied
+from holdfast_gateways.runtime.reachable import if_served
 from holdfast_gateways.sql.sources import system
 from holdfast_gateways.sql.sources.files import SCHEME, file_source
 from holdfast_gateways.sql.sources.iceberg import table_source
@@ -102,10 +103,18 @@ def list_namespaces(scope: Scope, is_wanted_volume: Wanted) -> Iterator[tuple[st
             yield ".".join(namespace)
             yield from below(warehouse, namespace)
 
-    for volume in filter(is_wanted_volume, ["", *scope.cluster.volumes()]):
-        with suppress(NoSuchNamespaceError, NotFound, PermissionDenied):
-            names = sorted(below(Warehouse(scope.volume(volume)), ()) if volume else _BUILT_IN)
-            yield from ((volume, namespace) for namespace in names)
+    def namespaces_of(volume: str) -> list[str]:
+        return sorted(below(Warehouse(scope.volume(volume)), ()))
+
+    # A caller that has named its volumes gets the error of one that is cut off.
+    if is_of_all := is_wanted_volume(""):
+        yield from (("", namespace) for namespace in sorted(_BUILT_IN))
+    for volume in scope.cluster.describe_volumes():
+        if is_wanted_volume(volume.name):
+            with suppress(NoSuchNamespaceError, NotFound, PermissionDenied):
+                read = partial(namespaces_of, volume.name)
+                names = if_served(scope.cluster, volume, read) if is_of_all else read()
+                yield from ((volume.name, namespace) for namespace in names or ())
 
 
 def list_tables(scope: Scope, *is_wanted: Wanted) -> Iterator[Name]:

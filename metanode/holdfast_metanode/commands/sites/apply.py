@@ -18,6 +18,7 @@ from holdfast_metanode.commands.sites import (
     leases,
     peers,
     policies,
+    purges,
     returns,
     sharing,
 )
@@ -33,6 +34,7 @@ _HANDLERS: dict[str | None, Callable[[Change, pb.SiteCommand], pb.SiteReply | No
     "add_peer": peers.add_peer,
     "update_site": peers.update_site,
     "remove_site": peers.remove_site,
+    "forget_site": peers.forget_site,
     "link_tenant": peers.link_tenant,
     "unlink_tenant": peers.unlink_tenant,
     "share": sharing.share,
@@ -51,19 +53,29 @@ _HANDLERS: dict[str | None, Callable[[Change, pb.SiteCommand], pb.SiteReply | No
     "import_rows": imports.import_rows,
     "commit_import": imports.commit_import,
     "heartbeat": lambda change, command: None,
+    "end_sharings": lambda change, command: None,
 }
+_MAY_END_SHARINGS = ("end_sharings", "merge_directory", "remove_site", "unlink_tenant", "unshare")
 
 
-@declare("change_sites", level=levels.VOLUMES)
+def _level(command: pb.SiteCommand) -> int:
+    is_later = command.WhichOneof("command") in ("end_sharings", "forget_site")
+    return levels.SITE_IDENTITIES if is_later else levels.VOLUMES
+
+
+@declare("change_sites", level=_level)
 def apply(change: Change, command: pb.SiteCommand) -> records.Result:
     """A command that raises changes nothing."""
-    handler = _HANDLERS.get(command.WhichOneof("command"))
+    handler = _HANDLERS.get(kind := command.WhichOneof("command"))
     if handler is None:
         raise InvalidArgument("the command on sites is not known")
     try:
         with change.savepoint():
             returns.note_heartbeat(change)
-            return records.Result(site=handler(change, command) or pb.SiteReply())
+            reply = handler(change, command) or pb.SiteReply()
+            if kind in _MAY_END_SHARINGS and purges.has_identities(change):
+                purges.end_sharings(change)
+            return records.Result(site=reply)
     # Other sites choose this input. A bug that it provokes must not stop every member.
     except (
         ArithmeticError,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import islice
 
+from holdfast_kvstore.cluster.sites import SHARED_MAX
 from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from holdfast_kvstore.objects.names import check_volume_name
@@ -24,8 +25,8 @@ from holdfast_proto import command_pb2
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
-SHARED_MAX = 1024
-"""Shared volumes of one site."""
+CACHE_PREFIX = "sites/"
+"""Of the names of the hidden spaces that cache chunks."""
 _TRANSIT_S = 30
 """For how long a site that may not cache keeps a chunk on its way to or from a client."""
 
@@ -90,7 +91,9 @@ def fit_cache(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) 
     del shared.cache_spaces[:]
     for chunk_bytes in CHUNK_BYTES[: shared.size_classes]:
         space = command_pb2.CreateSpace(
-            tenant_number=tenant.number, name=f"sites/{chunk_bytes}", block_bytes=chunk_bytes
+            tenant_number=tenant.number,
+            name=f"{CACHE_PREFIX}{chunk_bytes}",
+            block_bytes=chunk_bytes,
         )
         space.ttl_s = ttl_s
         add_space(change, tenant, space, hidden=True)
@@ -126,12 +129,12 @@ def drop_volume(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume
 
 
 def forget_sharing(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) -> None:
-    """Removes the cache and the sharing record of a volume that is deleted here."""
+    """Removes the cache and the sharing record of a volume."""
     for number in shared.cache_spaces:
         tenant = change.tenant_of_number(volume.tenant_number)
         remove_space(change, tenant, change.space_of_number(tenant, number))
     change.writer.delete(tables.u64_key(tables.SHARED_VOLUMES, volume.id))
-    records.put_local_site(change.writer, records.local_site(change.reader))
+    records.announce(change.writer)
 
 
 def drop_replica(writer: Writer, volume_id: int) -> None:

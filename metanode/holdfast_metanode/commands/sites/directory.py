@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.cluster.sites import TWO_HOMES
+from holdfast_kvstore.cluster.sites import SHARED_MAX, TWO_HOMES
 from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, InvalidArgument
-from holdfast_metanode.commands.sites import copies, homes, returns
+from holdfast_metanode.commands.sites import copies, homes, purges, returns
 from holdfast_metanode.commands.sites.policies import bind_diverged
 from holdfast_metanode.commands.sites.sharing import save, set_diverged
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.recovery import recovery_of
-from holdfast_metanode.state.sites import diverged, records
+from holdfast_metanode.state.sites import diverged, records, residency
+from holdfast_metanode.state.sites.directories import PURGES_MAX
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
@@ -35,9 +36,10 @@ def merge_directory(change: Change, command: pb.SiteCommand) -> None:
     peer, local = records.get_peer(writer, command.site), records.local_site(writer)
     if directory.version < peer.directory_version:
         return
-    listed, problems = set(), {}
-    for entry in directory.entries[: copies.SHARED_MAX]:
-        listed.add(records.stored_id(local, entry.id))
+    problems = {}
+    entries = _entries_of(change, peer, directory)
+    listed = {records.stored_id(local, entry.id): entry for entry in entries}
+    for entry in entries:
         try:
             with change.savepoint():
                 reason = _merge(change, peer, entry, command.merge_directory)
@@ -50,45 +52,96 @@ def merge_directory(change: Change, command: pb.SiteCommand) -> None:
     for copy in directory.diverged:
         kept.setdefault(records.stored_id(local, copy.volume), []).append(copy.number)
     for volume, shared in records.shared_volumes(writer):
-        if volume.tenant_number not in peer.tenants:
-            continue
-        if not volume.is_away:
+        is_linked = volume.tenant_number in peer.tenants
+        if is_linked and not volume.is_away:
             _note_diverged(change, shared, command.site, kept.get(volume.id, [])[:_DIVERGED_MAX])
-            refusal = directory.problems.get(records.wire_id(local, volume.id), pb.VolumeRefusal())
-            # What was wrong with an earlier sharing may have been put right since.
-            problem = refusal.reason if refusal.version == shared.sharing.version else ""
-            _note_peer(change, shared, command.site, problem, is_listed=volume.id in listed)
-        elif volume.home == command.site:
-            _follow_home(change, volume, shared, directory, is_listed=volume.id in listed)
-    if problems != dict(peer.problems):
-        records.put_local_site(writer, records.local_site(writer))
+            _note_peer(change, shared, command.site, directory, is_listed=volume.id in listed)
+        elif volume.home == command.site and (is_linked or purges.has_identities(change)):
+            if volume.id in listed:
+                _note_home(change, shared, listed[volume.id])
+            elif not records.is_namesake(shared, peer):
+                _note_unlisted(change, volume, shared, directory)
+    purged = {
+        entry.id: entry.sharing.version
+        for volume_id, entry in listed.items()
+        if purges.has_identities(change)
+        and not records.has_site(entry.sharing, local.info.name)
+        and catalog.volume_of_id(writer, volume_id) is None
+    }
+    purges.confirm_purges(change, peer, directory)
+    if (problems, purged) != (dict(peer.problems), dict(peer.purged)):
+        records.announce(writer)
     peer.directory_version = directory.version
     peer.problems.clear()
-    peer.MergeFrom(pb.PeerRecord(problems=problems))
+    peer.purged.clear()
+    peer.MergeFrom(pb.PeerRecord(problems=problems, purged=purged))
     records.put_peer(writer, peer)
 
 
-def _follow_home(
-    change: Change,
-    volume: ns.VolumeRecord,
-    shared: pb.SharedVolume,
-    directory: pb.Directory,
-    *,
-    is_listed: bool,
+def _entries_of(
+    change: Change, peer: pb.PeerRecord, directory: pb.Directory
+) -> list[pb.DirectoryEntry]:
+    """Returns the entries that count. Withdrawals come first, because they free names.
+
+    A namesake of a removed site counts once it shows that the volume's home has given it a copy.
+    """
+    if not purges.has_identities(change):
+        return directory.entries[:SHARED_MAX]
+    local, entries = records.local_site(change.reader), []
+    for entry in directory.entries[: SHARED_MAX + PURGES_MAX]:
+        shared = records.find_shared(change.reader, records.stored_id(local, entry.id))
+        if shared is not None and records.is_namesake(shared, peer):
+            old, is_home = shared.sharing, shared.sharing.home == peer.info.name
+            if _rank(entry.sharing) < _rank(old) or (is_home and entry.sharing.epoch == old.epoch):
+                continue
+            del shared.removed[peer.info.name]
+            records.put_shared(change.writer, shared)
+            records.announce(change.writer)
+        entries.append(entry)
+    return sorted(entries, key=lambda entry: records.has_site(entry.sharing, local.info.name))
+
+
+def _note_home(change: Change, shared: pb.SharedVolume, entry: pb.DirectoryEntry) -> None:
+    """Stores what this site must still know when it is cut off from the home."""
+    if not purges.has_identities(change):
+        return
+    before = shared.SerializeToString(deterministic=True)
+    if shared.is_orphan:
+        records.announce(change.writer)  # The gateway takes up replication again.
+    shared.is_orphan, shared.is_suspended = False, entry.is_suspended
+    if entry.HasField("snapshots"):
+        shared.snapshots.CopyFrom(entry.snapshots)
+    else:
+        shared.ClearField("snapshots")
+    if shared.SerializeToString(deterministic=True) != before:
+        records.put_shared(change.writer, shared)
+
+
+def _note_unlisted(
+    change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume, directory: pb.Directory
 ) -> None:
-    """Drops a volume that its home no longer lists, unless the home was restored meanwhile and the
-    replica here may be all that is left of it."""
-    if is_listed or shared.is_handing_over:
+    """Drops the cache of a volume that its home does not list. A replica may be the last copy."""
+    if shared.is_handing_over:
         return
     if _was_restored(change, shared, directory) and _has_data(change, volume):
         _keep_replica(change, shared)
-    else:
+    elif not (purges.has_identities(change) and _has_data(change, volume)):
         copies.drop_volume(change, volume, shared)
+    elif not shared.is_orphan:
+        shared.is_orphan, shared.is_suspended = True, False
+        records.put_shared(change.writer, shared)
+        records.announce(change.writer)  # Another peer's directory may name a later home.
+
+
+def _generation(change: Change, home: pb.Directory) -> int:
+    """With identities, only the restores count, so that a new home does not look restored."""
+    return home.generation - home.first_generation * purges.has_identities(change)
 
 
 def _was_restored(change: Change, shared: pb.SharedVolume, home: pb.Directory) -> bool:
     """Returns whether the home may have been restored since this site last took its sharing."""
-    return change.cluster().level >= levels.RECOVERY and home.generation != shared.home_generation
+    is_same = shared.home_generation in (home.generation, _generation(change, home))
+    return change.cluster().level >= levels.RECOVERY and not is_same
 
 
 def _has_data(change: Change, volume: ns.VolumeRecord) -> bool:
@@ -115,20 +168,7 @@ def _merge(
         )
     volume_id = records.stored_id(local, entry.id)
     if records.find_shared(reader, volume_id) is None:
-        own = catalog.volume_of_id(reader, volume_id)
-        if (
-            new.home != local.info.name
-            and own
-            and (own.tenant_number, own.name) == (tenant_number, entry.name)
-            and recovery_of(reader).generation
-        ):
-            return TWO_HOMES
-        if new.home == site and local.info.name in new.sites:
-            _, added = records.get_shared(reader, copies.add_volume(change, tenant_number, entry))
-            if _was_restored(change, added, asked.directory):
-                added.home_generation = asked.directory.generation
-                records.put_shared(change.writer, added)
-        return ""
+        return _merge_unknown(change, site, tenant_number, entry, asked.directory)
     volume, shared = records.get_shared(reader, volume_id)
     if (volume.tenant_number, volume.name) != (tenant_number, entry.name):
         raise InvalidArgument(f"a different volume there has the id {entry.id}")
@@ -140,7 +180,7 @@ def _merge(
         if local.info.name not in new.replicas and _has_data(change, volume):
             _keep_replica(change, shared)
             return _KEPT
-        shared.home_generation = asked.directory.generation
+        shared.home_generation = _generation(change, asked.directory)
         shared.problems.clear()
     has_forgotten_move = volume.is_away and site == old.home != new.home and new.epoch < old.epoch
     if (
@@ -152,6 +192,7 @@ def _merge(
     # A promoted replica may have passed the home on since, so it need not name itself.
     has_moved_on = new.epoch > old.epoch and new.home != local.info.name
     may_claim = site in (*old.replicas, shared.guard, *shared.unconfirmed)
+    may_claim |= shared.is_orphan and new.home == site and has_moved_on
     is_claim = (new.home == site or has_moved_on) and may_claim
     if is_restored or ((site == old.home or is_claim) and _rank(new) > _rank(old)):
         _follow(change, volume, shared, new)
@@ -161,10 +202,37 @@ def _merge(
     elif has_moved_on and not volume.is_away and recovery_of(reader).generation:
         return TWO_HOMES
     if not volume.is_away:
+        if purges.has_identities(change) and site not in records.known_sites(shared):
+            records.announce(change.writer)  # The site has a copy that it must be told to drop.
         _confirm(shared, site, new, asked)
     elif site == new.home == volume.home and new.epoch == shared.sharing.epoch:
         shared.is_handing_over = False
     records.put_shared(change.writer, shared)
+    return ""
+
+
+def _merge_unknown(
+    change: Change, site: str, tenant_number: int, entry: pb.DirectoryEntry, directory: pb.Directory
+) -> str:
+    """As `_merge`, for a volume that is not shared here."""
+    reader, new, local = change.reader, entry.sharing, records.local_site(change.reader)
+    own = catalog.volume_of_id(reader, records.stored_id(local, entry.id))
+    if own and (own.tenant_number, own.name) == (tenant_number, entry.name):
+        ended = records.new_shared(reader, own)
+        if own.sharing_epoch and _rank(new) < _rank(ended.sharing):
+            # The site has missed the end of the sharing, or was restored to a time before it.
+            if records.has_site(new, site):
+                residency.publish(reader, own, ended.sharing)
+                purges.add_purge(change, own, ended, purges.purge_at(reader, ended, site))
+            return ""
+        if new.home != local.info.name and recovery_of(reader).generation:
+            return TWO_HOMES
+    if new.home == site and local.info.name in new.sites:
+        _, added = records.get_shared(reader, copies.add_volume(change, tenant_number, entry))
+        purges.remove_purges(change, records.purges(reader, added.id))  # It has a later home.
+        if _was_restored(change, added, directory):
+            added.home_generation = _generation(change, directory)
+            records.put_shared(change.writer, added)
     return ""
 
 
@@ -182,6 +250,7 @@ def _follow(
         if name not in new.sites:
             copies.drop_volume(change, *records.get_shared(change.reader, volume.id))
         return
+    shared.is_orphan &= new.home == shared.sharing.home
     shared.sharing.CopyFrom(new)
     if new.home == name:
         homes.take_over(change, volume, shared)
@@ -233,17 +302,34 @@ def _note_diverged(change: Change, shared: pb.SharedVolume, site: str, numbers: 
 
 
 def _note_peer(
-    change: Change, shared: pb.SharedVolume, site: str, problem: str, *, is_listed: bool
+    change: Change, shared: pb.SharedVolume, site: str, directory: pb.Directory, *, is_listed: bool
 ) -> None:
-    before = shared.SerializeToString(deterministic=True)
+    before, sharing = shared.SerializeToString(deterministic=True), shared.sharing
+    wire_id = records.wire_id(records.local_site(change.reader), shared.id)
+    refusal = directory.problems.get(wire_id, pb.VolumeRefusal())
     shared.problems.pop(site, None)
-    if problem and site in shared.sharing.sites:
-        shared.problems[site] = problem[:500]
+    # What was wrong with an earlier sharing may have been put right since.
+    if refusal.reason and refusal.version == sharing.version and site in sharing.sites:
+        shared.problems[site] = refusal.reason[:500]
     if not is_listed:
-        shared.seen.pop(site, None)
-        if shared.guard == site != shared.sharing.standby:
-            shared.guard = ""
-        if site not in shared.sharing.replicas:
-            returns.confirm(shared, site)
+        if not purges.has_identities(change):
+            _note_gone(shared, site)
+        elif site in records.leaving_sites(shared) and purges.is_purged(
+            directory, wire_id, sharing.version
+        ):
+            _note_gone(shared, site)
+            for lease in list(records.read_leases(change.reader, shared.id)):
+                if lease.site == site and directory.confirms_purges:
+                    change.writer.delete(records.lease_key(lease))
+        elif site in shared.seen:
+            shared.seen[site] = 0
     if shared.SerializeToString(deterministic=True) != before:
         records.put_shared(change.writer, shared)
+
+
+def _note_gone(shared: pb.SharedVolume, site: str) -> None:
+    shared.seen.pop(site, None)
+    if shared.guard == site != shared.sharing.standby:
+        shared.guard = ""
+    if site not in shared.sharing.replicas:
+        returns.confirm(shared, site)

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import hashlib
-
 from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.commands.sites.copies import release
+from holdfast_metanode.commands.sites.purges import has_identities, purge_at
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.catalog import settings_of
@@ -13,9 +12,12 @@ from holdfast_metanode.state.namespace.change_log import dropped_position, posit
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.state.sites.gate import recall_leases, why_not_served
 from holdfast_metanode.state.sites.residency import why_not_movable
-from holdfast_metanode.store.interface import Reader, Writer
+from holdfast_metanode.state.sites.revisions import digest_of
+from holdfast_metanode.state.view import StateView
+from holdfast_metanode.store.interface import Writer
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
+from holdfast_proto.accounts_pb2 import TENANT_STATE_SUSPENDED
 
 _FROZEN_MS = 8_000
 """The longest time for which the final round of a move holds up changes."""
@@ -24,55 +26,100 @@ _MOVED_CHANGES_MAX = 10_000
 
 
 def is_idle(
-    reader: Reader, volume: ns.VolumeRecord, shared: pb.SharedVolume, site: str, has: pb.BeginExport
+    view: StateView,
+    volume: ns.VolumeRecord,
+    shared: pb.SharedVolume,
+    site: str,
+    has: pb.BeginExport,
 ) -> bool:
     """Returns whether `begin_export` would change nothing."""
-    export = records.export_of(reader, volume.id, site)
+    export = records.export_of(view.reader, volume.id, site)
     return (
         not export.round.point
         and shared.sharing.moving_to != site
         and (has.point, has.problem) == (export.base_point, export.problem)
-        and export.base_digest == _digest(reader, volume)
+        and export.base_digest == digest_of(view.reader, volume, view.cluster().level)
     )
 
 
 def begin_export(change: Change, command: pb.SiteCommand) -> pb.SiteReply:
-    """Ends the round before, and starts one for a missing snapshot or else for the volume."""
+    """Returns the round that a replica must copy: its unfinished one, or else the next."""
     writer, site, has = change.writer, command.site, command.begin_export
     volume, shared = records.get_shared(writer, command.volume)
     if volume.is_away or site not in shared.sharing.replicas:
         raise FailedPrecondition(f"site {site!r} keeps no replica of this site's {volume.name!r}")
     export = records.export_of(writer, volume.id, site)
-    _end_round(writer, export, has.point)
+    if not _may_resume(change, volume, export, has):
+        _end_round(writer, volume, export, has.point)
     export.problem = has.problem[:500]
     is_final = False
     if shared.sharing.moving_to == site:
-        obstacle = _obstacle_to_move(change, shared, has)
+        obstacle = _obstacle_to_move(change, volume, shared, has)
         export.problem = export.problem or obstacle
         is_final, shared.frozen_until_ms = has.may_be_final and not obstacle, 0
-    local = records.local_site(writer)
-    snapshots = list(catalog.scan_volumes(writer, volume.tenant_number, volume.name))
-    missing = [each for each in snapshots if records.wire_id(local, each.id) not in has.snapshots]
-    if missing or is_final or export.base_digest != _digest(writer, volume):
-        source = min(missing, key=lambda each: each.position) if missing else volume
-        _start_round(change, export, source, command.point)
-        export.round.snapshots.extend(records.wire_id(local, each.id) for each in snapshots)
-        export.round.gaps.extend(volume.gaps)
-        export.round.home_position, export.round.is_final = (
-            volume.position,
-            is_final and not missing,
-        )
+    if not export.round.point:
+        _next_round(change, volume, export, command, is_final=is_final)
     if export.round.is_final:
         shared.frozen_until_ms = change.now_ms + _FROZEN_MS
         recall_leases(writer, volume.id)
+        if has_identities(change):
+            leaving = [purge_at(writer, shared, it) for it in records.leaving_sites(shared)]
+            export.round.purges.extend([*leaving, *records.purges(writer, volume.id)])
     records.put_shared(writer, shared)
-    put_export(writer, volume.id, site, export)
+    records.put_export(writer, volume.id, site, export)
     reply = pb.SiteReply(round=export.round)
-    reply.round.record.id = records.wire_id(local, export.round.record.id)
+    reply.round.record.id = records.wire_id(records.local_site(writer), export.round.record.id)
     return reply
 
 
-def _end_round(writer: Writer, export: pb.Export, point: int) -> None:
+def _may_resume(
+    change: Change, volume: ns.VolumeRecord, export: pb.Export, has: pb.BeginExport
+) -> bool:
+    """A round that is stuck starts again once its source has changed, which may be the remedy."""
+    running = export.round
+    if not running.is_resumable or running.point != has.unfinished or running.is_final:
+        return False
+    if running.base_point not in (0, has.point) or running.gaps != volume.gaps:
+        return False
+    if not has.is_stuck:
+        return True
+    source = catalog.volume_of_id(change.reader, running.record.id)
+    return source is not None and (source.position, source.revision) == (
+        running.record.position,
+        running.record.revision,
+    )
+
+
+def _next_round(
+    change: Change,
+    volume: ns.VolumeRecord,
+    export: pb.Export,
+    command: pb.SiteCommand,
+    *,
+    is_final: bool,
+) -> None:
+    """Starts a round for a missing snapshot, or else for the volume if that has changed."""
+    reader, local, has = change.reader, records.local_site(change.reader), command.begin_export
+    snapshots = list(catalog.scan_volumes(reader, volume.tenant_number, volume.name))
+    due = missing = [it for it in snapshots if records.wire_id(local, it.id) not in has.snapshots]
+    digest = digest_of(reader, volume, change.hot.level)
+    if not (missing or is_final or export.base_digest != digest):
+        return
+    # Snapshots that are taken faster than they are copied must not keep the volume itself back.
+    if export.HasField("due_revision"):
+        due = [snapshot for snapshot in missing if snapshot.revision <= export.due_revision]
+    elif has_identities(change):
+        export.due_revision = volume.revision
+    source = min(due, key=lambda snapshot: snapshot.position, default=volume)
+    _start_round(change, export, source, command.point)
+    export.digest, started = b"" if missing else digest, export.round
+    started.snapshots.extend(records.wire_id(local, snapshot.id) for snapshot in snapshots)
+    started.gaps.extend(volume.gaps)
+    started.home_position, started.is_final = volume.position, is_final and not missing
+    started.is_resumable = has_identities(change)
+
+
+def _end_round(writer: Writer, volume: ns.VolumeRecord, export: pb.Export, point: int) -> None:
     """Makes the state that the replica has the base of the next round, if it is still held."""
     ended = export.round
     if ended.point and ended.point == point:
@@ -81,6 +128,10 @@ def _end_round(writer: Writer, export: pb.Export, point: int) -> None:
         export.base_digest = export.digest
         if not ended.record.snapshot:
             export.position, export.as_of_ms = ended.record.position, ended.as_of_ms
+            export.ClearField("due_revision")
+        if export.digest and export.revised_at_ms:
+            is_current = ended.record.revision == volume.revision
+            export.revised_at_ms = 0 if is_current else max(export.revised_at_ms, ended.as_of_ms)
     else:
         release(writer, ended.record.layer)
         if point != export.base_point:
@@ -94,7 +145,6 @@ def _start_round(change: Change, export: pb.Export, source: ns.VolumeRecord, poi
     layer = layers.freeze(writer, source)
     layers.add_reference(writer, layer, 1)
     catalog.put_volume(writer, source)
-    export.digest = b"" if source.snapshot else _digest(writer, source)
     started.point, started.base_point, started.as_of_ms = point, export.base_point, change.now_ms
     started.record.CopyFrom(source)
     started.record.layer = layer
@@ -104,31 +154,22 @@ def _start_round(change: Change, export: pb.Export, source: ns.VolumeRecord, poi
         started.record.position_dropped = oldest
 
 
-def _obstacle_to_move(change: Change, shared: pb.SharedVolume, has: pb.BeginExport) -> str:
+def _obstacle_to_move(
+    change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume, has: pb.BeginExport
+) -> str:
     sharing = shared.sharing
     if apart := {*sharing.sites, *records.keepers(sharing)} - {sharing.moving_to, *has.peers}:
         return f"it must first be paired, and the tenant linked, with site {min(apart)!r}"
+    if has_identities(change):
+        if change.tenant_of_number(volume.tenant_number).state == TENANT_STATE_SUSPENDED:
+            return "the tenant is suspended"
+        for site in (*sharing.sites, *records.keepers(sharing)):
+            own = records.known_identity(change.reader, shared, site)
+            if own and has.identities.get(site, own) != own:
+                return f"it is paired with a different site {site!r} than this one is"
     if shared.guard and shared.seen.get(shared.guard) != sharing.version:
         return f"the standby {shared.guard!r} has not yet learned of the move"
     return why_not_movable(shared) or why_not_served(change.reader, shared, change.now_ms)
-
-
-def _digest(reader: Reader, volume: ns.VolumeRecord) -> bytes:
-    """Differs whenever a replica would. Any change of a file advances the position."""
-    state = ns.VolumeRecord()
-    state.CopyFrom(volume)
-    state.layer = state.leases = state.delegations = state.hidden_changes = 0
-    state.ClearField("position_held")
-    state.settings.CopyFrom(settings_of(reader, volume))
-    digest = hashlib.blake2b(state.SerializeToString(deterministic=True), digest_size=16)
-    for snapshot in catalog.scan_volumes(reader, volume.tenant_number, volume.name):
-        digest.update(snapshot.id.to_bytes(8, "big"))
-    return digest.digest()
-
-
-def put_export(writer: Writer, volume_id: int, site: str, export: pb.Export) -> None:
-    """Stores the home's record for one replica."""
-    writer.put(records.export_key(volume_id, site), export.SerializeToString(deterministic=True))
 
 
 def drop_export(writer: Writer, volume_id: int, site: str) -> None:

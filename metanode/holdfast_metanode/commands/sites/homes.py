@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from holdfast_kvstore.cluster.sites import ABSENCE_MS, LEASE_MS, not_now
 from holdfast_kvstore.errors import FailedPrecondition
-from holdfast_metanode.commands.sites import copies
-from holdfast_metanode.commands.sites.exports import drop_export, put_export
+from holdfast_metanode.commands.sites import copies, purges
+from holdfast_metanode.commands.sites.exports import drop_export
 from holdfast_metanode.commands.sites.policies import adopt_rules, bind_diverged
 from holdfast_metanode.commands.volumes.reencode import inherit_change
 from holdfast_metanode.state import tables
@@ -15,7 +15,12 @@ from holdfast_metanode.state.namespace.catalog import update_settings
 from holdfast_metanode.state.namespace.editor import queue_orphans
 from holdfast_metanode.state.namespace.uploads import schedule_uploads
 from holdfast_metanode.state.sites import diverged, records
-from holdfast_metanode.state.sites.gate import check_served, recall_leases
+from holdfast_metanode.state.sites.gate import (
+    check_not_suspended,
+    check_served,
+    recall_leases,
+    still_leased,
+)
 from holdfast_metanode.state.sites.residency import why_not_movable
 from holdfast_metanode.state.triggers import keep_change_log
 from holdfast_metanode.store.interface import Writer
@@ -41,7 +46,7 @@ def hand_over(change: Change, command: pb.SiteCommand) -> None:
     if why := why_not_movable(shared):
         raise not_now(why)
     if holder := next(records.read_leases(writer, volume.id), None):
-        raise not_now(f"site {holder.site!r} still holds a read lease on volume {volume.name!r}")
+        raise still_leased(volume, holder.site)
     replica = pb.Replica(point=final.point, layer=final.record.layer, head=final)
     replica.head.record.private_rows, replica.head.is_final = 0, False
     replica.home_position = volume.position
@@ -69,9 +74,12 @@ def take_over(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) 
     export = pb.Export(base_point=replica.head.point, base_layer=replica.head.record.layer)
     export.position, export.as_of_ms = replica.head.record.position, change.now_ms
     layers.add_reference(change.writer, export.base_layer, 1)
-    put_export(change.writer, volume.id, sharing.previous_home, export)
+    records.put_export(change.writer, volume.id, sharing.previous_home, export)
     shared.guard, shared.guard_ms, shared.confirmed_at_ms = sharing.standby, sharing.fence_ms, 0
+    shared.removed.clear()  # The old home has compared the identities of the sites.
     _activate(change, volume, shared, replica)
+    for purge in replica.head.purges if purges.has_identities(change) else ():
+        purges.add_purge(change, volume, shared, purge)
 
 
 def promote(change: Change, command: pb.SiteCommand) -> None:
@@ -82,6 +90,7 @@ def promote(change: Change, command: pb.SiteCommand) -> None:
     if found is None or not replica.HasField("head"):
         raise FailedPrecondition(f"site {name!r} has no complete replica of {request.name!r}")
     volume, shared = records.get_shared(change.reader, found.id)
+    check_not_suspended(shared)
     old = shared.sharing
     if old.standby != name and not request.home_is_lost:
         raise FailedPrecondition(
@@ -95,6 +104,7 @@ def promote(change: Change, command: pb.SiteCommand) -> None:
     shared.sharing.CopyFrom(_with_home(old, name, epoch))
     record = replica.head.record
     record.inode_last += _SKIPPED_NUMBERS
+    record.revision += _SKIPPED_NUMBERS * purges.has_identities(change)
     record.position = record.position_dropped = record.position + _SKIPPED_NUMBERS
     copies.release(change.writer, record.private_rows)
     record.private_rows = record.upload_bytes = 0
@@ -170,7 +180,9 @@ def _step_down(
         size_classes=shared.size_classes,
         cache_spaces=shared.cache_spaces,
         is_handing_over=is_handing_over,
+        removed=shared.removed,
     )
+    purges.remove_purges(change, records.purges(change.reader, volume.id))
     copies.make_away(change, volume, away)
     copies.count_volume(change.writer, volume, 1)
 
@@ -201,12 +213,13 @@ def _activate(
     update_settings(writer, volume, ns.VolumeRequest(settings=head.settings, set_lifecycle=True))
     queue_orphans(writer, volume)
     schedule_uploads(writer, volume)
-    shared.is_handing_over = False
+    shared.is_handing_over = shared.is_orphan = shared.is_suspended = False
+    shared.ClearField("snapshots")
     shared.problems.clear()
     # Each site may have a copy, until its directory says otherwise.
     shared.seen.update(dict.fromkeys(shared.sharing.sites, 0))
     records.put_shared(writer, shared)
-    adopt_rules(change, volume, shared.sharing)
+    adopt_rules(change, volume, shared)
 
 
 def _localized(record: ns.VolumeRecord, away: ns.VolumeRecord) -> ns.VolumeRecord:

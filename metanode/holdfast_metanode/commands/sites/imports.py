@@ -17,6 +17,7 @@ from holdfast_kvstore.objects.slices import (
     STANDARD_CLASSES,
 )
 from holdfast_metanode.commands.sites.copies import add_pool, release
+from holdfast_metanode.commands.sites.purges import has_identities
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
@@ -55,7 +56,7 @@ def begin_import(change: Change, command: pb.SiteCommand) -> None:
     add_pool(change, volume, shared, command.chunk_bytes_max)
     release(writer, replica.staged.record.layer, replica.staged.record.private_rows)
     replica.staged.CopyFrom(started)
-    replica.home_position = started.home_position
+    replica.home_position, replica.cursor = started.home_position, b""
     record = replica.staged.record
     record.layer = layers.create_layer(writer, replica.layer if started.base_point else 0)
     record.private_rows = layers.create_layer(writer) if started.is_final else 0
@@ -102,10 +103,12 @@ def lease_slices(change: Change, command: pb.SiteCommand) -> pb.SiteReply:
             slices.allocate(info.id, owner, shape)
             catalog.count_in_pool(writer, volume.tenant_number, volume.redundancy, slices=1)
         else:
-            _check_slice(change.reader, record, volume, info.size_class, change.now_ms)
+            _check_slice(change, command, record, volume, info.size_class)
             slices.renew(info.id, volume.tenant_number)
         if record is None or record.allocated_to == _COPYING:
-            reply.slices.append(info)
+            needed = reply.slices.add(id=info.id, size_class=info.size_class, chunks=info.chunks)
+            if record is not None and record.redundancy != volume.redundancy:
+                (needed.space,) = catalog.spaces_holding(writer, record)
     return reply
 
 
@@ -115,7 +118,7 @@ def complete_slices(change: Change, command: pb.SiteCommand) -> None:
     slices = Slices(change.writer, change.now_ms, IMPORT_GRACE_MS)
     for info in command.complete_slices.slices:
         record = find_slice(change.reader, info.id)
-        _check_slice(change.reader, record, volume, info.size_class, change.now_ms)
+        _check_slice(change, command, record, volume, info.size_class)
         if record is not None and record.allocated_to == _COPYING:
             slices.reallocate(info.id, volume.id)
 
@@ -142,7 +145,7 @@ def import_rows(change: Change, command: pb.SiteCommand) -> None:
                 record = find_slice(writer, slice_id)
                 if record is None or record.allocated_to == _COPYING:
                     raise _overtaken()
-                _check_slice(change.reader, record, volume, size_class, change.now_ms)
+                _check_slice(change, command, record, volume, size_class)
             key = row.key
             if len(key) == INODE_KEY_BYTES + 8 and change.cluster().level >= levels.RECOVERY:
                 key, part = key[:INODE_KEY_BYTES], inode.extents
@@ -151,6 +154,9 @@ def import_rows(change: Change, command: pb.SiteCommand) -> None:
                     slices.pages, volume.tenant_number
                 )
             rows.put_inode(key, inode)
+    if page.rows and not page.is_private and has_identities(change):
+        staged.cursor = page.rows[-1].key
+        records.put_replica(writer, volume.id, staged)
 
 
 def _joined(reader: Reader, inode: ns.Inode, part: bytes) -> ExtentTree:
@@ -191,6 +197,7 @@ def commit_import(change: Change, command: pb.SiteCommand) -> None:
         release(writer, replica.head.record.layer, replica.head.record.private_rows)
         replica.head.CopyFrom(done)
     replica.ClearField("staged")
+    replica.cursor = b""
     records.put_replica(writer, volume.id, replica)
 
 
@@ -203,24 +210,28 @@ def _staged(change: Change, command: pb.SiteCommand) -> tuple[ns.VolumeRecord, p
 
 
 def _check_slice(
-    reader: Reader,
+    change: Change,
+    command: pb.SiteCommand,
     record: command_pb2.SliceRecord | None,
     volume: ns.VolumeRecord,
     size_class: int,
-    now_ms: int,
 ) -> None:
+    now_ms = change.now_ms
     if record is None or not (record.references or record.held_by or record.expires_at_ms > now_ms):
         raise _not_collected()
-    # A complete slice of another pool is copied into the volume's once a file refers to it.
-    is_usable = record.redundancy == volume.redundancy or (
-        record.allocated_to != _COPYING and has_changes(reader, volume.tenant_number)
-    )
+    if record.redundancy == volume.redundancy:
+        is_usable = True
+    elif record.allocated_to == _COPYING:  # It is completed in the pool in which it was begun.
+        is_usable = command.takes_spaces and has_identities(change)
+    else:  # It is copied into the volume's pool once a file refers to it.
+        is_usable = has_identities(change) or has_changes(change.reader, volume.tenant_number)
     if not is_usable or (record.tenant_number, record.size_class) != (
         volume.tenant_number,
         size_class,
     ):
         raise FailedPrecondition(
-            "the volume shares data with one that has a different redundancy at this site"
+            "the volume shares data with one that has a different redundancy at this site: "
+            "upgrade this site, and run `holdfast member raise-level` here"
         )
 
 

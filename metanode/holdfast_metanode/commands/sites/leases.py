@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace.change_log import changed_at_ms
+from holdfast_metanode.state.namespace.editor import has_level
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.state.sites.gate import recall_leases
 from holdfast_metanode.store.interface import Reader
@@ -29,6 +31,8 @@ def may_grant(
     if volume.is_away or volume.audit == "all" or shared.sharing.moving_to:
         return False
     if now_ms < max(shared.recalled_at_ms, changed_at_ms(reader, volume)) + _QUIET_MS:
+        return False
+    if abs(now_ms - volume.revised_at_ms) < _QUIET_MS and has_level(reader, levels.SITE_IDENTITIES):
         return False
     return not any(lease.is_recalled for lease in records.read_leases(reader, volume.id))
 

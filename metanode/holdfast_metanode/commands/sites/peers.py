@@ -6,12 +6,15 @@ from holdfast_kvstore.errors import (
     AlreadyExists,
     FailedPrecondition,
     InvalidArgument,
+    NotFound,
     QuotaExceeded,
     Unauthenticated,
 )
+from holdfast_kvstore.objects.names import shortened
+from holdfast_metanode.commands.sites import purges
 from holdfast_metanode.commands.sites.copies import drop_volume
 from holdfast_metanode.commands.sites.policies import enforce_for_tenant
-from holdfast_metanode.commands.sites.sharing import withdraw
+from holdfast_metanode.commands.sites.sharing import withdraw, withdraw_from_namesakes
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.sites import records
@@ -30,6 +33,10 @@ def init(change: Change, command: pb.SiteCommand) -> None:
             f"this cluster already is site {local.info.name!r}: `holdfast site update` changes "
             "its address and labels"
         )
+    if purges.has_identities(change):
+        # A site of level 9 knows a home only by its name and generation. It thus takes a rebuilt
+        # home for a restored one, and keeps its replicas.
+        command.init.first_generation = command.init.info.tag << 8
     records.put_local_site(change.writer, command.init)
 
 
@@ -59,6 +66,9 @@ def add_peer(change: Change, command: pb.SiteCommand) -> None:
     if not is_known:
         records.put_peer(change.writer, pb.PeerRecord(info=info))
     records.put_local_site(change.writer, local)
+    for volume, shared in records.shared_volumes(change.reader):
+        if not volume.is_away:
+            withdraw_from_namesakes(change, shared)
 
 
 def check_new_peer(reader: Reader, info: pb.SiteInfo) -> bool:
@@ -100,11 +110,28 @@ def update_site(change: Change, command: pb.SiteCommand) -> None:
 
 
 def remove_site(change: Change, command: pb.SiteCommand) -> None:
-    """Forgets a peer, and its links."""
+    """Removes a peer and its links. The volumes that still name it note its identity."""
     peer = records.get_peer(change.reader, command.remove_site.name)
     _separate(change, peer.info.name, list(peer.tenants), force=command.remove_site.force)
+    for volume, shared in records.shared_volumes(change.reader):
+        if purges.has_identities(change) and peer.info.name in records.known_sites(shared):
+            shared.removed.setdefault(peer.info.name, records.identity_of(peer))
+            if volume.home == peer.info.name:
+                shared.is_orphan, shared.is_suspended = True, False
+            records.put_shared(change.writer, shared)
     change.writer.delete(tables.PEERS + peer.info.name.encode())
-    records.put_local_site(change.writer, records.local_site(change.reader))
+    records.announce(change.writer)
+
+
+def forget_site(change: Change, command: pb.SiteCommand) -> None:
+    """Takes the operator's word that the copies at a removed site are gone."""
+    name = command.forget_site.name
+    if not (lost := purges.lost_purges(change.reader, name)):
+        raise NotFound(
+            f"no purge waits for a removed site {shortened(name)}: a site that is still paired "
+            "confirms its purges itself"
+        )
+    purges.remove_purges(change, lost)
 
 
 def link_tenant(change: Change, command: pb.SiteCommand) -> None:
@@ -113,7 +140,7 @@ def link_tenant(change: Change, command: pb.SiteCommand) -> None:
     if (number := change.tenant(command.link_tenant.tenant).number) not in peer.tenants:
         peer.tenants.append(number)
     records.put_peer(change.writer, peer)
-    records.put_local_site(change.writer, records.local_site(change.reader))
+    records.announce(change.writer)
     enforce_for_tenant(change, number)
 
 
@@ -128,7 +155,7 @@ def unlink_tenant(change: Change, command: pb.SiteCommand) -> None:
     if number in peer.tenants:
         peer.tenants.remove(number)
     records.put_peer(change.writer, peer)
-    records.put_local_site(change.writer, records.local_site(change.reader))
+    records.announce(change.writer)
 
 
 def _separate(change: Change, site: str, tenants: list[int], *, force: bool) -> None:
@@ -136,14 +163,15 @@ def _separate(change: Change, site: str, tenants: list[int], *, force: bool) -> 
     for volume, shared in records.shared_volumes(change.reader):
         is_awaited = site in (shared.guard, *shared.unconfirmed)
         is_involved = records.has_site(shared.sharing, site) or is_awaited
-        if volume.tenant_number not in tenants or not is_involved:
+        is_leaving = purges.has_identities(change) and site in shared.seen
+        if volume.tenant_number not in tenants or not (is_involved or is_leaving):
             continue
         if volume.is_away and volume.home != site:
             continue
-        if not force:
+        if is_involved and not force:
             raise FailedPrecondition(
                 f"volume {volume.name!r} is still shared with site {site!r}: unshare it first, or "
-                "use force (--force) if that site is lost for good"
+                "use force (--force) if that site is lost for good. Replicas at this site then stay"
             )
         if not volume.is_away:
             withdraw(change, shared, site, keep_cache=False, force=True)

@@ -5,7 +5,12 @@ from __future__ import annotations
 from contextlib import suppress
 
 from holdfast_kvstore.errors import FailedPrecondition, QuotaExceeded
-from holdfast_metanode.commands.sites.sharing import open_shared, save, withdraw
+from holdfast_metanode.commands.sites.sharing import (
+    open_shared,
+    save,
+    withdraw,
+    withdraw_from_namesakes,
+)
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.sites import diverged, records, residency
@@ -22,6 +27,8 @@ def set_policy(change: Change, command: pb.SiteCommand) -> None:
     tenant, rule = change.tenant(request.tenant), request.rule
     rules = [rule] if request.HasField("rule") else []
     rule.volume, rule.tenant_site = request.volume, "" if request.volume else local.name
+    if not request.volume:
+        rule.first_generation = records.local_site(change.reader).first_generation
     if not residency.allows(rules, local, Use.STORE):
         raise FailedPrecondition(
             f"the policy must let this site store the data: "
@@ -42,11 +49,18 @@ def set_policy(change: Change, command: pb.SiteCommand) -> None:
         enforce_for_tenant(change, tenant.number)
 
 
-def adopt_rules(change: Change, volume: ns.VolumeRecord, sharing: pb.Sharing) -> None:
+def adopt_rules(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) -> None:
     """Keeps a volume that has just got its home here under the rules of its former home."""
-    name = records.local_site(change.reader).info.name
-    _carry(change, volume, [rule for rule in sharing.residency if rule.tenant_site != name])
+    local = records.local_site(change.reader)
+    _carry(change, volume, [it for it in shared.sharing.residency if not _is_own(it, local)])
+    withdraw_from_namesakes(change, shared)
     enforce(change, volume)
+
+
+def _is_own(rule: ResidencyRule, local: pb.LocalSite) -> bool:
+    """Returns whether a rule is the tenant's policy at this site, not at an earlier namesake."""
+    is_same_cluster = local.first_generation in (0, rule.first_generation)
+    return rule.tenant_site == local.info.name and is_same_cluster
 
 
 def bind_diverged(change: Change, copy: ns.VolumeRecord, record: pb.DivergedRecord) -> None:

@@ -18,7 +18,7 @@ def note_heartbeat(change: Change) -> None:
         for volume, shared in records.shared_volumes(writer):
             if volume.is_away:
                 continue
-            sites = [site for site in plain_replicas(shared) if _may_have(change, shared, site)]
+            sites = [site for site in plain_replicas(shared) if may_have(change, shared, site)]
             shared.unconfirmed[:] = sorted({*shared.unconfirmed, *sites})
             shared.returned_version = local.version
             records.put_shared(writer, shared)
@@ -40,6 +40,6 @@ def confirm(shared: pb.SharedVolume, site: str) -> None:
         shared.unconfirmed.remove(site)
 
 
-def _may_have(change: Change, shared: pb.SharedVolume, site: str) -> bool:
-    """A site that has never accepted the volume cannot have been promoted."""
+def may_have(change: Change, shared: pb.SharedVolume, site: str) -> bool:
+    """Returns whether a site has accepted the volume. Otherwise it has no copy to promote."""
     return site in shared.seen or change.reader.get(records.export_key(shared.id, site)) is not None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import islice
 
-from holdfast_kvstore.cluster.sites import FENCE_MS_MAX, FENCE_MS_MIN
+from holdfast_kvstore.cluster.sites import FENCE_MS_MAX, FENCE_MS_MIN, SHARED_MAX
 from holdfast_kvstore.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -12,14 +12,15 @@ from holdfast_kvstore.errors import (
     QuotaExceeded,
 )
 from holdfast_kvstore.reasons import Reason
-from holdfast_metanode.commands.sites.copies import SHARED_MAX, drop_volume
+from holdfast_metanode.commands.sites import purges
+from holdfast_metanode.commands.sites.copies import drop_volume, forget_sharing
 from holdfast_metanode.commands.sites.exports import drop_export
-from holdfast_metanode.commands.sites.returns import confirm
+from holdfast_metanode.commands.sites.returns import confirm, may_have
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.sites import diverged, records, residency
-from holdfast_metanode.state.sites.gate import recall_leases
+from holdfast_metanode.state.sites.gate import recall_leases, require_exclusive
 from holdfast_metanode.state.sites.residency import Use
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
@@ -60,14 +61,18 @@ def unshare(change: Change, command: pb.SiteCommand) -> None:
         drop_volume(change, *records.get_shared(reader, volume.id))
         return
     shared = open_shared(change, command.tenant_number, request.name)
-    known = (*shared.seen, shared.guard, *shared.unconfirmed, *records.keepers(shared.sharing))
-    if request.site not in (*shared.sharing.sites, *known):
-        raise FailedPrecondition(f"volume {request.name!r} is not shared with {request.site!r}")
-    _check_not_required(change, shared, request)
     peer = records.find_peer(reader, request.site)
-    if request.force and (peer is None or command.tenant_number not in peer.tenants):
-        set_diverged(shared.sharing, request.site, [])  # It can no longer report their deletion.
-    withdraw(change, shared, request.site, keep_cache=False, force=request.force)
+    if is_known := request.site in records.known_sites(shared) - {shared.sharing.home}:
+        _check_not_required(change, shared, request)
+        if request.force and (peer is None or command.tenant_number not in peer.tenants):
+            set_diverged(shared.sharing, request.site, [])  # It cannot report their deletion.
+        withdraw(change, shared, request.site, keep_cache=False, force=request.force)
+    elif request.force and any(it.site == request.site for it in records.purges(reader, shared.id)):
+        records.put_shared(change.writer, shared)
+    else:
+        raise FailedPrecondition(f"volume {request.name!r} is not shared with {request.site!r}")
+    if request.force and not (is_known and peer):  # The user means a site that was removed.
+        purges.remove_purges(change, purges.lost_purges(reader, request.site, shared.id))
 
 
 def set_diverged(sharing: pb.Sharing, site: str, numbers: list[int]) -> None:
@@ -86,6 +91,9 @@ def withdraw(
     unless `force` vouches that it is never promoted.
     """
     sharing = shared.sharing
+    has_copy = purges.has_identities(change) and may_have(change, shared, site)
+    if has_copy:
+        shared.seen.setdefault(site, 0)
     if site in sharing.replicas:
         sharing.replicas.remove(site)
     if site in sharing.sites and not keep_cache:
@@ -104,6 +112,48 @@ def withdraw(
     drop_export(change.writer, shared.id, site)
     recall_leases(change.writer, shared.id)
     save(change, shared)
+    if has_copy and site not in shared.seen:
+        purge = purges.purge_at(change.reader, shared, site)
+        purges.add_purge(change, _volume(change, shared), shared, purge)
+
+
+def withdraw_from_namesakes(change: Change, shared: pb.SharedVolume) -> None:
+    """Takes a volume whose home is here from the removed sites whose names others have now."""
+    for site in sorted(shared.removed):
+        peer = records.find_peer(change.reader, site)
+        if peer and records.is_namesake(shared, peer) and site in records.known_sites(shared):
+            shared.seen.setdefault(site, 0)
+            set_diverged(shared.sharing, site, [])
+            withdraw(change, shared, site, keep_cache=False, force=True)
+        if peer:
+            del shared.removed[site]
+            records.put_shared(change.writer, shared)
+
+
+def end_for_deletion(change: Change, volume: ns.VolumeRecord) -> None:
+    """Ends the sharing of a volume that is being deleted, or raises why it must stay.
+
+    Replicas that a policy requires cannot be unshared, so they go with the volume.
+    """
+    reader, (_, shared) = change.reader, records.get_shared(change.reader, volume.id)
+    sharing, required = shared.sharing, []
+    if purges.has_identities(change):
+        required = residency.required_replicas(reader, volume, sharing.replicas)
+    if sites := [site for site in sharing.sites if site not in required]:
+        raise FailedPrecondition(
+            f"volume {volume.name!r} is shared with site {sites[0]!r}: unshare it first"
+        )
+    # The volume's own policy would no longer report what other sites still keep.
+    why = residency.why_not_movable(shared)
+    for copy in sharing.diverged:
+        why = diverged.advice(volume.name, copy)
+    if why:
+        raise FailedPrecondition(f"volume {volume.name!r} cannot be deleted yet: {why}")
+    require_exclusive(change.writer, volume, change.now_ms)
+    if purges.has_identities(change):
+        for site in (*required, *records.leaving_sites(shared)):
+            withdraw(change, shared, site, keep_cache=False, force=True)
+    forget_sharing(change, volume, shared)
 
 
 def move_home(change: Change, command: pb.SiteCommand) -> None:
@@ -137,8 +187,7 @@ def open_shared(change: Change, tenant_number: int, name: str) -> pb.SharedVolum
         raise QuotaExceeded(f"this site has {SHARED_MAX} shared volumes, which is the limit")
     volume.home = local.info.name
     catalog.put_volume(change.writer, volume)
-    sharing = pb.Sharing(home=volume.home, epoch=1)
-    return pb.SharedVolume(id=volume.id, sharing=sharing, size_classes=len(volume.spaces))
+    return records.new_shared(change.reader, volume)
 
 
 def _volume(change: Change, shared: pb.SharedVolume) -> ns.VolumeRecord:
@@ -200,4 +249,8 @@ def save(change: Change, shared: pb.SharedVolume) -> None:
     """Stores a changed sharing, and announces it to the other sites."""
     residency.publish(change.reader, _volume(change, shared), shared.sharing)
     shared.sharing.version += 1
+    for purge in records.purges(change.reader, shared.id):
+        if purge.site in shared.sharing.sites and records.can_be_confirmed(change.reader, purge):
+            shared.seen.setdefault(purge.site, 0)  # It may keep its copy after all.
+            purges.remove_purges(change, [purge])
     records.put_shared(change.writer, shared)

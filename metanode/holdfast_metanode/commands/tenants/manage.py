@@ -9,6 +9,7 @@ from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.sites.records import announce
 from holdfast_metanode.state.view import tenant_qos
 from holdfast_proto import accounts_pb2
 from holdfast_proto import command_pb2 as records
@@ -70,6 +71,8 @@ def update_tenant(change: Change, request: accounts_pb2.UpdateTenantRequest) -> 
         tenant.state = accounts_pb2.TENANT_STATE_ACTIVE
         if request.suspended:
             tenant.state = accounts_pb2.TENANT_STATE_SUSPENDED
+        if change.hot.is_site and change.hot.level >= levels.SITE_IDENTITIES:
+            announce(change.writer)
     change.put_tenant(tenant)
     return records.Result(tenant=tenant)
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.errors import FailedPrecondition, NotEmpty
+from holdfast_kvstore.errors import NotEmpty
 from holdfast_kvstore.namespace.tree import ROOT, Tree
 from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.commands.sites.copies import forget_sharing
+from holdfast_metanode.commands.sites.sharing import end_for_deletion
 from holdfast_metanode.commands.volumes.pools import remove_unused_pools
 from holdfast_metanode.commands.volumes.recalls import require_unleased
 from holdfast_metanode.commands.volumes.requests import caller_of, is_bound, require_history_right
@@ -16,8 +16,6 @@ from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.rows import DELEGATION, Rows
 from holdfast_metanode.state.sites import diverged
 from holdfast_metanode.state.sites.gate import require_exclusive
-from holdfast_metanode.state.sites.records import get_shared
-from holdfast_metanode.state.sites.residency import why_not_movable
 from holdfast_metanode.store.interface import Writer
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
@@ -48,7 +46,7 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
         )
     require_unleased(change, volume)
     if volume.home:
-        _end_sharing(change, volume)
+        end_for_deletion(change, volume)
     diverged.forget(writer, volume)
     if caller.key is None:
         key_history.forget_limits(writer, volume)
@@ -67,22 +65,6 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
     catalog.put_usage(writer, tenant_number, usage)
     remove_unused_pools(change, tenant_number)
     return records.Result(volume=volume)
-
-
-def _end_sharing(change: Change, volume: ns.VolumeRecord) -> None:
-    _, shared = get_shared(change.reader, volume.id)
-    if sites := shared.sharing.sites:
-        raise FailedPrecondition(
-            f"volume {volume.name!r} is shared with site {sites[0]!r}: unshare it first"
-        )
-    # No policy would report what other sites still keep of a deleted volume.
-    why = why_not_movable(shared)
-    for copy in shared.sharing.diverged:
-        why = diverged.advice(volume.name, copy)
-    if why:
-        raise FailedPrecondition(f"volume {volume.name!r} cannot be deleted yet: {why}")
-    require_exclusive(change.writer, volume, change.now_ms)
-    forget_sharing(change, volume, shared)
 
 
 def _remove(writer: Writer, volume: ns.VolumeRecord) -> None:

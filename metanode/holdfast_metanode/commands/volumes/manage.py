@@ -29,6 +29,7 @@ from holdfast_metanode.state.namespace.catalog import update_settings
 from holdfast_metanode.state.namespace.editor import queue_orphans
 from holdfast_metanode.state.namespace.rows import rows_prefix
 from holdfast_metanode.state.namespace.slice_copies import describe_reencoding
+from holdfast_metanode.state.sites.revisions import note_change
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
@@ -92,6 +93,7 @@ def update_volume(change: Change, command: records.VolumeCommand) -> records.Res
         change_redundancy(change, caller, volume, command)
     if request.HasField("changes_kept") and keeps_accounts(change):
         queue_orphans(change.writer, volume)  # Their sweep also trims the change log.
+    note_change(change.writer, volume, change.now_ms, change.hot.level)  # Settings lie apart.
     catalog.put_volume(change.writer, volume)
     describe_reencoding(change.reader, volume)
     return records.Result(volume=volume)

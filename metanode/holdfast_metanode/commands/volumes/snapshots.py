@@ -68,6 +68,8 @@ def snapshot_volume(change: Change, command: records.VolumeCommand) -> records.R
         position=volume.position,
         versioning=volume.versioning,
     )
+    if change.hot.level >= levels.SITE_IDENTITIES:
+        snapshot.revision = volume.revision = volume.revision + 1
     catalog.add_volume(writer, snapshot)
     volume.snapshots += 1
     catalog.put_volume(writer, volume)

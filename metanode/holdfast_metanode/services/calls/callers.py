@@ -51,13 +51,19 @@ def authenticate(
     tenant, caller = ADMITTED_CALLER.get() or _identify(member, view)
     # The site gateway goes on replicating the data of a suspended tenant.
     if tenant.state != accounts_pb2.TENANT_STATE_ACTIVE and CALL.get().actor != SITE_GATEWAY:
+        require_active(tenant)
+    return tenant, caller
+
+
+def require_active(tenant: records.TenantRecord) -> None:
+    """Raises PermissionDenied for a tenant that is suspended or being deleted."""
+    if tenant.state != accounts_pb2.TENANT_STATE_ACTIVE:
         is_suspended = tenant.state == accounts_pb2.TENANT_STATE_SUSPENDED
         raise PermissionDenied(
             f"tenant {tenant.name!r} is {'suspended' if is_suspended else 'being deleted'}: ask "
             "an operator",
             reason=Reason.SUSPENDED,
         )
-    return tenant, caller
 
 
 def _identify(member: MemberContext, view: StateView | None) -> tuple[records.TenantRecord, Caller]:

@@ -93,6 +93,10 @@ class SiteAdminService(SiteAdminServicer):
     async def RemoveSite(self, request: pb.SiteRequest, context: Any) -> pb.SiteList:
         return await self._change(pb.SiteCommand(remove_site=request), request)
 
+    @audited("name")
+    async def ForgetSite(self, request: pb.SiteRequest, context: Any) -> pb.SiteList:
+        return await self._change(pb.SiteCommand(forget_site=request), request)
+
     @audited("tenant", "name")
     async def LinkTenant(self, request: pb.SiteRequest, context: Any) -> pb.SiteList:
         return await self._change(pb.SiteCommand(link_tenant=request), request)
@@ -121,7 +125,7 @@ class SiteAdminService(SiteAdminServicer):
         with self._member.machine.view() as view:
             for volume, _ in records.shared_volumes(view.reader):
                 name = f"{view.tenant_of_number(volume.tenant_number).name}/{volume.name}"
-                status = sharing_status(view.reader, volume, now_ms, self._member.scans)
+                status = sharing_status(view, volume, now_ms, self._member.scans)
                 found.volumes[name].CopyFrom(status)
         return found
 

@@ -14,17 +14,17 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.files.context import STORE_FULL
 from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.services.sites.admin import check_site
-from holdfast_metanode.services.sites.status import directory_entries
 from holdfast_metanode.services.sites.volume_calls import VolumeCalls, propose
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.editor import has_level
-from holdfast_metanode.state.recovery import recovery_of
-from holdfast_metanode.state.sites import diverged, records
+from holdfast_metanode.state.sites import records
+from holdfast_metanode.state.sites.directories import directory_for, entry_of
 from holdfast_metanode.state.sites.gate import why_not_served
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import sites_pb2 as pb
+from holdfast_proto.accounts_pb2 import TENANT_STATE_ACTIVE
 from holdfast_proto.sites_pb2_grpc import SiteLinkServicer
 
 _LONG_POLL_MS = 700
@@ -58,7 +58,9 @@ class SiteLinkService(SiteLinkServicer):
             state.version = local.version
             if local.version > request.version:
                 state.local.CopyFrom(local)
-                state.volumes.extend(directory_entries(view, None))
+                for volume, shared in records.shared_volumes(view.reader):
+                    if not shared.is_orphan:
+                        state.volumes.append(entry_of(view, volume, shared))
                 for peer in records.peers(view.reader):
                     state.peers.append(peer.info)
                     state.refused_peers.extend([peer.info.name] if peer.problems else [])
@@ -80,16 +82,17 @@ class SiteLinkService(SiteLinkServicer):
     async def Store(self, request: pb.SiteCommand, context: Any) -> pb.SiteReply:
         self._member.require_leader()
         kind = request.WhichOneof("command")
+        if kind == "resume_import":  # A new leader may not have applied the last page yet.
+            await self._member.proposer.read_point()
         with self._member.machine.view() as view:
+            if request.certificate:  # The directory of a removed site is not its namesake's.
+                request.site = _peer_of(view.reader, request.certificate).info.name
+                request.certificate = b""
             request.volume = records.stored_id(records.local_site(view.reader), request.volume)
             if kind == "resume_import":
-                return pb.SiteReply(
-                    replica=_replica_state(view.reader, request.volume),
-                    slices=self._member.scans.take_lost(request.volume),
-                    spaces=catalog.chunk_spaces(
-                        view.reader, records.get_shared(view.reader, request.volume)[0]
-                    ),
-                )
+                reply = _replica_state(view.reader, request.volume)
+                reply.slices.extend(self._member.scans.take_lost(request.volume))
+                return reply
             needs_pool = kind == "begin_import" and (
                 not records.get_shared(view.reader, request.volume)[0].spaces
             )
@@ -136,21 +139,16 @@ class SiteLinkService(SiteLinkServicer):
             local, peer = records.local_site(view.reader), records.get_peer(view.reader, site)
             reply = pb.PollReply(lease_changes=local.lease_changes)
             if local.version != poll.directory_version:
-                reply.directory.version = local.version
-                reply.directory.generation = recovery_of(view.reader).generation
-                reply.directory.entries.extend(directory_entries(view, peer))
-                reply.directory.problems.MergeFrom(peer.problems)
-                for number in peer.tenants:
-                    kept = diverged.of_tenant(view.reader, number)
-                    reply.directory.diverged.extend(record.copy for record in kept)
+                reply.directory.CopyFrom(directory_for(view, peer))
             for lease in records.read_leases(view.reader):
                 if (lease.site, lease.holder) != (site, request.holder):
                     continue
                 if lease.is_recalled:
                     reply.recalled.append(lease.serial)
                     continue
-                _, shared = records.get_shared(view.reader, lease.volume)
-                if not why_not_served(view.reader, shared, now_ms):
+                volume, shared = records.get_shared(view.reader, lease.volume)
+                is_active = view.tenant_of_number(volume.tenant_number).state == TENANT_STATE_ACTIVE
+                if is_active and not why_not_served(view.reader, shared, now_ms):
                     reply.held.append(lease.serial)
         return pb.SiteReply(poll=reply)
 
@@ -171,14 +169,18 @@ def _peer_of(reader: Reader, certificate: bytes) -> pb.PeerRecord:
     raise Unauthenticated("the calling site is not paired with this one")
 
 
-def _replica_state(reader: Reader, volume_id: int) -> pb.BeginExport:
-    volume, replica = (
-        records.get_shared(reader, volume_id)[0],
-        records.replica_of(reader, volume_id),
-    )
-    return pb.BeginExport(
+def _replica_state(reader: Reader, volume_id: int) -> pb.SiteReply:
+    volume, shared = records.get_shared(reader, volume_id)
+    replica = records.replica_of(reader, volume_id)
+    linked = [peer for peer in records.peers(reader) if volume.tenant_number in peer.tenants]
+    has = pb.BeginExport(
         point=replica.point,
         snapshots=[snapshot.id for snapshot in replica.snapshots],
-        peers=[p.info.name for p in records.peers(reader) if volume.tenant_number in p.tenants],
+        peers=[peer.info.name for peer in linked],
         takes_parts=has_level(reader, levels.RECOVERY),
+        unfinished=0 if replica.staged.is_final else replica.staged.point,
     )
+    if shared.sharing.moving_to:
+        has.identities.update({peer.info.name: records.identity_of(peer) for peer in linked})
+    spaces = catalog.chunk_spaces(reader, volume)
+    return pb.SiteReply(replica=has, round=replica.staged, cursor=replica.cursor, spaces=spaces)

@@ -15,7 +15,7 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_proto import command_pb2
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import residency_pb2 as pb
-from holdfast_proto.sites_pb2 import SharedVolume
+from holdfast_proto.sites_pb2 import Purge, SharedVolume, SiteInfo
 
 _SELECTORS_MAX = 16
 _CONDITIONS_MAX = 8
@@ -54,21 +54,41 @@ def list_policies(view: StateView, request: pb.PolicyRequest) -> pb.PolicyList:
         volumes = [volume for volume in known if not volume.is_away]
         if tenant.residency and not request.volume:
             status = found.policies.add(tenant=tenant.name, rules=tenant.residency)
-            _report(view.reader, status, volumes)
+            purges = [it for it in records.purges(view.reader) if it.tenant_number == tenant.number]
+            _report(view.reader, status, volumes, purges)
         for volume in volumes:
             if volume.residency and request.volume in ("", volume.name):
                 status = found.policies.add(tenant=tenant.name, volume=volume.name)
                 status.rules.extend(volume.residency)
                 status.problems.extend(_earlier_clones(view.reader, volume, known))
-                _report(view.reader, status, [volume])
+                _report(view.reader, status, [volume], records.purges(view.reader, volume.id))
     return found
 
 
-def _report(reader: Reader, status: pb.PolicyStatus, volumes: Sequence[ns.VolumeRecord]) -> None:
+def _report(
+    reader: Reader,
+    status: pb.PolicyStatus,
+    volumes: Sequence[ns.VolumeRecord],
+    purges: Sequence[Purge],
+) -> None:
     local, purging, keepers = records.local_site(reader).info, set(), set()
     if not residency.allows(status.rules, local, Use.STORE):
         why = residency.reason(status.rules, local, Use.STORE)
         status.problems.append(f"this site is the home, and may not store the data: {why}")
+    for purge in purges:
+        is_paired = records.can_be_confirmed(reader, purge)
+        site = residency.site_info(reader, purge.site) if is_paired else SiteInfo(name=purge.site)
+        if not residency.allows(status.rules, site, Use.STORE):
+            purging.add(purge.site)
+            advice = (
+                "it confirms the purge once it is reachable, the tenant is linked there, and it "
+                "keeps no diverged or promoted copy"
+                if is_paired
+                else f"it was removed; if its data is gone, run `holdfast site forget {purge.site}`"
+            )
+            status.problems.append(
+                f"site {purge.site!r} may still have volume {purge.entry.name!r}: {advice}"
+            )
     for volume in volumes:
         shared = records.find_shared(reader, volume.id)
         if shared is not None:

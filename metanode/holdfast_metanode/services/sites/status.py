@@ -1,23 +1,29 @@
-"""Reports on shared volumes: to their tenant, and in directories."""
+"""Reports on shared volumes, to their tenant and to operators."""
 
 from __future__ import annotations
 
 from holdfast_kvstore.cluster.sites import REPLICA_DAMAGED
 from holdfast_metanode.cluster.scan_results import ScanResults
-from holdfast_metanode.state.namespace.change_log import changed_at_ms, count_changes, next_position
+from holdfast_metanode.state.namespace.change_log import count_changes
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.state.sites.gate import why_not_served
+from holdfast_metanode.state.sites.revisions import behind_since_ms, digest_of
 from holdfast_metanode.state.view import StateView
-from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
+ORPHANED = (
+    "its home was removed here, or no longer lists the volume, so the replica is kept as it is. To "
+    "take its data, run `holdfast volume promote`. To discard it, run `holdfast volume unshare "
+    "--force` with this site's name"
+)
+
 
 def sharing_status(
-    reader: Reader, volume: ns.VolumeRecord, now_ms: int, scans: ScanResults
+    view: StateView, volume: ns.VolumeRecord, now_ms: int, scans: ScanResults
 ) -> pb.SharingStatus:
     """The home reports on every other site, and another site on itself."""
-    name = records.local_site(reader).info.name
+    reader, name = view.reader, records.local_site(view.reader).info.name
     shared = records.find_shared(reader, volume.id) or pb.SharedVolume(
         sharing=pb.Sharing(home=name)
     )
@@ -29,6 +35,10 @@ def sharing_status(
         known = ns.VolumeRecord(gaps=replica.staged.gaps or replica.head.gaps)
         own.lag_changes = count_changes(known, own.position, replica.home_position)
         own.as_of_ms, own.problem = replica.head.as_of_ms, shared.problems.get(name, "")
+        home = records.find_peer(reader, volume.home)
+        status.is_cut_off = shared.is_orphan or not (home and volume.tenant_number in home.tenants)
+        if shared.is_orphan:
+            own.problem = ORPHANED
         if scans.lost_of(volume.id):
             own.problem = own.problem or REPLICA_DAMAGED
         return status
@@ -42,35 +52,10 @@ def sharing_status(
         if export.HasField("position"):
             copy.has_replica, copy.position, copy.as_of_ms = True, export.position, export.as_of_ms
             copy.lag_changes = count_changes(volume, export.position, volume.position)
+            if export.base_digest != digest_of(reader, volume, view.cluster().level):
+                copy.lag_changes = max(1, copy.lag_changes)
         if copy.lag_changes:
-            first = next_position(volume, export.position)
-            since_ms = changed_at_ms(reader, volume, first) or export.as_of_ms
-            copy.lag_ms = max(0, now_ms - since_ms)
+            copy.lag_ms = max(0, now_ms - (behind_since_ms(reader, volume, export) or now_ms))
+        if copy.lag_changes or export.round.point:
+            copy.held_bytes = scans.held_bytes.get((volume.id, site), 0)
     return status
-
-
-def directory_entries(view: StateView, peer: pb.PeerRecord | None) -> list[pb.DirectoryEntry]:
-    """Returns the volumes that this site has in common with a peer, or with any."""
-    local = records.local_site(view.reader)
-    return [
-        pb.DirectoryEntry(
-            id=records.wire_id(local, volume.id),
-            tenant=view.tenant_of_number(volume.tenant_number).name,
-            name=volume.name,
-            size_classes=shared.size_classes,
-            created_at_ms=volume.created_at_ms,
-            sharing=shared.sharing,
-        )
-        for volume, shared in records.shared_volumes(view.reader)
-        if peer is None
-        or (
-            volume.tenant_number in peer.tenants
-            # A former home keeps a volume that is merely unlisted, so one that must go is listed.
-            and (
-                records.has_site(shared.sharing, peer.info.name)
-                or peer.info.name in shared.seen
-                # Its diverged copy follows the volume's rules.
-                or (not volume.is_away and peer.info.name in records.keepers(shared.sharing))
-            )
-        )
-    ]

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from holdfast_kvstore.cluster.sites import moved
+from holdfast_kvstore.cluster.sites import is_deleted, moved
 from holdfast_kvstore.errors import (
+    Busy,
     FailedPrecondition,
     HoldfastError,
     InvalidArgument,
@@ -31,13 +32,14 @@ from holdfast_metanode.services.sites.calls import (
     translate_call,
     translate_reply,
 )
-from holdfast_metanode.services.sites.status import sharing_status
+from holdfast_metanode.services.sites.status import ORPHANED, sharing_status
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.reads import Reads
 from holdfast_metanode.state.namespace.slice_copies import copies_of
 from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_metanode.state.sites import records, residency
+from holdfast_metanode.state.sites.gate import check_not_suspended
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import command_pb2
 from holdfast_proto import namespace_pb2 as ns
@@ -64,7 +66,7 @@ class SitesService(SitesServicer):
             volume, shared = _open(view.reader, authenticate(self._member, view)[1], request.id)
         return pb.Location(
             volume=volume.id,
-            site=volume.home,
+            site=shared.sharing.home,
             is_local=not volume.is_away,
             epoch=shared.sharing.epoch,
             spaces=shared.cache_spaces[:STANDARD_CLASSES] if volume.is_away else volume.spaces,
@@ -95,8 +97,11 @@ class SitesService(SitesServicer):
             volume, shared = _open(view.reader, caller, request.volume)
             local = records.local_site(view.reader)
             # A change may have been applied where it was sent first, so only that site may say no.
-            if request.site != volume.home and kind not in (*CHANGES, "fetch", "push"):
-                raise moved(volume.name, volume.id, volume.home)
+            if request.site != shared.sharing.home and kind not in (*CHANGES, "fetch", "push"):
+                raise moved(volume.name, volume.id, shared.sharing.home)
+            check_not_suspended(shared)
+            if shared.is_orphan:
+                raise FailedPrecondition(f"volume {volume.name!r} is not served: {ORPHANED}")
             if request.site != local.info.name or kind != "adopt":
                 records.linked_peer(view.reader, request.site, tenant.number)
             check_transfer(caller, request, len(shared.cache_spaces))
@@ -144,7 +149,16 @@ class SitesService(SitesServicer):
     @not_audited
     async def DescribeSharing(self, request: pb.SharingRequest, context: Any) -> pb.SharingStatus:
         await self._member.proposer.read_point()
-        return self._status(request.name)
+        status = self._status(request.name)
+        if status.sharing.home != status.site and not status.is_cut_off:
+            with self._member.machine.view() as view:
+                local = records.local_site(view.reader)
+            try:
+                link = (await self._relay.links(local)).get(status.sharing.home)
+                status.is_cut_off = link is not None and link.is_cut_off
+            except (Busy, Unavailable):
+                status.is_cut_off = True
+        return status
 
     @audited("name", "site")
     async def ShareVolume(self, request: pb.SharingRequest, context: Any) -> pb.SharingStatus:
@@ -167,7 +181,10 @@ class SitesService(SitesServicer):
             local = records.local_site(view.reader)
             # A gateway that has just started does not list its peers yet.
             unlisted = pb.LinkStatus(may_be_up=bool(records.find_peer(view.reader, sharing.home)))
-        if not (request.force and sharing.standby == local.info.name):
+            volume = catalog.find_volume(view.reader, caller.tenant_number, request.name)
+            shared = records.find_shared(view.reader, volume.id) if volume else None
+        is_orphan = shared is not None and shared.is_orphan
+        if not (is_orphan or (request.force and sharing.standby == local.info.name)):
             link = (await self._relay.links(local)).get(sharing.home, unlisted)
             home = f"the home {sharing.home!r} of volume {request.name!r}"
             if link.is_up:
@@ -203,13 +220,17 @@ class SitesService(SitesServicer):
             if volume is None:
                 raise NotFound(f"volume {name!r} does not exist", reason=Reason.NO_VOLUME)
             now_ms = self._member.clock.unix_ms()
-            return sharing_status(view.reader, volume, now_ms, self._member.scans)
+            return sharing_status(view, volume, now_ms, self._member.scans)
 
 
 def _open(reader: Reader, caller: Caller, number: int) -> tuple[ns.VolumeRecord, pb.SharedVolume]:
     volume = catalog.volume_of_id(reader, number)
-    is_own = volume is not None and volume.tenant_number == caller.tenant_number
-    volume, shared = records.get_shared(reader, number if is_own else 0)
+    if volume is None or volume.tenant_number != caller.tenant_number:
+        raise records.not_shared()
+    if volume.sharing_epoch and not volume.home:  # The client has known it as a shared one.
+        shared = records.new_shared(reader, volume)
+    else:
+        _, shared = records.get_shared(reader, number)
     caller.require_volume(volume.name)
     return volume, shared
 
@@ -270,8 +291,13 @@ def answer_reads(
 
 
 def _snapshots(reader: Reader, volume_id: int) -> dict[int, ns.VolumeRecord]:
-    """Returns none of a volume whose home must record every read."""
-    replica = records.replica_of(reader, volume_id)
-    if not replica.HasField("head") or replica.head.record.audit == "all":
+    """Leaves out those that the home has deleted, and all if it must record every read."""
+    replica, shared = records.replica_of(reader, volume_id), records.find_shared(reader, volume_id)
+    if shared is None or not replica.HasField("head") or replica.head.record.audit == "all":
         return {}
-    return {snapshot.id: snapshot for snapshot in replica.snapshots}
+    return {
+        snapshot.id: snapshot
+        for snapshot in replica.snapshots
+        if not (shared.HasField("snapshots") and is_deleted(snapshot, shared.snapshots))
+        and (not replica.staged.point or snapshot.id in replica.staged.snapshots)
+    }

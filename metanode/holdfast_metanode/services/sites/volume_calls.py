@@ -15,7 +15,7 @@ from holdfast_metanode.audit.text import cleaned
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.sites import exports, leases
 from holdfast_metanode.services.calls.admission import schedule_calls
-from holdfast_metanode.services.calls.callers import ADMITTED_CALLER
+from holdfast_metanode.services.calls.callers import ADMITTED_CALLER, require_active
 from holdfast_metanode.services.sites import calls
 from holdfast_metanode.services.tenants.namespace import NamespaceService, require_known
 from holdfast_metanode.state.access import Caller
@@ -60,11 +60,13 @@ class VolumeCalls:
             present.actor += f"/key:{cleaned(key.id[:32])}" if key else ""
             present.subject = cleaned(call.key.subject)
             volume, shared = find_admitted(view, peer, tenant, call)
+            if not _is_replication(call, site, shared.sharing):
+                require_active(tenant)
             local = records.local_site(view.reader)
             caller = Caller(number, key, site, volume.name)
             caller.require_volume(volume.name)
             calls.check_transfer(caller, call, classes_with_fitted(shared.size_classes))
-            if (reply := self._from_state(view.reader, call, site, volume, shared)) is not None:
+            if (reply := self._from_state(view, call, site, volume, shared)) is not None:
                 return reply
         command = pb.SiteCommand(volume=volume.id, site=site)
         if kind == "begin_export":
@@ -104,14 +106,14 @@ class VolumeCalls:
 
     def _from_state(
         self,
-        reader: Reader,
+        view: StateView,
         call: pb.SiteCall,
         site: str,
         volume: ns.VolumeRecord,
         shared: pb.SharedVolume,
     ) -> pb.SiteReply | None:
         """Returns the reply to a call that changes nothing here, or None for any other."""
-        kind, sharing = call.WhichOneof("call"), shared.sharing
+        reader, kind, sharing = view.reader, call.WhichOneof("call"), shared.sharing
         now_ms = self._member.clock.unix_ms()
         if kind in ("fetch", "push"):
             # A former home still serves the files that were opened, and the writes that had begun.
@@ -139,7 +141,7 @@ class VolumeCalls:
         if kind == "rows":
             return pb.SiteReply(rows=_rows(reader, volume, site, call.rows))
         if kind == "begin_export" and exports.is_idle(
-            reader, volume, shared, site, call.begin_export
+            view, volume, shared, site, call.begin_export
         ):
             return pb.SiteReply()
         return None
@@ -179,15 +181,26 @@ class VolumeCalls:
         getattr(reply, field).CopyFrom(await handler(request, context))
 
 
+def _is_replication(call: pb.SiteCall, site: str, sharing: pb.Sharing) -> bool:
+    """Returns whether a call may be one that a site makes for its replica, not for a client."""
+    is_copying = call.WhichOneof("call") in (*_OF_REPLICAS, "fetch", "staged")
+    return is_copying and not call.HasField("key") and site in (sharing.home, *sharing.replicas)
+
+
 def _rows(reader: Reader, volume: ns.VolumeRecord, site: str, query: pb.RowQuery) -> pb.RowPage:
     export = records.export_of(reader, volume.id, site)
     running = export.round
     if not query.point or query.point != running.point or len(query.after) > 500:
         raise FailedPrecondition("the home has ended this round, which starts again")
     if query.is_private:
-        return differences.private_rows(reader, running.record, query.after)
+        return differences.private_rows(reader, running.record, query.after, query.bytes_max)
     return differences.changed_rows(
-        reader, export.base_layer, running.record.layer, query.after, query.takes_parts
+        reader,
+        export.base_layer,
+        running.record.layer,
+        query.after,
+        query.takes_parts,
+        query.bytes_max,
     )
 
 
@@ -221,7 +234,8 @@ def find_admitted(
     if records.find_shared(reader, number) is not None:
         volume, shared = records.get_shared(reader, number)
         has_site = records.has_site(shared.sharing, site)
-        if volume.tenant_number == tenant.number and (has_site or site in shared.seen):
+        is_known = (has_site or site in shared.seen) and not records.is_namesake(shared, peer)
+        if volume.tenant_number == tenant.number and is_known:
             if not volume.is_away:
                 use = Use.STORE if kind in _OF_REPLICAS else Use.READ
                 residency.require(reader, volume, site, use)

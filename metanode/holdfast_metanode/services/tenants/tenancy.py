@@ -20,6 +20,7 @@ from holdfast_metanode.audit.call import CALL, omit_act
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.updates import MapUpdates
+from holdfast_metanode.commands.sites.copies import CACHE_PREFIX
 from holdfast_metanode.commands.spaces.manage import spec_of
 from holdfast_metanode.services.cache_reports import read_cache_report
 from holdfast_metanode.services.calls.callers import SITE_GATEWAY, authenticate, authenticate_writer
@@ -31,6 +32,7 @@ from holdfast_metanode.services.usage import add_space_usage, add_usage, describ
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace.catalog import pool_key
 from holdfast_metanode.state.recovery import check_resumed
+from holdfast_metanode.state.sites.gate import check_not_suspended
 from holdfast_metanode.state.sites.records import shared_volumes
 from holdfast_metanode.state.view import space_info
 from holdfast_metanode.store.interface import Reader
@@ -157,7 +159,9 @@ class TenancyService(TenancyServicer):
                 found = view.space_of_number(
                     tenant, _selected_number(view.reader, tenant.number, request)
                 )
-                _rights(caller, found, SpaceSpec.decode(found.spec).name)
+                _rights(caller, found, name := SpaceSpec.decode(found.spec).name)
+                if found.hidden and name.startswith(CACHE_PREFIX):
+                    _check_cache(view.reader, request.number)
                 return found
             caller.require_space(request.name)
             if request.create:
@@ -289,6 +293,13 @@ def _selected_number(reader: Reader, tenant_number: int, request: meta.OpenSpace
         f"there is no space for chunks of size class {request.size_class}: the volume or topic was "
         f"deleted, or this site needs feature level {FITTED_LEVEL} (`holdfast member raise-level`)"
     )
+
+
+def _check_cache(reader: Reader, space: int) -> None:
+    """Gives no ticket for the cache of a volume whose home has suspended the tenant."""
+    for _, shared in shared_volumes(reader):
+        if shared.is_suspended and space in shared.cache_spaces:
+            check_not_suspended(shared)
 
 
 def _rights(caller: Caller, space: records.SpaceRecord, name: str) -> Rights:

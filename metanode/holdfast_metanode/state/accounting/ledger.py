@@ -98,8 +98,9 @@ class Ledger:
         self._counted_below = census.next_key if census and census.phase == census.COUNTING else b""
         self._unsettled = _Unsettled()
         self._tenants_of_ids: dict[int, int] = {}
-        self.written_volumes: set[int] = set()
-        """The ids of the volumes whose records were stored or deleted. The caller clears it."""
+        self.written_volumes: dict[int, bytes | None] = {}
+        """By id, the earlier records of volumes that were stored or deleted. The caller clears it.
+        """
 
     @property
     def fingerprint(self) -> int:
@@ -128,7 +129,7 @@ class Ledger:
             unsettled.limited_bytes += nbytes
             return previous
         if table == _VOLUMES:
-            self.written_volumes.add(tables.u64_of(key))
+            self.written_volumes.setdefault(tables.u64_of(key), previous)
         if self.is_active and (rule := owners.rule_of(key)) is not None:
             sign = int(self._is_complete or key < self._counted_below)
             self.charge(rule, key, value, sign)
@@ -159,7 +160,7 @@ class Ledger:
             self._unsettled.limited_bytes -= nbytes
             return previous
         if key[0] == _VOLUMES:
-            self.written_volumes.add(tables.u64_of(key))
+            self.written_volumes.setdefault(tables.u64_of(key), previous)
         is_counted = previous is not None and (self._is_complete or key < self._counted_below)
         if is_counted and (rule := owners.rule_of(key)) is not None:
             self.charge(rule, key, previous or b"", -1)

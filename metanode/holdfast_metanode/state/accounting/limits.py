@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from functools import cached_property
+
 from holdfast_kvstore.errors import QuotaExceeded
 from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state.accounting.ledger import Account, account_of, census_of
+from holdfast_metanode.state.sites.revisions import advice_on_room
 from holdfast_metanode.state.view import StateView
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import accounts_pb2
@@ -25,6 +28,7 @@ class Allowance:
 
     def __init__(self, reader: Reader, tenant: records.TenantRecord, share_bytes: int) -> None:
         """`share_bytes` is the limit of a tenant that has none of its own, or 0."""
+        self._reader = reader
         self._tenant = tenant
         self._used = account_of(reader, tenant.number)
         self._limit_bytes = tenant.metadata_limit_bytes or share_bytes
@@ -69,9 +73,13 @@ class Allowance:
                 f"tenant {self._tenant.name!r} has a storage limit of {limit_bytes} bytes; "
                 f"{used_bytes} are used, and this needs {needed_bytes} more, with redundancy: "
                 "delete files, versions, snapshots or records and wait for garbage collection, or "
-                "ask an operator to raise it (`holdfast tenant limits`)",
+                f"ask an operator to raise it (`holdfast tenant limits`){self._replica_advice}",
                 reason=Reason.STORAGE_LIMIT,
             )
+
+    @cached_property
+    def _replica_advice(self) -> str:
+        return advice_on_room(self._reader, self._tenant.number)
 
     def describe(self) -> accounts_pb2.TenantAccount:
         """Returns the account as services send it."""

@@ -113,6 +113,7 @@ RULES: dict[bytes, Rule | None] = {
     tables.PAUSED_ORPHANS: _id_at(9),
     tables.POOLS: _tenant_at(1),
     tables.PRODUCER_QUEUE: _id_at(10),
+    tables.PURGES: Rule(lambda _, value: sites_pb2.Purge.FromString(value).tenant_number),
     tables.READ_LEASES: _id_at(2),
     tables.REENCODING_QUEUE: _tenant_at(2),
     tables.REENCODINGS: _tenant_at(2),

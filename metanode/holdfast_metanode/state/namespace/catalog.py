@@ -67,6 +67,12 @@ def scan_volumes(
         yield volume
 
 
+def snapshot_ids(reader: Reader, volume: ns.VolumeRecord) -> list[int]:
+    """Returns the ids of a volume's snapshots, in the order of their names."""
+    rows = reader.scan(_name_key(volume.tenant_number, f"{volume.name}@"))
+    return [int.from_bytes(number, "big") for _, number in rows]
+
+
 def put_volume(writer: Writer, volume: ns.VolumeRecord) -> None:
     """Stores the changed record of a volume or snapshot."""
     writer.put(tables.u64_key(tables.VOLUMES, volume.id), volume.SerializeToString())

@@ -10,6 +10,7 @@ from holdfast_metanode.state.namespace.change_log import ChangeLog
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.rows import ORPHAN, WritableRows
 from holdfast_metanode.state.namespace.slices import Slices
+from holdfast_metanode.state.sites.revisions import note_change
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
@@ -60,6 +61,8 @@ class VolumeEditor(Editor):
         added = self.volume.position - self._first_position
         is_many = added > _TRIMMED_CHANGES_MAX // 2 and self.level >= levels.RECOVERY
         self.log.trim(_TRIMMED_CHANGES_MAX + added * is_many)
+        if not added and self.rows.has_written:
+            note_change(self.writer, self.volume, self.now_ms, self.level)
         catalog.put_volume(self.writer, self.volume)
 
     def check_quotas(self, nbytes: int, files: int) -> None:

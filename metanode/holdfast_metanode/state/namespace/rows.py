@@ -208,12 +208,14 @@ class WritableRows(Rows):
         self._owner = owner
         self._writer = writer
         self._slices = slices
+        self.has_written = False
         top = stack[0]
         self._indexed = None if isinstance(top, int) else top.record
         self._top = rows_prefix(top if isinstance(top, int) else top.record.rows)
 
     def put(self, key: bytes, value: bytes) -> None:
         """Sets a row that refers to no slices, before or after."""
+        self.has_written = True
         self._writer.put(self._top + key, value)
         if self._indexed is not None:
             update_index(self._writer, self._indexed, key, True)
@@ -229,6 +231,7 @@ class WritableRows(Rows):
         """Removes a row of any kind."""
         if key[:1] == INODE:
             self._slices.exchange(extents_in(key, self._writer.get(self._top + key)), b"")
+        self.has_written = True
         self._writer.delete(self._top + key)
         if self._indexed is not None:
             update_index(self._writer, self._indexed, key, False)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice, takewhile
 
+from holdfast_kvstore.cluster.sites import PAGE_BYTES_MAX
 from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_kvstore.namespace.rows import INODE
 from holdfast_kvstore.namespace.tree import INODE_KEY_BYTES
@@ -19,27 +20,34 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
 _PAGE_ROWS_MAX = 1000
-_PAGE_BYTES_MAX = 512 << 10
 _PART_LEAVES = 256
 
 
 def changed_rows(
-    reader: Reader, base: int, layer: int, after: bytes, in_parts: bool = False
+    reader: Reader, base: int, layer: int, after: bytes, in_parts: bool = False, bytes_max: int = 0
 ) -> pb.RowPage:
     """Returns rows that turn the content of the frozen layer `base` into that of `layer`.
 
-    A row can differ only if it lies in a layer that the two do not have in common. Merges between
-    two pages change neither content. With `base` 0, all rows differ.
+    Merges between two pages change neither content. With `base` 0, all rows differ.
     """
-    old, new = _ancestors(reader, base), _ancestors(reader, layer)
-    apart = [rows for number, rows in (old | new).items() if (number in old) != (number in new)]
     content = Rows(reader, stack_of(reader, layer))
-    keys = Rows(reader, apart).scan(b"", after + b"\0") if apart else ()
-    rows = (row for key, _ in keys for row in _sent(content, key, in_parts))
+    keys = changed_keys(reader, [base, layer], after)
+    rows = (row for key in keys for row in _sent(content, key, in_parts))
     if in_parts and after[:1] == INODE:
         key, offset = after[:INODE_KEY_BYTES], int.from_bytes(after[INODE_KEY_BYTES:], "big")
-        return _page(chain(islice(_sent(content, key, True, offset), 1, None), rows))
-    return _page(rows)
+        return _page(chain(islice(_sent(content, key, True, offset), 1, None), rows), bytes_max)
+    return _page(rows, bytes_max)
+
+
+def changed_keys(reader: Reader, tops: Sequence[int], after: bytes) -> Iterator[bytes]:
+    """Yields, in order, the keys behind `after` whose rows may differ between some layers.
+
+    A row can differ only if it lies in a layer that they do not all have in common.
+    """
+    stacks = [_ancestors(reader, top) for top in tops]
+    layers = {number: rows for stack in stacks for number, rows in stack.items()}
+    if apart := [rows for it, rows in layers.items() if not all(it in each for each in stacks)]:
+        yield from (key for key, _ in Rows(reader, apart).scan(b"", after + b"\0"))
 
 
 def _sent(rows: Rows, key: bytes, in_parts: bool, offset: int = 0) -> Iterator[tuple[bytes, bytes]]:
@@ -65,12 +73,14 @@ def _sent(rows: Rows, key: bytes, in_parts: bool, offset: int = 0) -> Iterator[t
         yield key + start.to_bytes(8, "big"), ns.Inode(extents=part).SerializeToString()
 
 
-def private_rows(reader: Reader, volume: ns.VolumeRecord, after: bytes) -> pb.RowPage:
+def private_rows(
+    reader: Reader, volume: ns.VolumeRecord, after: bytes, bytes_max: int = 0
+) -> pb.RowPage:
     """Returns a volume's private rows, without the changes up to its `position_dropped`."""
     rows = Rows(reader, [volume.private_rows])
     before_log = takewhile(lambda row: row[0] < CHANGE, rows.scan(b"", after + b"\0"))
     start = max(after, CHANGE + volume.position_dropped.to_bytes(8, "big"))
-    return _page(chain(before_log, rows.scan(b"", start + b"\0")))
+    return _page(chain(before_log, rows.scan(b"", start + b"\0")), bytes_max)
 
 
 def _ancestors(reader: Reader, layer: int) -> dict[int, int]:
@@ -78,12 +88,13 @@ def _ancestors(reader: Reader, layer: int) -> dict[int, int]:
     return {number: record.rows for number, record in ancestors(reader, layer)}
 
 
-def _page(rows: Iterable[tuple[bytes, bytes]]) -> pb.RowPage:
+def _page(rows: Iterable[tuple[bytes, bytes]], bytes_max: int) -> pb.RowPage:
     page, nbytes = pb.RowPage(), 0
+    bytes_max = min(bytes_max or PAGE_BYTES_MAX, PAGE_BYTES_MAX)
     for key, value in rows:
         page.rows.add(key=key, value=value)
         nbytes += len(key) + len(value)
-        if len(page.rows) == _PAGE_ROWS_MAX or nbytes > _PAGE_BYTES_MAX:
+        if len(page.rows) == _PAGE_ROWS_MAX or nbytes > bytes_max:
             page.next = key
             break
     return page

@@ -40,17 +40,23 @@ def of_tenant(reader: Reader, tenant_number: int) -> list[pb.DivergedRecord]:
     return [pb.DivergedRecord.FromString(data) for _, data in reader.scan(_key(tenant_number, ""))]
 
 
+def all_copies(reader: Reader) -> list[pb.DivergedCopy]:
+    """Returns the diverged copies of all tenants."""
+    rows = reader.scan(tables.DIVERGED_COPIES)
+    return [pb.DivergedRecord.FromString(data).copy for _, data in rows]
+
+
 def put(writer: Writer, tenant_number: int, record: pb.DivergedRecord) -> None:
     """Stores a record, and announces this site's directory again."""
     writer.put(_key(tenant_number, record.name), record.SerializeToString(deterministic=True))
-    records.put_local_site(writer, records.local_site(writer))
+    records.announce(writer)
 
 
 def forget(writer: Writer, volume: ns.VolumeRecord) -> None:
     """Tells the other sites if a volume that is deleted was a diverged copy."""
     if find(writer, volume) is not None:
         writer.delete(_key(volume.tenant_number, volume.name))
-        records.put_local_site(writer, records.local_site(writer))
+        records.announce(writer)
 
 
 def check_readable(reader: Reader, volume: ns.VolumeRecord) -> None:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from holdfast_kvstore.cluster.sites import ABSENCE_MS, TWO_HOMES, not_now
-from holdfast_kvstore.errors import FailedPrecondition
+from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, PermissionDenied
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.store.interface import Reader, Writer
@@ -95,7 +96,22 @@ def require_exclusive(
     if now_ms < shared.frozen_until_ms:
         raise not_now(f"volume {volume.name!r} is moving to site {shared.sharing.moving_to!r}")
     if is_visible and (site := recall_leases(writer, volume.id)):
-        raise not_now(f"site {site!r} still holds a read lease on volume {volume.name!r}")
+        raise still_leased(volume, site)
+
+
+def still_leased(volume: ns.VolumeRecord, site: str) -> HoldfastError:
+    """Returns the error for a change that must wait for the end of a read lease."""
+    return not_now(f"site {site!r} still holds a read lease on volume {volume.name!r}")
+
+
+def check_not_suspended(shared: pb.SharedVolume) -> None:
+    """Raises PermissionDenied if a volume's home has announced that the tenant is suspended."""
+    if shared.is_suspended:
+        raise PermissionDenied(
+            f"the tenant is suspended at site {shared.sharing.home!r}, which is the volume's home: "
+            "ask an operator there",
+            reason=Reason.SUSPENDED,
+        )
 
 
 def recall_leases(writer: Writer, volume_id: int) -> str:

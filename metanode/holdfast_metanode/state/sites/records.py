@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterator
 
 from holdfast_kvstore.errors import FailedPrecondition, NotFound
@@ -35,6 +36,11 @@ def put_local_site(writer: Writer, local: pb.LocalSite) -> None:
     """Stores this cluster's record, and makes the gateways of all sites look again."""
     local.version += 1
     writer.put(tables.LOCAL_SITE, local.SerializeToString(deterministic=True))
+
+
+def announce(writer: Writer) -> None:
+    """Makes the other sites fetch this site's directory again."""
+    put_local_site(writer, local_site(writer))
 
 
 def count_lease_change(writer: Writer) -> int:
@@ -74,6 +80,22 @@ def linked_peer(reader: Reader, name: str, tenant_number: int) -> pb.PeerRecord:
     return peer
 
 
+def identity_of(peer: pb.PeerRecord) -> bytes:
+    """Returns what tells a site from another cluster of the same name."""
+    return hashlib.sha256(peer.info.certificate).digest()[:16]
+
+
+def known_identity(reader: Reader, shared: pb.SharedVolume, site: str) -> bytes:
+    """Returns the identity of the site that a volume's records mean by a name, if it is known."""
+    peer = find_peer(reader, site)
+    return shared.removed.get(site, identity_of(peer) if peer else b"")
+
+
+def is_namesake(shared: pb.SharedVolume, peer: pb.PeerRecord) -> bool:
+    """Returns whether a volume's records mean an earlier site by this peer's name."""
+    return peer.info.name in shared.removed and shared.removed[peer.info.name] != identity_of(peer)
+
+
 def peers(reader: Reader) -> list[pb.PeerRecord]:
     """Returns the paired sites by name."""
     return [pb.PeerRecord.FromString(value) for _, value in reader.scan(tables.PEERS)]
@@ -99,7 +121,7 @@ def stored_id(local: pb.LocalSite, volume_id: int) -> int:
 
 
 def find_shared(reader: Reader, volume_id: int) -> pb.SharedVolume | None:
-    """Returns the record of a volume that is or was shared, or None."""
+    """Returns the record of a shared volume, or None."""
     data = reader.get(tables.u64_key(tables.SHARED_VOLUMES, volume_id))
     return None if data is None else pb.SharedVolume.FromString(data)
 
@@ -108,10 +130,25 @@ def get_shared(reader: Reader, volume_id: int) -> tuple[ns.VolumeRecord, pb.Shar
     """Returns both records of a shared volume. Raises NotFound."""
     volume, shared = catalog.volume_of_id(reader, volume_id), find_shared(reader, volume_id)
     if volume is None or shared is None:
-        raise NotFound(
-            "the volume was deleted, or is no longer shared here", reason=Reason.VOLUME_GONE
-        )
+        raise not_shared()
     return volume, shared
+
+
+def not_shared() -> NotFound:
+    """Returns the error for the id of a volume that has no sharing here."""
+    return NotFound(
+        "the volume was deleted, or is no longer shared here", reason=Reason.VOLUME_GONE
+    )
+
+
+def new_shared(reader: Reader, volume: ns.VolumeRecord) -> pb.SharedVolume:
+    """Returns a record without other sites, for a volume that is not shared."""
+    sharing = pb.Sharing(
+        home=local_site(reader).info.name,
+        epoch=volume.sharing_epoch or 1,
+        version=volume.sharing_version,
+    )
+    return pb.SharedVolume(id=volume.id, sharing=sharing, size_classes=len(volume.spaces))
 
 
 def shared_volumes(reader: Reader) -> list[tuple[ns.VolumeRecord, pb.SharedVolume]]:
@@ -126,12 +163,23 @@ def put_shared(writer: Writer, shared: pb.SharedVolume) -> None:
     key = tables.u64_key(tables.SHARED_VOLUMES, shared.id)
     writer.put(key, shared.SerializeToString(deterministic=True))
     if old is None or old.sharing != shared.sharing:
-        put_local_site(writer, local_site(writer))
+        announce(writer)
 
 
 def has_site(sharing: pb.Sharing, site: str) -> bool:
     """Returns whether a site is the home of a volume, or one that it is shared with."""
     return site == sharing.home or site in sharing.sites
+
+
+def leaving_sites(shared: pb.SharedVolume) -> list[str]:
+    """Returns the sites that a volume was taken from, and whose word the home waits for."""
+    return sorted({*shared.seen, shared.guard, *shared.unconfirmed} - {"", *shared.sharing.sites})
+
+
+def known_sites(shared: pb.SharedVolume) -> set[str]:
+    """Returns every site that a volume's record names, including its home."""
+    sharing = shared.sharing
+    return {sharing.home, *sharing.sites, *leaving_sites(shared), *keepers(sharing)}
 
 
 def keepers(sharing: pb.Sharing) -> list[str]:
@@ -166,6 +214,11 @@ def export_of(reader: Reader, volume_id: int, site: str) -> pb.Export:
     return pb.Export.FromString(reader.get(export_key(volume_id, site)) or b"")
 
 
+def put_export(writer: Writer, volume_id: int, site: str, export: pb.Export) -> None:
+    """Stores the home's record for one replica."""
+    writer.put(export_key(volume_id, site), export.SerializeToString(deterministic=True))
+
+
 def replica_of(reader: Reader, volume_id: int) -> pb.Replica:
     """Returns this site's replica of a volume, which is empty before its first round."""
     return pb.Replica.FromString(reader.get(tables.u64_key(tables.REPLICAS, volume_id)) or b"")
@@ -175,3 +228,30 @@ def put_replica(writer: Writer, volume_id: int, replica: pb.Replica) -> None:
     """Stores this site's replica of a volume."""
     key = tables.u64_key(tables.REPLICAS, volume_id)
     writer.put(key, replica.SerializeToString(deterministic=True))
+
+
+# ---------------------------------------------------------------------------- purges
+
+
+def purge_key(purge: pb.Purge) -> bytes:
+    """Returns the key of a purge's row."""
+    return tables.u64_key(tables.PURGES, purge.entry.id) + purge.identity + purge.site.encode()
+
+
+def purges(reader: Reader, volume_id: int = 0) -> list[pb.Purge]:
+    """Returns the unconfirmed purges of one volume, or of all, including deleted ones."""
+    prefix = tables.PURGES
+    if volume_id:
+        prefix = tables.u64_key(prefix, wire_id(local_site(reader), volume_id))
+    return [pb.Purge.FromString(value) for _, value in reader.scan(prefix)]
+
+
+def is_for(purge: pb.Purge, peer: pb.PeerRecord) -> bool:
+    """Returns whether this peer is the site that must confirm a purge."""
+    return purge.site == peer.info.name and purge.identity in (b"", identity_of(peer))
+
+
+def can_be_confirmed(reader: Reader, purge: pb.Purge) -> bool:
+    """Returns whether the site of a purge is still paired with this one."""
+    peer = find_peer(reader, purge.site)
+    return peer is not None and is_for(purge, peer)

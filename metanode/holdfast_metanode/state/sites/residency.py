@@ -145,6 +145,14 @@ def unmet_replicas(
     return [each for each in required if not any(matches(each, site) for site in sites)]
 
 
+def required_replicas(
+    reader: Reader, volume: ns.VolumeRecord, replicas: Iterable[str]
+) -> list[str]:
+    """Returns those of a volume's replicas that a rule asks for."""
+    required = [selector for rule in rules_of(reader, volume) for selector in rule.replicas]
+    return [it for it in replicas if any(matches(each, site_info(reader, it)) for each in required)]
+
+
 def why_not_movable(shared: pb.SharedVolume) -> str:
     """Returns which purge a move would hide, because only the present home tracks it."""
     leaving = set(shared.seen) - set(shared.sharing.sites) if shared.sharing.residency else ()

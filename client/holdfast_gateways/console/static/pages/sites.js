@@ -62,6 +62,10 @@ function lag({ sharing, copy }) {
   return dotted(counted(copy.lag_changes, "change"), copy.lag_ms && duration(copy.lag_ms / 1000));
 }
 
+function remarks({ held_bytes: held, problem }) {
+  return [note(held ? `holds ${bytes(held)} of deleted data at the home` : ""), note(problem)];
+}
+
 function shared(volumes) {
   const rows = volumes.flatMap((volume) => volume.copies.map((copy) => ({ ...volume, copy })));
   const moving = ({ moving_to: site }) => site && `moving to ${site}`;
@@ -70,7 +74,7 @@ function shared(volumes) {
     { name: "Home", cell: (it) => [it.sharing.home, note(it.problem || moving(it.sharing))] },
     { name: "Site", sort: (it) => it.copy.site, cell: (it) => it.copy.site },
     { name: "Role", cell: role },
-    { name: "Lag", sort: (it) => it.copy.lag_ms, cell: (it) => [lag(it), note(it.copy.problem)] },
+    { name: "Lag", sort: (it) => it.copy.lag_ms, cell: (it) => [lag(it), remarks(it.copy)] },
   ];
   const key = (it) => `${it.name} ${it.copy.site}`;
   return table({ name: "shared volumes", columns, rows, key, search: key });

@@ -1,0 +1,93 @@
+"""What the gateway has learned of the snapshots of other sites' volumes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from threading import Lock
+
+from holdfast_kvstore.cluster.sites import is_deleted
+from holdfast_kvstore.runtime.lru import LruCache
+from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto import sites_pb2 as pb
+
+_DELETED_MAX = 1 << 18
+
+
+class KnownSnapshots:
+    """Ids are never reused, so a late reply cannot bring a deleted snapshot back. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = Lock()
+        self._existing: dict[int, dict[int, ns.VolumeRecord]] = {}
+        """By the ids of the volume and the snapshot."""
+        self._deleted: LruCache[tuple[int, int], bool] = LruCache(_DELETED_MAX)
+
+    def exists(self, volume: int, snapshot: int) -> bool:
+        """Returns whether the home has shown a snapshot, and no sign of its deletion since."""
+        return snapshot in self._existing.get(volume, ())
+
+    def is_deleted(self, volume: int, snapshot: int) -> bool:
+        """Returns whether a snapshot is known to be deleted."""
+        return (volume, snapshot) in self._deleted
+
+    def keep_only(self, volumes: Collection[int]) -> None:
+        """Forgets the snapshots of all other volumes."""
+        with self._lock:
+            self._existing = {volume: self._existing.get(volume, {}) for volume in volumes}
+
+    def note_existing(self, volume: int, record: ns.VolumeRecord) -> None:
+        """Notes a snapshot, of which only the id must be known. It replaces one of its name."""
+        with self._lock:
+            known = self._existing.get(volume, {})
+            if self.is_deleted(volume, record.id) or (record.id in known and not record.snapshot):
+                return
+            if record.snapshot:
+                self._delete(volume, self._named(volume, record.snapshot) - {record.id})
+            known[record.id] = ns.VolumeRecord(
+                id=record.id, snapshot=record.snapshot, revision=record.revision
+            )
+
+    def note_deleted(self, volume: int, snapshot: int, name: str = "") -> None:
+        """Notes that the home has no snapshot with this id, or without an id, of this name."""
+        with self._lock:
+            self._delete(volume, {snapshot} if snapshot else self._named(volume, name))
+
+    def note_list(self, volume: int, existing: pb.SnapshotIds) -> None:
+        """Notes that a volume had no other snapshots than these."""
+        with self._lock:
+            known = self._existing.get(volume, {})
+            unlisted = known.keys() - set(existing.ids)
+            self._delete(volume, {it for it in unlisted if is_deleted(known[it], existing)})
+
+    def note_directory(self, site: str, directory: pb.Directory) -> None:
+        """Takes the lists that a home announces whenever it has deleted a snapshot."""
+        for entry in directory.entries:
+            if entry.sharing.home == site and entry.HasField("snapshots"):
+                self.note_list(entry.id, entry.snapshots)
+
+    def note_round(self, volume: int, started: pb.Round) -> None:
+        """Takes the list of a round that the home has just begun."""
+        self.note_list(
+            volume, pb.SnapshotIds(ids=started.snapshots, revision=started.record.revision)
+        )
+        if started.record.snapshot:
+            self.note_existing(volume, started.record)
+
+    def note_reply(self, call: pb.SiteCall, reply: pb.SiteReply) -> None:
+        """Takes what the home has answered to a call on a volume."""
+        if call.HasField("delete_snapshot"):
+            self.note_deleted(call.volume, reply.volume.id)
+        elif reply.volume.snapshot:
+            self.note_existing(call.volume, reply.volume)
+        elif call.HasField("snapshots") and not (call.snapshots.start_after or reply.page.next):
+            ids = [record.id for record in reply.page.volumes]
+            revision = max((record.revision for record in reply.page.volumes), default=0)
+            self.note_list(call.volume, pb.SnapshotIds(ids=ids, revision=revision))
+
+    def _named(self, volume: int, name: str) -> set[int]:
+        return {it.id for it in self._existing.get(volume, {}).values() if it.snapshot == name}
+
+    def _delete(self, volume: int, snapshots: set[int]) -> None:
+        for snapshot in snapshots:
+            self._existing.get(volume, {}).pop(snapshot, None)
+            self._deleted.put((volume, snapshot), True)

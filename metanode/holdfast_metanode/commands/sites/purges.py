@@ -1,0 +1,99 @@
+"""Follows the copies that were taken from other sites, until each of those says that it is gone.
+
+While the home waits for a site, the volume's `SharedVolume` names it. After a forced unshare, a
+move or the deletion of the volume, a `Purge` does, which holds up nothing.
+"""
+
+from __future__ import annotations
+
+from holdfast_metanode.commands.sites.copies import forget_sharing
+from holdfast_metanode.state import levels
+from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.sites import records
+from holdfast_metanode.state.sites.directories import entry_of
+from holdfast_metanode.store.interface import Reader
+from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto import sites_pb2 as pb
+
+
+def has_identities(change: Change) -> bool:
+    """Returns whether all members tell sites by their identities, and keep purges."""
+    return change.hot.level >= levels.SITE_IDENTITIES
+
+
+def purge_at(reader: Reader, shared: pb.SharedVolume, site: str) -> pb.Purge:
+    """Returns a purge that names only its site."""
+    return pb.Purge(site=site, identity=records.known_identity(reader, shared, site))
+
+
+def add_purge(
+    change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume, purge: pb.Purge
+) -> None:
+    """Stores a purge, with a sharing that does not include its site."""
+    purge.tenant_number = volume.tenant_number
+    purge.entry.CopyFrom(entry_of(change, volume, shared))
+    for names in (purge.entry.sharing.sites, purge.entry.sharing.replicas):
+        names[:] = [name for name in names if name != purge.site]  # A namesake may be there.
+    data = purge.SerializeToString(deterministic=True)
+    if change.writer.put(records.purge_key(purge), data) != data:
+        records.announce(change.writer)
+
+
+def remove_purges(change: Change, purges: list[pb.Purge]) -> None:
+    """Stops following these copies."""
+    for purge in purges:
+        change.writer.delete(records.purge_key(purge))
+    if purges:
+        records.announce(change.writer)
+
+
+def lost_purges(reader: Reader, site: str, volume_id: int = 0) -> list[pb.Purge]:
+    """Returns the purges, of one volume or of all, at removed sites of one name."""
+    named = [purge for purge in records.purges(reader, volume_id) if purge.site == site]
+    return [purge for purge in named if not records.can_be_confirmed(reader, purge)]
+
+
+def is_purged(directory: pb.Directory, wire_id: int, version: int) -> bool:
+    """Returns whether a site has dropped a volume that its directory does not list.
+
+    A site below level 10 confirms nothing. But it lists every copy, unless the tenant is not linked
+    there, and then it refuses the volume.
+    """
+    if directory.confirms_purges:
+        return directory.purged.get(wire_id, 0) >= version
+    return wire_id not in directory.problems
+
+
+def confirm_purges(change: Change, peer: pb.PeerRecord, directory: pb.Directory) -> None:
+    """Removes the purges that a peer has carried out."""
+    kept = {it.id for it in directory.entries} | {it.volume for it in directory.diverged}
+    done = [
+        purge
+        for purge in records.purges(change.reader)
+        if records.is_for(purge, peer)
+        and purge.entry.id not in kept
+        and is_purged(directory, purge.entry.id, purge.entry.sharing.version)
+    ]
+    remove_purges(change, done)
+
+
+def ended_sharings(reader: Reader, now_ms: int) -> list[tuple[ns.VolumeRecord, pb.SharedVolume]]:
+    """Returns the volumes that no other site uses, and that wait for none."""
+    return [
+        (volume, shared)
+        for volume, shared in records.shared_volumes(reader)
+        if not (volume.is_away or shared.sharing.sites)
+        and records.known_sites(shared) == {volume.home}
+        and now_ms >= shared.serves_from_ms
+        and not any(records.read_leases(reader, volume.id))
+    ]
+
+
+def end_sharings(change: Change) -> None:
+    """Turns the `ended_sharings` into ordinary volumes."""
+    for volume, shared in ended_sharings(change.reader, change.now_ms):
+        volume.home = ""
+        volume.sharing_epoch, volume.sharing_version = shared.sharing.epoch, shared.sharing.version
+        catalog.put_volume(change.writer, volume)
+        forget_sharing(change, volume, shared)
