@@ -12,7 +12,7 @@ from rich.console import Console
 
 from bench.figure import Figure
 from bench.pairs import PAIRS
-from bench.peers import sites
+from bench.peers import sites, slow_link
 from bench.peers.gateways import agents, clones, mount, s3, work_tree
 from bench.peers.kv import comparison as kv
 from bench.peers.servers import enter_private_namespaces
@@ -38,6 +38,7 @@ PARTS: dict[str, Callable[[int], list[Figure]]] = {
     "agents": agents.measure,
     "weights": weights.measure,
     "sites": sites.measure,
+    "slow-link": slow_link.measure,
     "kafka": kafka.measure,
     "sql": tpch.measure,
     "busy-table": busy_table.measure,

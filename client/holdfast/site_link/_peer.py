@@ -23,6 +23,7 @@ from holdfast_kvstore.cluster.sites import (
     link_credentials,
 )
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.security.tls_files import is_unknown_issuer
 from holdfast_proto import sites_pb2 as pb
 
 _LOG = structlog.get_logger("gateway")
@@ -76,8 +77,11 @@ class Connection:
         except grpc.RpcError as error:
             if error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED:
                 raise Busy(f"the gateway of {where} has too many calls in progress") from None
+            why = (error.details() or "")[:300]
+            if is_unknown_issuer(why):  # Clients would blame their own cluster's certificate.
+                why = "its gateway has another identity: it is starting, or the site was rebuilt"
             raise Unavailable(
-                f"{where} is unreachable: {(error.details() or '')[:300]}",
+                f"{where} is unreachable: {why}",
                 reason=Reason.LINK_FAILED,
             ) from None
         except ValueError:  # The channel was closed.
@@ -185,6 +189,7 @@ class Peer:
     def _poll(self) -> None:
         """Only this loop changes the leases, so a late reply cannot bring back a released one."""
         poll, directory, deadline_s = pb.Poll(), pb.Directory(), _POLL_S
+        fetched_at_s = now_s()
         while not self._closed.is_set():
             began_s = now_s()
             asked = pb.PeerDirectory(
@@ -202,13 +207,17 @@ class Peer:
             self._leases, self._heard_at_s = (frozenset(reply.held), began_s + _LEASE_S), now_s()
             self._note("", began_s)
             if reply.HasField("directory"):
-                directory = reply.directory
+                directory, fetched_at_s = reply.directory, now_s()
                 self._on_directory(self.info.name, directory)
             poll = pb.Poll(
                 directory_version=directory.version,
                 lease_changes=reply.lease_changes,
                 released=reply.recalled,
             )
+            # A home below level 10 lists a forced unshare later, and under the same version.
+            is_old = now_s() - fetched_at_s > _REFUSED_RETRY_S
+            if self.has_refused and is_old and not directory.confirms_purges:
+                poll.directory_version = 0
             self._merge_if_due(directory, asked)
 
     def _merge_if_due(self, directory: pb.Directory, asked: pb.PeerDirectory) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter
 
 from holdfast_kvstore.cluster.sites import ABSENCE_MS, LEASE_MS
 from holdfast_metanode.cluster.context import MemberContext
@@ -12,7 +11,7 @@ from holdfast_metanode.commands.sites.purges import ended_sharings
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.namespace.catalog import volume_of_id
 from holdfast_metanode.state.sites.gate import newer_homes
-from holdfast_metanode.state.sites.held_space import held_after
+from holdfast_metanode.state.sites.held_space import HeldSpace
 from holdfast_metanode.state.sites.records import heartbeat_at_ms, read_leases
 from holdfast_metanode.state.sites.revisions import lagging_replicas
 from holdfast_proto import command_pb2 as records
@@ -85,17 +84,18 @@ class SiteJobs:
 
     async def _measure_held_space(self) -> None:
         """Works for `scan.busy_percent` of the time at most."""
-        member, held_bytes = self._member, Counter[tuple[int, str]]()
+        member, held_bytes = self._member, {}
         with member.machine.view() as view:
             lagging = lagging_replicas(view.reader)
         for since_ms, volume, site in lagging:
-            has_more, cursor = since_ms < member.clock.unix_ms() - _MEASURED_LAG_MS, b""
+            held = HeldSpace(volume.id, site)
+            has_more = since_ms < member.clock.unix_ms() - _MEASURED_LAG_MS
             while has_more:
                 began_s = time.monotonic()
                 with member.machine.view() as view:
-                    nbytes, cursor = held_after(view.reader, volume.id, site, cursor)
-                held_bytes[volume.id, site] += nbytes
-                has_more, worked_s = bool(cursor), min(time.monotonic() - began_s, 1.0)
+                    has_more = held.step(view.reader)
+                held_bytes[volume.id, site] = held.nbytes
+                worked_s = min(time.monotonic() - began_s, 1.0)
                 await asyncio.sleep(worked_s * (100 / member.config.scan.busy_percent - 1))
         member.scans.held_bytes = held_bytes
 

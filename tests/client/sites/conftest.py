@@ -14,6 +14,7 @@ from holdfast.local_cluster.waiting import wait_for
 from tests.support.client.command_runner import runner
 from tests.support.client.sites import (
     LAYOUT,
+    connect_as,
     is_linked,
 )
 from tests.support.patience import PATIENT
@@ -60,3 +61,17 @@ def run_at(sites, tmp_path, monkeypatch):
         name: runner(cluster, tmp_path / f"{name}.toml") for name, cluster in sites.clusters.items()
     }
     return lambda site, *words, **options: runners[site]("--deadline", "60", *words, **options)
+
+
+@pytest.fixture
+def linked_tenant(sites):
+    """The name of a new tenant, and its clients at `eu` and `us`."""
+    tenant = f"tenant-{next(_numbers)}"
+    with ExitStack() as stack:
+        connected = []
+        for site, peer in (("eu", "us"), ("us", "eu")):
+            cluster = sites.clusters[site]
+            key = cluster.admin.create_tenant(tenant).api_key
+            cluster.admin.sites.link(tenant, peer)
+            connected.append(stack.enter_context(connect_as(cluster, key, tenant)))
+        yield tenant, *connected

@@ -8,7 +8,13 @@ import pytest
 import holdfast
 from bench.sites.group import SiteGroup
 from holdfast.local_cluster.waiting import wait_for
-from tests.support.client.sites import LAYOUT
+from tests.support.client.sites import (
+    LAYOUT,
+    exchange_directories,
+    replicated,
+    two_sites,
+    wait_for_replica,
+)
 from tests.support.metanode.backups import restore
 from tests.support.patience import PATIENT
 
@@ -143,3 +149,29 @@ def test_a_restored_volume_whose_home_has_moved_away_becomes_read_only(tmp_path)
             wait_for("the newer volume", lambda: "data" in restored.volumes(), 90)
             assert restored.volume("data").get("later") == b"x"
         wait_for("the end of the report", lambda: not is_reported(), 90)
+
+
+@pytest.mark.full
+def test_only_an_unshare_drops_a_replica_that_is_newer(tmp_path):
+    names = ("kept", "discarded")
+    with two_sites() as (group, home, away):
+        eu = group.clusters["eu"]
+        volumes = [replicated(home, name, {"old": b"o"}) for name in names]
+        eu.admin.backups.create(tmp_path / "backup")
+        for volume in volumes:
+            volume.put("later", b"x" * 50_000)
+            wait_for_replica(home.sharing(volume.name), "us")
+        restore(eu, tmp_path / "backup")
+
+        def are_refused():
+            return all("is newer" in home.sharing(it).status().copies[0].problem for it in names)
+
+        wait_for("the refusals", are_refused, 90)
+        home.sharing("discarded").unshare("us")
+        eu.admin.sites.remove("us", force=True)
+        group.pair("eu", "us")
+        exchange_directories(home, "us")
+        assert away.volumes() == ["kept"]
+        group.clusters["us"].admin.sites.remove("eu", force=True)
+        away.sharing("kept").promote(home_is_lost=True)
+        assert away.volume("kept").get("later") == b"x" * 50_000

@@ -32,6 +32,7 @@ FORMS: dict[str, type[Message]] = {
     "PeerRecord": sites_pb2.PeerRecord,
     "SharedVolume": sites_pb2.SharedVolume,
     "DivergedRecord": sites_pb2.DivergedRecord,
+    "Purge": sites_pb2.Purge,
     "ReadLease": sites_pb2.ReadLease,
     "Export": sites_pb2.Export,
     "Replica": sites_pb2.Replica,

@@ -1,10 +1,12 @@
 """The layout of sites, and waits for their links, leases and replicas."""
 
-from contextlib import suppress
+import secrets
+from contextlib import contextmanager, suppress
 
 import pytest
 
 import holdfast
+from bench.sites.group import SiteGroup
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.patience import PATIENT
 
@@ -80,3 +82,38 @@ def content(volume):
 
 def connect_as(cluster, key, tenant="local"):
     return holdfast.connect(cluster.address, tenant=tenant, key=key, timeouts=PATIENT)
+
+
+@contextmanager
+def two_sites(kinds=(), **options):
+    """Yields sites of their own, for a test that disturbs them, and a client of `eu` and `us`.
+
+    `kinds` has, by the name of a site, the class that stands in for `LocalCluster`.
+    """
+    group = SiteGroup(dict.fromkeys(("eu", "us"), holdfast.LocalLayout(**LAYOUT, **options)))
+    for name, kind in dict(kinds).items():
+        group.clusters[name] = kind(group.clusters[name].layout)
+    with (
+        group,
+        group.clusters["eu"].connect(timeouts=PATIENT) as eu,
+        group.clusters["us"].connect(timeouts=PATIENT) as us,
+    ):
+        yield group, eu, us
+
+
+def replicated(eu, name, files):
+    """Returns a new volume, once `us` has a replica of it."""
+    home = eu.volume(name, create=True)
+    home.batch.put(files)
+    eu.sharing(name).share("us", replica=True)
+    wait_for_replica(eu.sharing(name), "us")
+    return home
+
+
+def exchange_directories(home, site):
+    """Returns when a site has merged the home's present directory, and the home that site's."""
+    name = f"probe-{secrets.token_hex(4)}"
+    home.volume(name, create=True)
+    home.sharing(name).share(site)
+    home.sharing(name).unshare(site)
+    home.delete_volume(name)

@@ -185,11 +185,14 @@ def promote(
             raise FailedPrecondition(f"site {status.site!r} has no complete replica of {name!r}")
         say(
             f"the replica has volume {name} as it was at {human_time(copy.as_of_ms)}, up to change "
-            f"{copy.position}.\nLost will be every later change at {status.home} "
+            f"{copy.position}."
+        )
+        say(
+            f"Lost will be every later change at {status.home} "
             f"({copy.lag_changes} known here), unfinished uploads, file locks and the change log."
         )
         if others := [each for each in (*status.sites, status.home) if each != status.site]:
-            say(f"It stays shared with {', '.join(others)}.")
+            say(f"It stays shared with {', '.join(others)}, unless that site was removed.")
         question = f"Promote the replica at {status.site}?"
         if copy.role != "standby":
             say(

@@ -98,6 +98,8 @@ def _skip_identifiers(change: Change, restores: int, state_of_ms: int) -> None:
         volume = ns.VolumeRecord.FromString(value)
         if not volume.snapshot and not volume.is_away:
             volume.inode_last += gap
+            if change.cluster().level >= levels.SITE_IDENTITIES:
+                volume.revision += gap
             skip_positions(volume, gap, state_of_ms)
             catalog.put_volume(writer, volume)
     for _, value in list(writer.scan(tables.TOPICS)):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from holdfast_kvstore.cluster.sites import SHARED_MAX, TWO_HOMES
 from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, InvalidArgument
 from holdfast_metanode.commands.sites import copies, homes, purges, returns
+from holdfast_metanode.commands.sites.imports import is_newer
 from holdfast_metanode.commands.sites.policies import bind_diverged
 from holdfast_metanode.commands.sites.sharing import save, set_diverged
 from holdfast_metanode.state import levels
@@ -18,6 +19,7 @@ from holdfast_proto import sites_pb2 as pb
 
 _DIVERGED_MAX = 16
 """The home lists this many of one site's diverged copies of a volume."""
+_PURGED_SITES_MAX = 256
 _KEPT = (
     "the home was restored from a backup that does not know this replica, so it is kept as it is. "
     "To take its data, share the volume with --replica if the home still has it, stop the home's "
@@ -90,9 +92,8 @@ def _entries_of(
     local, entries = records.local_site(change.reader), []
     for entry in directory.entries[: SHARED_MAX + PURGES_MAX]:
         shared = records.find_shared(change.reader, records.stored_id(local, entry.id))
-        if shared is not None and records.is_namesake(shared, peer):
-            old, is_home = shared.sharing, shared.sharing.home == peer.info.name
-            if _rank(entry.sharing) < _rank(old) or (is_home and entry.sharing.epoch == old.epoch):
+        if shared is not None and peer.info.name in shared.removed:
+            if records.is_namesake(shared, peer) and _rank(entry.sharing) < _rank(shared.sharing):
                 continue
             del shared.removed[peer.info.name]
             records.put_shared(change.writer, shared)
@@ -109,12 +110,20 @@ def _note_home(change: Change, shared: pb.SharedVolume, entry: pb.DirectoryEntry
     if shared.is_orphan:
         records.announce(change.writer)  # The gateway takes up replication again.
     shared.is_orphan, shared.is_suspended = False, entry.is_suspended
+    _note_purges(change, shared, entry)
     if entry.HasField("snapshots"):
         shared.snapshots.CopyFrom(entry.snapshots)
     else:
         shared.ClearField("snapshots")
     if shared.SerializeToString(deterministic=True) != before:
         records.put_shared(change.writer, shared)
+
+
+def _note_purges(change: Change, shared: pb.SharedVolume, entry: pb.DirectoryEntry) -> None:
+    if purges.has_identities(change):
+        del shared.purges[:]
+        for purge in entry.purges[:_PURGED_SITES_MAX]:
+            shared.purges.add(site=purge.site[:64], identity=purge.identity[:16])
 
 
 def _note_unlisted(
@@ -146,6 +155,19 @@ def _was_restored(change: Change, shared: pb.SharedVolume, home: pb.Directory) -
 
 def _has_data(change: Change, volume: ns.VolumeRecord) -> bool:
     return bool(records.replica_of(change.reader, volume.id).point)
+
+
+def _would_lose_newer_data(
+    change: Change, volume: ns.VolumeRecord, entry: pb.DirectoryEntry
+) -> bool:
+    """Returns whether an entry withdraws a replica that has what its home's backup lacked."""
+    name, replica = (
+        records.local_site(change.reader).info.name,
+        records.replica_of(change.reader, volume.id),
+    )
+    is_withdrawn = name not in (entry.sharing.home, *entry.sharing.replicas)
+    unknown = [gap for gap in entry.gaps if gap not in replica.head.gaps]
+    return purges.has_identities(change) and is_withdrawn and is_newer(replica, unknown)
 
 
 def _keep_replica(change: Change, shared: pb.SharedVolume) -> None:
@@ -195,6 +217,10 @@ def _merge(
     may_claim |= shared.is_orphan and new.home == site and has_moved_on
     is_claim = (new.home == site or has_moved_on) and may_claim
     if is_restored or ((site == old.home or is_claim) and _rank(new) > _rank(old)):
+        if _would_lose_newer_data(change, volume, entry):
+            _keep_replica(change, shared)
+            return _KEPT
+        _note_purges(change, shared, entry)
         _follow(change, volume, shared, new)
         if records.find_shared(reader, volume_id) is None:
             return ""
@@ -221,9 +247,10 @@ def _merge_unknown(
         ended = records.new_shared(reader, own)
         if own.sharing_epoch and _rank(new) < _rank(ended.sharing):
             # The site has missed the end of the sharing, or was restored to a time before it.
-            if records.has_site(new, site):
+            purge = records.purge_at(reader, ended, site)
+            if records.has_site(new, site) and purge not in records.open_purges(reader, ended):
                 residency.publish(reader, own, ended.sharing)
-                purges.add_purge(change, own, ended, purges.purge_at(reader, ended, site))
+                purges.add_purge(change, own, ended, purge)
             return ""
         if new.home != local.info.name and recovery_of(reader).generation:
             return TWO_HOMES
@@ -250,7 +277,9 @@ def _follow(
         if name not in new.sites:
             copies.drop_volume(change, *records.get_shared(change.reader, volume.id))
         return
-    shared.is_orphan &= new.home == shared.sharing.home
+    if purges.has_identities(change):
+        shared.problems.clear()
+        shared.is_orphan = new.home in shared.removed  # Its next directory may end that.
     shared.sharing.CopyFrom(new)
     if new.home == name:
         homes.take_over(change, volume, shared)
@@ -318,6 +347,7 @@ def _note_peer(
             directory, wire_id, sharing.version
         ):
             _note_gone(shared, site)
+            records.announce(change.writer)
             for lease in list(records.read_leases(change.reader, shared.id)):
                 if lease.site == site and directory.confirms_purges:
                     change.writer.delete(records.lease_key(lease))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.commands.sites.copies import release
-from holdfast_metanode.commands.sites.purges import has_identities, purge_at
+from holdfast_metanode.commands.sites.purges import has_identities
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.catalog import settings_of
@@ -62,9 +62,6 @@ def begin_export(change: Change, command: pb.SiteCommand) -> pb.SiteReply:
     if export.round.is_final:
         shared.frozen_until_ms = change.now_ms + _FROZEN_MS
         recall_leases(writer, volume.id)
-        if has_identities(change):
-            leaving = [purge_at(writer, shared, it) for it in records.leaving_sites(shared)]
-            export.round.purges.extend([*leaving, *records.purges(writer, volume.id)])
     records.put_shared(writer, shared)
     records.put_export(writer, volume.id, site, export)
     reply = pb.SiteReply(round=export.round)
@@ -163,6 +160,9 @@ def _obstacle_to_move(
     if has_identities(change):
         if change.tenant_of_number(volume.tenant_number).state == TENANT_STATE_SUSPENDED:
             return "the tenant is suspended"
+        for purge in records.purges(change.reader, volume.id) if sharing.residency else ():
+            if purge.site not in has.peers and records.can_be_confirmed(change.reader, purge):
+                return f"site {purge.site!r} has not confirmed its purge, and is not linked there"
         for site in (*sharing.sites, *records.keepers(sharing)):
             own = records.known_identity(change.reader, shared, site)
             if own and has.identities.get(site, own) != own:

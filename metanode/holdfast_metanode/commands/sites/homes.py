@@ -78,8 +78,6 @@ def take_over(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) 
     shared.guard, shared.guard_ms, shared.confirmed_at_ms = sharing.standby, sharing.fence_ms, 0
     shared.removed.clear()  # The old home has compared the identities of the sites.
     _activate(change, volume, shared, replica)
-    for purge in replica.head.purges if purges.has_identities(change) else ():
-        purges.add_purge(change, volume, shared, purge)
 
 
 def promote(change: Change, command: pb.SiteCommand) -> None:
@@ -182,6 +180,8 @@ def _step_down(
         is_handing_over=is_handing_over,
         removed=shared.removed,
     )
+    if purges.has_identities(change):
+        away.purges.extend(records.open_purges(change.reader, shared))
     purges.remove_purges(change, records.purges(change.reader, volume.id))
     copies.make_away(change, volume, away)
     copies.count_volume(change.writer, volume, 1)
@@ -218,6 +218,8 @@ def _activate(
     shared.problems.clear()
     # Each site may have a copy, until its directory says otherwise.
     shared.seen.update(dict.fromkeys(shared.sharing.sites, 0))
+    while shared.purges:
+        purges.add_purge(change, volume, shared, shared.purges.pop())
     records.put_shared(writer, shared)
     adopt_rules(change, volume, shared)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Container, Iterable
+
 from holdfast_kvstore.cluster.sites import IMPORT_GRACE_MS
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
 from holdfast_kvstore.namespace.rows import INODE
@@ -63,19 +65,26 @@ def begin_import(change: Change, command: pb.SiteCommand) -> None:
     records.put_replica(writer, volume.id, replica)
 
 
+def is_newer(
+    replica: pb.Replica, gaps: Iterable[ns.PositionGap], kept: Container[int] = ()
+) -> bool:
+    """Returns whether a replica has what a restore has undone, apart from the snapshots `kept`."""
+    dropped = [each for each in replica.snapshots if each.id not in kept]
+    return any(
+        gap.after < replica.head.record.position < gap.until
+        or any(it.created_at_ms > gap.state_of_ms and it.position < gap.until for it in dropped)
+        for gap in gaps
+    )
+
+
 def _check_not_newer(replica: pb.Replica, started: pb.Round) -> None:
     """A restored home must not overwrite the only copy of what its backup lacked."""
-    dropped = [each for each in replica.snapshots if each.id not in started.snapshots]
-    for gap in started.gaps:
-        has_changes = gap.after < replica.head.record.position < gap.until
-        if has_changes or any(
-            each.created_at_ms > gap.state_of_ms and each.position < gap.until for each in dropped
-        ):
-            raise FailedPrecondition(
-                "the home was restored from a backup, and this replica is newer, so replication "
-                "has stopped. To take the newer data, stop the home's site gateway and promote the "
-                "replica. To discard it, unshare the volume and share it again"
-            )
+    if is_newer(replica, started.gaps, started.snapshots):
+        raise FailedPrecondition(
+            "the home was restored from a backup, and this replica is newer, so replication "
+            "has stopped. To take the newer data, stop the home's site gateway and promote the "
+            "replica. To discard it, unshare the volume and share it again"
+        )
 
 
 def lease_slices(change: Change, command: pb.SiteCommand) -> pb.SiteReply:

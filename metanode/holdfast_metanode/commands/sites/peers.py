@@ -14,7 +14,7 @@ from holdfast_kvstore.objects.names import shortened
 from holdfast_metanode.commands.sites import purges
 from holdfast_metanode.commands.sites.copies import drop_volume
 from holdfast_metanode.commands.sites.policies import enforce_for_tenant
-from holdfast_metanode.commands.sites.sharing import withdraw, withdraw_from_namesakes
+from holdfast_metanode.commands.sites.sharing import withdraw, withdraw_from_removed
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.sites import records
@@ -67,8 +67,8 @@ def add_peer(change: Change, command: pb.SiteCommand) -> None:
         records.put_peer(change.writer, pb.PeerRecord(info=info))
     records.put_local_site(change.writer, local)
     for volume, shared in records.shared_volumes(change.reader):
-        if not volume.is_away:
-            withdraw_from_namesakes(change, shared)
+        if not volume.is_away and info.name in shared.removed:
+            withdraw_from_removed(change, shared, info.name)
 
 
 def check_new_peer(reader: Reader, info: pb.SiteInfo) -> bool:

@@ -9,7 +9,7 @@ from holdfast_metanode.commands.sites.sharing import (
     open_shared,
     save,
     withdraw,
-    withdraw_from_namesakes,
+    withdraw_from_removed,
 )
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
@@ -53,7 +53,8 @@ def adopt_rules(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume
     """Keeps a volume that has just got its home here under the rules of its former home."""
     local = records.local_site(change.reader)
     _carry(change, volume, [it for it in shared.sharing.residency if not _is_own(it, local)])
-    withdraw_from_namesakes(change, shared)
+    for site in sorted(shared.removed):
+        withdraw_from_removed(change, shared, site)
     enforce(change, volume)
 
 

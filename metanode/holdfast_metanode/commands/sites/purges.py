@@ -22,17 +22,12 @@ def has_identities(change: Change) -> bool:
     return change.hot.level >= levels.SITE_IDENTITIES
 
 
-def purge_at(reader: Reader, shared: pb.SharedVolume, site: str) -> pb.Purge:
-    """Returns a purge that names only its site."""
-    return pb.Purge(site=site, identity=records.known_identity(reader, shared, site))
-
-
 def add_purge(
     change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume, purge: pb.Purge
 ) -> None:
     """Stores a purge, with a sharing that does not include its site."""
     purge.tenant_number = volume.tenant_number
-    purge.entry.CopyFrom(entry_of(change, volume, shared))
+    purge.entry.CopyFrom(entry_of(change, volume, shared, purge.site))
     for names in (purge.entry.sharing.sites, purge.entry.sharing.replicas):
         names[:] = [name for name in names if name != purge.site]  # A namesake may be there.
     data = purge.SerializeToString(deterministic=True)
@@ -46,6 +41,13 @@ def remove_purges(change: Change, purges: list[pb.Purge]) -> None:
         change.writer.delete(records.purge_key(purge))
     if purges:
         records.announce(change.writer)
+
+
+def keep_rules(change: Change, volume: ns.VolumeRecord) -> None:
+    """Lets the policy of a volume that is being deleted go on reporting its purges."""
+    for purge in records.purges(change.reader, volume.id) if volume.residency else ():
+        purge.rules.extend(volume.residency)
+        change.writer.put(records.purge_key(purge), purge.SerializeToString(deterministic=True))
 
 
 def lost_purges(reader: Reader, site: str, volume_id: int = 0) -> list[pb.Purge]:

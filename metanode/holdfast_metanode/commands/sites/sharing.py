@@ -41,6 +41,7 @@ def share(change: Change, command: pb.SiteCommand) -> None:
         sharing.sites.append(site)
     if request.HasField("replica") and not request.replica:
         _check_not_required(change, shared, request)
+        _note_discarded(change, shared, site)
         withdraw(change, shared, site, keep_cache=True, force=request.force)
         return
     if request.replica and site not in sharing.replicas:
@@ -61,18 +62,26 @@ def unshare(change: Change, command: pb.SiteCommand) -> None:
         drop_volume(change, *records.get_shared(reader, volume.id))
         return
     shared = open_shared(change, command.tenant_number, request.name)
-    peer = records.find_peer(reader, request.site)
-    if is_known := request.site in records.known_sites(shared) - {shared.sharing.home}:
-        _check_not_required(change, shared, request)
-        if request.force and (peer is None or command.tenant_number not in peer.tenants):
-            set_diverged(shared.sharing, request.site, [])  # It cannot report their deletion.
-        withdraw(change, shared, request.site, keep_cache=False, force=request.force)
-    elif request.force and any(it.site == request.site for it in records.purges(reader, shared.id)):
-        records.put_shared(change.writer, shared)
-    else:
+    if request.site not in records.known_sites(shared) - {shared.sharing.home}:
+        if request.force and request.site in [it.site for it in records.purges(reader, shared.id)]:
+            records.put_shared(change.writer, shared)  # It was unshared with force already.
+            return
         raise FailedPrecondition(f"volume {request.name!r} is not shared with {request.site!r}")
-    if request.force and not (is_known and peer):  # The user means a site that was removed.
+    _check_not_required(change, shared, request)
+    peer = records.find_peer(reader, request.site)
+    if request.force and peer is None and request.site in records.keepers(shared.sharing):
         purges.remove_purges(change, purges.lost_purges(reader, request.site, shared.id))
+    if request.force and (peer is None or command.tenant_number not in peer.tenants):
+        set_diverged(shared.sharing, request.site, [])  # It can no longer report their deletion.
+    _note_discarded(change, shared, request.site)
+    withdraw(change, shared, request.site, keep_cache=False, force=request.force)
+
+
+def _note_discarded(change: Change, shared: pb.SharedVolume, site: str) -> None:
+    """Only a user's unshare drops a replica that is newer than its restored home."""
+    is_restored = purges.has_identities(change) and _volume(change, shared).gaps
+    if is_restored and site in shared.sharing.replicas:
+        shared.discarded.append(site)
 
 
 def set_diverged(sharing: pb.Sharing, site: str, numbers: list[int]) -> None:
@@ -113,21 +122,20 @@ def withdraw(
     recall_leases(change.writer, shared.id)
     save(change, shared)
     if has_copy and site not in shared.seen:
-        purge = purges.purge_at(change.reader, shared, site)
+        purge = records.purge_at(change.reader, shared, site)
         purges.add_purge(change, _volume(change, shared), shared, purge)
 
 
-def withdraw_from_namesakes(change: Change, shared: pb.SharedVolume) -> None:
-    """Takes a volume whose home is here from the removed sites whose names others have now."""
-    for site in sorted(shared.removed):
-        peer = records.find_peer(change.reader, site)
-        if peer and records.is_namesake(shared, peer) and site in records.known_sites(shared):
-            shared.seen.setdefault(site, 0)
-            set_diverged(shared.sharing, site, [])
-            withdraw(change, shared, site, keep_cache=False, force=True)
-        if peer:
-            del shared.removed[site]
-            records.put_shared(change.writer, shared)
+def withdraw_from_removed(change: Change, shared: pb.SharedVolume, site: str) -> None:
+    """Makes a volume whose home is here name a removed site no more, except in a purge."""
+    peer = records.find_peer(change.reader, site)
+    is_back = peer is not None and not records.is_namesake(shared, peer)
+    if not is_back and site in records.known_sites(shared):
+        shared.seen.setdefault(site, 0)
+        set_diverged(shared.sharing, site, [])
+        withdraw(change, shared, site, keep_cache=False, force=True)
+    del shared.removed[site]
+    records.put_shared(change.writer, shared)
 
 
 def end_for_deletion(change: Change, volume: ns.VolumeRecord) -> None:
@@ -249,6 +257,7 @@ def save(change: Change, shared: pb.SharedVolume) -> None:
     """Stores a changed sharing, and announces it to the other sites."""
     residency.publish(change.reader, _volume(change, shared), shared.sharing)
     shared.sharing.version += 1
+    shared.discarded[:] = [site for site in shared.discarded if site not in shared.sharing.replicas]
     for purge in records.purges(change.reader, shared.id):
         if purge.site in shared.sharing.sites and records.can_be_confirmed(change.reader, purge):
             shared.seen.setdefault(purge.site, 0)  # It may keep its copy after all.

@@ -6,6 +6,7 @@ from holdfast_kvstore.errors import NotEmpty
 from holdfast_kvstore.namespace.tree import ROOT, Tree
 from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.commands.operation import declare
+from holdfast_metanode.commands.sites.purges import keep_rules
 from holdfast_metanode.commands.sites.sharing import end_for_deletion
 from holdfast_metanode.commands.volumes.pools import remove_unused_pools
 from holdfast_metanode.commands.volumes.recalls import require_unleased
@@ -47,6 +48,7 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
     require_unleased(change, volume)
     if volume.home:
         end_for_deletion(change, volume)
+    keep_rules(change, volume)
     diverged.forget(writer, volume)
     if caller.key is None:
         key_history.forget_limits(writer, volume)

@@ -59,7 +59,9 @@ class SiteLinkService(SiteLinkServicer):
             if local.version > request.version:
                 state.local.CopyFrom(local)
                 for volume, shared in records.shared_volumes(view.reader):
-                    if not shared.is_orphan:
+                    if shared.is_orphan:
+                        state.refused_peers.append(volume.home)
+                    else:
                         state.volumes.append(entry_of(view, volume, shared))
                 for peer in records.peers(view.reader):
                     state.peers.append(peer.info)

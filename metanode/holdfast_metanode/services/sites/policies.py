@@ -46,15 +46,15 @@ def check_request(request: pb.PolicyRequest) -> None:
 
 def list_policies(view: StateView, request: pb.PolicyRequest) -> pb.PolicyList:
     """Returns the policies that are set here: of all tenants, one tenant, or one volume."""
-    found = pb.PolicyList()
+    found, all_purges = pb.PolicyList(), records.purges(view.reader)
     for tenant in [view.tenant(request.tenant)] if request.tenant else view.tenants():
         if request.volume:
             catalog.get_volume(view.reader, tenant.number, request.volume)
         known = list(catalog.scan_volumes(view.reader, tenant.number))
         volumes = [volume for volume in known if not volume.is_away]
+        purges = [purge for purge in all_purges if purge.tenant_number == tenant.number]
         if tenant.residency and not request.volume:
             status = found.policies.add(tenant=tenant.name, rules=tenant.residency)
-            purges = [it for it in records.purges(view.reader) if it.tenant_number == tenant.number]
             _report(view.reader, status, volumes, purges)
         for volume in volumes:
             if volume.residency and request.volume in ("", volume.name):
@@ -62,6 +62,10 @@ def list_policies(view: StateView, request: pb.PolicyRequest) -> pb.PolicyList:
                 status.rules.extend(volume.residency)
                 status.problems.extend(_earlier_clones(view.reader, volume, known))
                 _report(view.reader, status, [volume], records.purges(view.reader, volume.id))
+        for purge in () if request.volume else purges:  # Only those of deleted volumes have rules.
+            status = pb.PolicyStatus(tenant=tenant.name, volume=purge.entry.name, rules=purge.rules)
+            _report(view.reader, status, [], [purge])
+            found.policies.extend([status] if status.purging else [])
     return found
 
 
@@ -84,7 +88,8 @@ def _report(
                 "it confirms the purge once it is reachable, the tenant is linked there, and it "
                 "keeps no diverged or promoted copy"
                 if is_paired
-                else f"it was removed; if its data is gone, run `holdfast site forget {purge.site}`"
+                else "it is not paired with this site; if its data is gone, run `holdfast site "
+                f"forget {purge.site}`"
             )
             status.problems.append(
                 f"site {purge.site!r} may still have volume {purge.entry.name!r}: {advice}"
@@ -109,10 +114,15 @@ def _report(
             site
             for site in replicas
             if records.export_of(reader, volume.id, site).HasField("position")
+            and not (shared and site in shared.problems)
         ]
         missing = residency.unmet_replicas(reader, status.rules, replicas)
         for selector in residency.unmet_replicas(reader, status.rules, complete):
-            why = "link a site that may store it" if selector in missing else "it is being copied"
+            why = (
+                "link a site that may store it"
+                if selector in missing
+                else "it is being copied, or refused (`holdfast volume sites`)"
+            )
             status.problems.append(f"volume {volume.name!r} has no replica at {selector}: {why}")
     status.purging.extend(sorted(purging | keepers))
     status.diverged.extend(sorted(keepers))

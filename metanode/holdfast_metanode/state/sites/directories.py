@@ -17,9 +17,9 @@ _SNAPSHOTS_MAX = 65_536
 
 
 def entry_of(
-    view: StateView, volume: ns.VolumeRecord, shared: pb.SharedVolume
+    view: StateView, volume: ns.VolumeRecord, shared: pb.SharedVolume, site: str = ""
 ) -> pb.DirectoryEntry:
-    """Returns the entry of one volume, without its snapshots."""
+    """Returns the entry of one volume for a site, without its snapshots and purges."""
     tenant = view.tenant_of_number(volume.tenant_number)
     # Below this level, the other sites would not hear of the end of a suspension.
     is_announced = view.cluster().level >= levels.SITE_IDENTITIES and not volume.is_away
@@ -30,6 +30,7 @@ def entry_of(
         size_classes=shared.size_classes,
         created_at_ms=volume.created_at_ms,
         sharing=shared.sharing,
+        gaps=() if site in shared.discarded else volume.gaps,
         is_suspended=is_announced and tenant.state == TENANT_STATE_SUSPENDED,
     )
 
@@ -51,12 +52,14 @@ def directory_for(view: StateView, peer: pb.PeerRecord) -> pb.Directory:
     for volume, shared in records.shared_volumes(reader):
         if not _concerns(volume, shared, peer):
             continue
-        entry = entry_of(view, volume, shared)
+        entry = entry_of(view, volume, shared, peer.info.name)
         is_served = not volume.is_away and peer.info.name in shared.sharing.sites
         if has_identities and is_served and volume.snapshots <= snapshots_left:
             snapshots_left -= volume.snapshots
             ids = [records.wire_id(local, it) for it in catalog.snapshot_ids(reader, volume)]
             entry.snapshots.CopyFrom(pb.SnapshotIds(ids=ids, revision=volume.revision))
+        if has_identities:
+            entry.purges.extend(records.open_purges(reader, shared))
         directory.entries.append(entry)
     listed = {entry.id for entry in directory.entries}
     withdrawn = [it.entry for it in records.purges(reader) if records.is_for(it, peer)]

@@ -109,7 +109,7 @@ def check_not_suspended(shared: pb.SharedVolume) -> None:
     if shared.is_suspended:
         raise PermissionDenied(
             f"the tenant is suspended at site {shared.sharing.home!r}, which is the volume's home: "
-            "ask an operator there",
+            "ask an operator there, or one here to remove that site if it is lost for good",
             reason=Reason.SUSPENDED,
         )
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from itertools import islice
+
 from holdfast_kvstore.namespace.rows import INODE
 from holdfast_kvstore.objects.extents import slice_ids
 from holdfast_metanode.state.accounting.owners import slice_bytes
@@ -17,33 +20,55 @@ from holdfast_proto import namespace_pb2 as ns
 
 _PAGE_WORK = 500
 """Rows and slices."""
+_CLONES_MAX, _SEARCHED_MAX = 32, 4096
+"""Data that only further clones use counts as held."""
+_SHARED_SLICES_MAX = 1 << 18
 
 
-def held_after(reader: Reader, volume_id: int, site: str, cursor: bytes) -> tuple[int, bytes]:
-    """Returns the bytes held for the next files, and the next cursor. The first and last are empty.
+class HeldSpace:
+    """Adds up, a page at a time, the slices that only the state of one replica refers to."""
 
-    It counts the slices that only a replica's state refers to, and does not look into clones.
-    """
-    volume, export = (
-        catalog.volume_of_id(reader, volume_id),
-        records.export_of(reader, volume_id, site),
-    )
-    held = [layer for layer in (export.base_layer, export.round.record.layer) if layer]
-    if volume is None or not held:
-        return 0, b""
-    used = _layers_in_use(reader, volume, {export.position, export.round.record.position})
-    held_rows, used_rows = ([Rows(reader, stack_of(reader, n)) for n in it] for it in (held, used))
-    nbytes = work = 0
-    for key in changed_keys(reader, [*held, volume.layer], cursor or INODE):
-        if key[:1] != INODE:
-            break
-        found = _slices(reader, held_rows, key)
-        for slice_id in found and found - _slices(reader, used_rows, key):
-            if (record := find_slice(reader, slice_id)) and record.references == 1:
-                nbytes += slice_bytes(record.SerializeToString())
-        if (work := work + 1 + len(found)) >= _PAGE_WORK:
-            return nbytes, key
-    return nbytes, b""
+    def __init__(self, volume_id: int, site: str) -> None:
+        self.nbytes = 0
+        self._id, self._site, self._cursor = volume_id, site, INODE
+        self._clones: list[int] | None = None
+        self._references = Counter[bytes]()
+        """Those found so far, of the slices that several files share."""
+
+    def step(self, reader: Reader) -> bool:
+        """Looks at the next files, and returns whether there are more."""
+        volume = catalog.volume_of_id(reader, self._id)
+        export = records.export_of(reader, self._id, self._site)
+        held = [layer for layer in (export.base_layer, export.round.record.layer) if layer]
+        if volume is None or not held:
+            return False
+        used = _layers_in_use(reader, volume, {export.position, export.round.record.position})
+        used.update(self._layers_of_clones(reader, volume))
+        held_rows = [Rows(reader, stack_of(reader, layer)) for layer in held]
+        used_rows, work = [Rows(reader, stack_of(reader, layer)) for layer in used], 0
+        for key in changed_keys(reader, [*held, volume.layer], self._cursor):
+            if key[:1] != INODE:
+                break
+            found, self._cursor = _slices(reader, held_rows, key), key
+            for slice_id in found and found - _slices(reader, used_rows, key):
+                self._count(reader, slice_id)
+            if (work := work + len(used) + len(found)) >= _PAGE_WORK:
+                return True
+        return False
+
+    def _count(self, reader: Reader, slice_id: bytes) -> None:
+        record, references = find_slice(reader, slice_id), self._references.pop(slice_id, 0) + 1
+        if record is not None and record.references == references:
+            self.nbytes += slice_bytes(record.SerializeToString())
+        elif len(self._references) < _SHARED_SLICES_MAX:
+            self._references[slice_id] = references
+
+    def _layers_of_clones(self, reader: Reader, volume: ns.VolumeRecord) -> list[int]:
+        if self._clones is None:
+            volumes = islice(catalog.scan_volumes(reader, volume.tenant_number), _SEARCHED_MAX)
+            clones = (it.id for it in volumes if it.origin.partition("@")[0] == volume.name)
+            self._clones = list(islice(clones, _CLONES_MAX))
+        return [it.layer for number in self._clones if (it := catalog.volume_of_id(reader, number))]
 
 
 def _layers_in_use(reader: Reader, volume: ns.VolumeRecord, positions: set[int]) -> set[int]:

@@ -246,6 +246,20 @@ def purges(reader: Reader, volume_id: int = 0) -> list[pb.Purge]:
     return [pb.Purge.FromString(value) for _, value in reader.scan(prefix)]
 
 
+def purge_at(reader: Reader, shared: pb.SharedVolume, site: str) -> pb.Purge:
+    """Returns a purge that names only its site."""
+    return pb.Purge(site=site, identity=known_identity(reader, shared, site))
+
+
+def open_purges(reader: Reader, shared: pb.SharedVolume) -> list[pb.Purge]:
+    """Returns the sites that have not confirmed a volume's purge, as far as this site knows."""
+    return [
+        *shared.purges,
+        *(purge_at(reader, shared, site) for site in leaving_sites(shared)),
+        *(pb.Purge(site=it.site, identity=it.identity) for it in purges(reader, shared.id)),
+    ]
+
+
 def is_for(purge: pb.Purge, peer: pb.PeerRecord) -> bool:
     """Returns whether this peer is the site that must confirm a purge."""
     return purge.site == peer.info.name and purge.identity in (b"", identity_of(peer))
