@@ -30,6 +30,7 @@ class SiteGroup:
         directory: Path | None = None,
     ) -> None:
         self._delay_s, self._bytes_per_s = delay_s, bytes_per_s
+        self._directory = directory
         self._stack = ExitStack()
         self.clusters = {
             name: holdfast.LocalCluster(
@@ -55,23 +56,44 @@ class SiteGroup:
         """Returns what has crossed between two sites, in either direction."""
         return self.proxies[one, other].nbytes + self.proxies[other, one].nbytes
 
+    def limit(self, one: str, other: str, bytes_per_s: float | None) -> None:
+        """Changes the bandwidth between two sites. None lifts the limit."""
+        self.proxies[one, other].limit(bytes_per_s)
+        self.proxies[other, one].limit(bytes_per_s)
+
+    def pair(self, one: str, other: str) -> None:
+        """Pairs two sites through their proxies and links the tenant, unless that is done."""
+        self.clusters[other].admin.sites.add(self.clusters[one].admin.sites.token())
+        for name, peer in permutations((one, other)):
+            cluster, address = self.clusters[name], self.proxies[name, peer].address
+            cluster.admin.sites.update(peer, address=address, labels={"region": peer})
+            cluster.admin.sites.link(cluster.tenant, peer)
+
+    def rebuild(self, name: str) -> None:
+        """Replaces a site with an empty cluster of the same name, which is not paired yet."""
+        old = self.clusters[name]
+        directory = self._directory and self._directory / f"{old.directory.name}-rebuilt"
+        for peer in self.clusters.keys() - {name}:
+            self.proxies[peer, name].close()
+        old.stop()
+        self.clusters[name] = holdfast.LocalCluster(old.layout, directory)
+        self._start(name, self._stack)
+
+    def _start(self, name: str, stack: ExitStack) -> None:
+        """Starts a site, and the proxies that lead to it."""
+        cluster = stack.enter_context(self.clusters[name])
+        address = cluster.gateway_address("site")
+        cluster.admin.sites.init(name, address, {"region": name})
+        for peer in sorted(self.clusters.keys() - {name}):
+            self.proxies[peer, name] = DelayingProxy(address, self._delay_s, self._bytes_per_s)
+            stack.callback(self.proxies[peer, name].close)
+
     def __enter__(self) -> SiteGroup:
         with ExitStack() as stack:
-            for name, cluster in self.clusters.items():
-                stack.enter_context(cluster)
-                cluster.admin.sites.init(name, cluster.gateway_address("site"), {"region": name})
-            for one, other in combinations(self.clusters.values(), 2):
-                other.admin.sites.add(one.admin.sites.token())
-            for name, peer in permutations(self.clusters, 2):
-                target = self.clusters[peer].gateway_address("site")
-                proxy = self.proxies[name, peer] = DelayingProxy(
-                    target, self._delay_s, self._bytes_per_s
-                )
-                stack.callback(proxy.close)
-                self.clusters[name].admin.sites.update(
-                    peer, address=proxy.address, labels={"region": peer}
-                )
-                self.clusters[name].admin.sites.link(self.clusters[name].tenant, peer)
+            for name in self.clusters:
+                self._start(name, stack)
+            for one, other in combinations(self.clusters, 2):
+                self.pair(one, other)
             self._stack = stack.pop_all()
         return self
 

@@ -1,9 +1,10 @@
-"""Checks that a volume stays linearizable across three sites (docs/reference/chaos.md)."""
+"""Checks three sites under failing links and an operator's changes (docs/reference/chaos.md)."""
 
 from __future__ import annotations
 
 import argparse
 import json
+import math
 import secrets
 import shutil
 import signal
@@ -14,6 +15,7 @@ from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -22,7 +24,7 @@ from threading import Event
 import holdfast
 from bench.sites.group import SiteGroup
 from tests.chaos.history import Violation
-from tests.chaos.sites import history
+from tests.chaos.sites import history, operator_faults
 from tests.chaos.sites.workload import VOLUME, SiteWorkload
 from tests.support.rounds import SECURE
 
@@ -31,6 +33,9 @@ DELAY_S = 0.025
 """In each direction."""
 FENCE_S = 5
 FAULTS = ("isolate", "cut_link", "reset", "gateway")
+LAYOUT = holdfast.LocalLayout(arena_mib=256, durable_flash=True, tls=SECURE, encryption=SECURE)
+ROUND_MINUTES = 3
+"""The operator injects each of its faults once for this many of `--minutes`."""
 
 
 def inject(group: SiteGroup, fault: str, random: Random, stopped: Event) -> str:
@@ -60,6 +65,17 @@ def run(group: SiteGroup, seed: int, duration_s: float) -> tuple[SiteWorkload, C
         while not stopped.is_set():
             step(own)
 
+    def slow_step(own: Random) -> None:
+        """A slow link overlaps with the other faults, so it does not make them rarer."""
+        if stopped.wait(own.uniform(10, 25)):
+            return
+        (site, other), began_s = own.sample(SITES, 2), workload.now_s()
+        group.limit(site, other, own.choice(operator_faults.SLOW_BYTES_PER_S))
+        stopped.wait(own.uniform(3, 9))
+        group.limit(site, other, None)
+        print(f"{began_s:8.3f} {workload.now_s():8.3f}  slow_link {site}-{other}", flush=True)
+        faults["slow_link"] += 1
+
     with ExitStack() as stack:
         clusters = {name: stack.enter_context(it.connect()) for name, it in group.clusters.items()}
         home = clusters[SITES[0]]
@@ -68,7 +84,7 @@ def run(group: SiteGroup, seed: int, duration_s: float) -> tuple[SiteWorkload, C
         home.sharing(VOLUME).share(SITES[2])
         workload = SiteWorkload(clusters, stopped)
         steps = [partial(it, s) for it in (workload.read_step, workload.write_step) for s in SITES]
-        steps.append(workload.move_step)
+        steps += [workload.move_step, slow_step]
         with ThreadPoolExecutor(len(steps)) as pool:
             threads = [pool.submit(repeat, step, random.random()) for step in steps]
             try:
@@ -87,6 +103,19 @@ def run(group: SiteGroup, seed: int, duration_s: float) -> tuple[SiteWorkload, C
     return workload, faults
 
 
+def operate(folder: Path, seed: int, minutes: float, faults: Counter[str]) -> list[Violation]:
+    """Plays the operator's rounds, each on new sites, up to the first violation."""
+    random, kinds = Random(seed), operator_faults.FAULTS
+    layouts = dict.fromkeys(SITES, replace(LAYOUT, data_nodes=2, arena_mib=64))
+    total = math.ceil(len(kinds) * minutes / ROUND_MINUTES)
+    for done in range(0, total, len(kinds)):
+        order = random.sample(kinds, len(kinds))[: total - done]
+        with SiteGroup(layouts, DELAY_S, directory=folder / f"operator-{done}") as group:
+            if found := operator_faults.play(group, order, random, faults):
+                return found
+    return []
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos.sites", description=__doc__)
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**6))
@@ -100,16 +129,16 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     logs = options.out.with_name(f"{options.out.stem}-logs")
     shutil.rmtree(logs, ignore_errors=True)
-    layout = holdfast.LocalLayout(arena_mib=256, durable_flash=True, tls=SECURE, encryption=SECURE)
     with tempfile.TemporaryDirectory(prefix="chaos-") as folder:
         try:
-            with SiteGroup(dict.fromkeys(SITES, layout), DELAY_S, directory=Path(folder)) as group:
+            with SiteGroup(dict.fromkeys(SITES, LAYOUT), DELAY_S, directory=Path(folder)) as group:
                 workload, faults = run(group, options.seed, options.minutes * 60)
+            found = operate(Path(folder), options.seed, options.minutes, faults)
         finally:
             logs.mkdir(parents=True)
             for log in Path(folder).rglob("*.log"):
                 shutil.copy(log, logs / "-".join(log.relative_to(folder).parts))
-    found = workload.violations + history.violations(workload.calls, SITES)
+    found += workload.violations + history.violations(workload.calls, SITES)
     if not workload.outcomes["move ok"] and options.minutes >= 2:
         found.append(Violation("no_progress", "the home never moved"))
     summary = {
