@@ -117,14 +117,23 @@ class Window:
 
     def _dispatch(self) -> None:
         while len(self._running) < CALLS_MAX:
-            free_bytes = self._size_bytes - sum(grant.nbytes for grant in self._running)
+            # A home of 0.3.0 sends whole chunks. One that exceeds the window only fills it.
+            size = self._size_bytes
+            free_bytes = size - sum(
+                size if it.unit_bytes > size else it.nbytes for it in self._running
+            )
+            has_large = any(grant.unit_bytes > size for grant in self._running)
             is_shared = len({grant.flow for grant in self._running}) > 1
             calls_max = _FLOW_CALLS_MAX if free_bytes > 0 or is_shared else 1
-            ready = [grant for grant in self._waiting if grant.flow.calls < calls_max]
-            if not ready or free_bytes <= -_RESERVE * self._size_bytes:
+            ready = [
+                grant
+                for grant in self._waiting
+                if grant.flow.calls < calls_max and not (has_large and grant.unit_bytes > size)
+            ]
+            if not ready or free_bytes <= -_RESERVE * size:
                 return
             grant = self._next_of(ready)
-            share = max(self._size_bytes // _CALLS_PER_WINDOW, free_bytes * grant.is_sequential)
+            share = max(size // _CALLS_PER_WINDOW, free_bytes * grant.is_sequential)
             share = min(max(share, CALL_BYTES_MIN, grant.unit_bytes), CALL_BYTES_MAX)
             grant.nbytes = min(grant.nbytes, share)
             grant.given_at_s, grant.delivered_before = self._clock(), self._delivered_bytes

@@ -161,10 +161,8 @@ def _would_lose_newer_data(
     change: Change, volume: ns.VolumeRecord, entry: pb.DirectoryEntry
 ) -> bool:
     """Returns whether an entry withdraws a replica that has what its home's backup lacked."""
-    name, replica = (
-        records.local_site(change.reader).info.name,
-        records.replica_of(change.reader, volume.id),
-    )
+    name = records.local_site(change.reader).info.name
+    replica = records.replica_of(change.reader, volume.id)
     is_withdrawn = name not in (entry.sharing.home, *entry.sharing.replicas)
     unknown = [gap for gap in entry.gaps if gap not in replica.head.gaps]
     return purges.has_identities(change) and is_withdrawn and is_newer(replica, unknown)
