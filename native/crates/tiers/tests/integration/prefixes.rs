@@ -84,8 +84,12 @@ fn a_list_tells_positions_and_idle_times_and_a_use_in_memory_counts() {
     bed.put(&spec(), &[1, 2, 3]);
     bed.settle();
     bed.now += 5000;
-    bed.store
-        .get(spec().space, &ids(&[1]), bed.now, &mut Vec::new());
+    // While the writer holds the index's lock, a use is left for the next call to record.
+    eventually("the use is recorded", || {
+        bed.store
+            .get(spec().space, &ids(&[1]), bed.now, &mut Vec::new());
+        list_flash(&bed)[0].idle_ms == 0
+    });
     bed.now += 1000;
     let listed: Vec<_> = list_flash(&bed)
         .iter()
