@@ -83,7 +83,7 @@ class Leases:
         return self.take(Lease(self, slices, since_s))
 
     def take(self, lease: Lease) -> Lease:
-        """Renews a lease from now on. If it comes from another site, it must have no slices."""
+        """Renews a lease from now on. Its slices must be at this renewer's site."""
         if (former := lease.renewer) is not self:
             with former._lock:
                 former._held.discard(lease)

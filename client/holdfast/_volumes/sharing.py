@@ -45,7 +45,7 @@ class SiteCopy:
     is_refused: bool = False
     """Whether the problem keeps the site from carrying out the latest change of the sharing."""
     held_bytes: int = 0
-    """About how much flash the home cannot free until the replica has caught up."""
+    """About how much space the home cannot free until the replica has caught up."""
 
 
 @dataclass(frozen=True, slots=True)

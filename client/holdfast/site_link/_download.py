@@ -14,8 +14,12 @@ from holdfast.site_link._window import CHECK_S, Flow, Grant
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
 from holdfast_proto import sites_pb2 as pb
 
-_STALL_S = 20.0
-"""Calls that fail are repeated until none has succeeded for this long."""
+_STALL_S, _OUTAGE_S = 20.0, 86_400.0
+"""Calls that fail are repeated until none has succeeded for this long.
+
+An outage of the link is waited out, because giving up loses the parts of unfinished chunks. The
+flow of a client's fetch ends it much earlier.
+"""
 _RETRY_S = 0.25
 _TRIMMED_BYTES_MAX = 16 << 10
 """Chunks up to this size are often mostly padding."""
@@ -87,10 +91,20 @@ class Download:
                 failure = error
                 self._wanted.appendleft(asked)
         if failure is not None:
-            self._failing_since_s = self._failing_since_s or monotonic()
-            if not failure.retryable or monotonic() - self._failing_since_s > _STALL_S:
+            self._pause_after(failure)
+
+    def _pause_after(self, failure: HoldfastError) -> None:
+        """Returns when the next call is worth making, or raises the failure."""
+        self._failing_since_s = since_s = self._failing_since_s or monotonic()
+        if not failure.retryable or monotonic() - since_s > _STALL_S:
+            raise failure
+        Event().wait(_RETRY_S)
+        while self._peer.status().is_cut_off:
+            if monotonic() - since_s > _OUTAGE_S:
                 raise failure
-            Event().wait(_RETRY_S)
+            self._flow.check()
+            Event().wait(CHECK_S)
+            self._failing_since_s = None
 
     def _fetch(self, grant: Grant, asked: range) -> HoldfastError | None:
         """Returns the error of the call. That of `store` is raised, and ends the download."""

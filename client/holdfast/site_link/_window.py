@@ -17,6 +17,8 @@ _BYTES_MIN, _BYTES_FIRST, _BYTES_MAX = 8 << 10, 64 << 10, 64 << 20
 _QUEUE_S = 0.4
 """The delay that transfers may add to the link. Polls and clients' calls wait behind them."""
 _GROWTH_MAX = 8
+_PERIOD_S = 5.0
+"""A size that no call has confirmed for one to two periods expires: the link may have changed."""
 _RESERVE = 0.5
 """Several flows may exceed the window by this share, so that one that stalls blocks no other."""
 CHECK_S = 0.5
@@ -57,6 +59,7 @@ class Window:
         self._clock = clock
         self._lock = Lock()
         self._size_bytes = _BYTES_FIRST
+        self._period_began_s, self._confirmed_bytes = clock(), 0
         self._round_trip_s = math.inf
         self._delivered_bytes = 0
         self._waiting: list[Grant] = []
@@ -77,6 +80,7 @@ class Window:
         """
         grant = Grant(flow, wanted_bytes, unit_bytes, is_sequential)
         with self._lock:
+            self._expire_size()
             self._waiting.append(grant)
             self._dispatch()
         try:
@@ -107,6 +111,7 @@ class Window:
                 self._round_trip_s = took_s
             growth = min((self._round_trip_s + _QUEUE_S) / took_s, _GROWTH_MAX)
             fitting = int((self._delivered_bytes - grant.delivered_before) * growth)
+            self._confirmed_bytes = max(self._confirmed_bytes, fitting)
             size = max(size, fitting) if growth >= 1 else min(size, max(size // 4, fitting))
             self._size_bytes = min(max(size, _BYTES_MIN), _BYTES_MAX)
 
@@ -114,6 +119,14 @@ class Window:
         """Starts slowly again, because the link may have become slower."""
         with self._lock:
             self._size_bytes = min(max(self._size_bytes // 2, _BYTES_MIN), _BYTES_FIRST)
+
+    def _expire_size(self) -> None:
+        """Falls back to what the last period has confirmed, as in TCP's window validation."""
+        periods = (self._clock() - self._period_began_s) / _PERIOD_S
+        if periods >= 1:
+            confirmed = self._confirmed_bytes if periods < 2 or self._running else 0
+            self._size_bytes = min(self._size_bytes, max(2 * confirmed, _BYTES_FIRST))
+            self._period_began_s, self._confirmed_bytes = self._clock(), 0
 
     def _dispatch(self) -> None:
         while len(self._running) < CALLS_MAX:

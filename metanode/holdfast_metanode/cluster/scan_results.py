@@ -42,7 +42,7 @@ class ScanResults:
         self.ended = asyncio.Event()
         """Set and replaced whenever a scan ends."""
         self.held_bytes: dict[tuple[int, str], int] = {}
-        """By volume and site: the flash held for a replica that is behind, on every member."""
+        """By volume and site: the space held for a replica that is behind, on every member."""
 
     def request(self) -> int:
         """Asks for a scan that begins from now on, and returns its number."""

@@ -1,12 +1,16 @@
 """Only the real home drops a replica, and only the site that had a copy confirms its purge."""
 
 import random
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 
 import holdfast
+from bench.sites.group import SiteGroup
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.client.sites import (
+    LAYOUT,
     exchange_directories,
     replicated,
     two_sites,
@@ -53,6 +57,8 @@ def test_a_namesake_cannot_confirm_a_purge():
         admin.sites.remove("us", force=True)
         group.pair("eu", "us")
         exchange_directories(eu, "us")
+        status = admin.policies.set("local", "records", store=["site=eu", "site=us"])
+        assert status.purging == ["us"], "the name is the new site's"
         status = admin.policies.set("local", "records", store="region=eu")
         assert status.purging == ["us"] and "holdfast site forget us" in status.problems[0]
         eu.sharing("records").unshare("us", force=True)
@@ -156,3 +162,73 @@ def test_a_volume_that_is_no_longer_shared_is_an_ordinary_one(sites, clients, sh
     shared.away.put("copy", shared.away.get("file"))
     sharing.share("eu")
     assert clients["eu"].volume(shared.name).get("copy") == FILES["file"]
+
+
+def test_files_stay_open_when_their_former_home_is_unshared(shared, clients):
+    data = random.Random(5).randbytes(24 << 20)
+    shared.home.put("file", data)
+    with shared.away.open("file") as file:
+        shared.sharing.move_home("us")
+        clients["us"].sharing(shared.name).unshare("eu")
+        assert file.read() == data
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_required", [False, True])
+def test_independent_volumes_stay_so_when_one_is_offered_to_the_other(is_required):
+    with two_sites() as (group, eu, us):
+        admin = group.clusters["eu"].admin
+        homes = [replicated(eu, name, FILES) for name in ("kept", "deleted")]
+        if is_required:
+            admin.policies.set("local", replicas="region=us")
+        admin.sites.remove("us", force=True)
+        group.clusters["us"].admin.sites.remove("eu", force=True)
+        promote_all(us, ["kept", "deleted"])
+        us.volume("kept").put("file", b"us")
+        us.delete_volume("deleted", force=True)
+        for home in homes:
+            home.put("file", b"eu")
+        group.pair("eu", "us")
+        with pytest.raises(holdfast.FailedPrecondition, match="independent volume"):
+            eu.sharing("kept").share("us", replica=True)
+        eu.sharing("deleted").share("us", replica=True)
+        wait_for_replica(eu.sharing("deleted"), "us")
+        assert eu.volumes() == us.volumes() == ["deleted", "kept"]
+        found = [site.volume(name).get("file") for site in (eu, us) for name in ("kept", "deleted")]
+        assert found == [b"eu", b"eu", b"us", b"eu"]
+
+
+@pytest.mark.full
+def test_an_independent_volume_has_no_say_over_the_last_replica():
+    names = ["kept", "offered", "deleted"]
+    layouts = dict.fromkeys(("eu", "us", "ap"), holdfast.LocalLayout(**LAYOUT))
+    with SiteGroup(layouts) as group, ExitStack() as stack:
+        eu, us, ap = (
+            stack.enter_context(it.connect(timeouts=PATIENT)) for it in group.clusters.values()
+        )
+        for name in names:
+            replicated(eu, name, FILES)
+            eu.sharing(name).share("ap", replica=True)
+        group.clusters["eu"].admin.sites.remove("us", force=True)
+        exchange_directories(eu, "ap")
+        group.clusters["us"].admin.sites.remove("eu", force=True)
+        promote_all(us, names)
+        us.sharing("deleted").unshare("ap", force=True)
+        us.delete_volume("deleted", force=True)
+        exchange_directories(us, "ap")
+        group.clusters["eu"].admin.policies.set("local", "offered", replicas="region=us")
+        group.pair("eu", "us")
+        for name in names:
+            eu.volume(name).put("later", b"later")
+            wait_for_replica(eu.sharing(name), "ap")
+        exchange_directories(eu, "ap")
+        group.clusters["eu"].stop()
+        group.clusters["ap"].admin.sites.remove("eu", force=True)
+        exchange_directories(us, "ap")
+        promote_all(ap, names)
+        assert [ap.volume(name).get("later") for name in names] == [b"later"] * 3
+
+
+def promote_all(site, names):
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda name: site.sharing(name).promote(home_is_lost=True), names))

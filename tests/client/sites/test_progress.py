@@ -1,12 +1,21 @@
 """Replication goes on over slow links, after interruptions, and between redundancies."""
 
 import random
+from time import monotonic
 
 import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.support.client.sites import connect_as, content, replicated, two_sites, wait_for_replica
+from holdfast.site_link._window import Flow, Window
+from tests.support.client.sites import (
+    connect_as,
+    content,
+    replicated,
+    two_sites,
+    wait_for_link_to_eu,
+    wait_for_replica,
+)
 
 pytestmark = pytest.mark.process
 MIB = 1 << 20
@@ -110,3 +119,84 @@ def test_a_tenant_with_many_volumes_gets_no_more_of_the_link():
             before = group.link_bytes("eu", "us")
             wait_for_replica(modest.sharing("files"), "us")
         assert group.link_bytes("eu", "us") - before < 3 * len(DATA)
+
+
+@pytest.mark.full
+def test_the_metadata_that_an_unreachable_replica_holds_is_named():
+    with two_sites() as (group, eu, _):
+        admin, files = group.clusters["eu"].admin, {str(at): DATA[:1000] for at in range(300)}
+        home = replicated(eu, "files", files)
+        group.cut("us")
+        home.batch.delete(list(files))
+        admin.set_tenant_limits("local", metadata_bytes=300_000)
+        with pytest.raises(holdfast.QuotaExceeded, match=r"metadata store.*'files' at site 'us'"):
+            home.put("new", b"x")
+        sharing = eu.sharing("files")
+        assert wait_for("the figure", lambda: sharing.status().copies[0].held_bytes, 60) == 300_000
+
+
+@pytest.mark.heavy
+def test_a_long_outage_loses_no_part_of_a_chunk():
+    names = [f"volume-{number}" for number in range(6)]
+    with two_sites() as (group, eu, _):
+        for number, name in enumerate(names):
+            eu.volume(name, create=True).put("file", DATA[number : number + MIB])
+        group.limit("eu", "us", 250_000)
+        for name in names:
+            eu.sharing(name).share("us", replica=True, force=True)
+        wait_for("progress", lambda: group.link_bytes("eu", "us") > 4 * MIB, 60)
+        group.cut("us")
+        end_s = monotonic() + 70
+        wait_for("the end of the outage", lambda: monotonic() > end_s, 90)
+        group.heal()
+        for name in names:
+            wait_for_replica(eu.sharing(name), "us")
+        assert group.link_bytes("eu", "us") < 1.3 * len(names) * MIB
+
+
+def test_the_window_forgets_a_speed_that_no_transfer_confirms():
+    now_s = 0.0
+    window, flow = Window(lambda: now_s), Flow("tenant", lambda: None)
+
+    def call(wanted_bytes):
+        nonlocal now_s
+        grant = window.acquire(flow, wanted_bytes)
+        now_s += 0.05
+        window.note_reply(grant, grant.nbytes)
+        window.release(grant)
+        return grant.nbytes
+
+    first = call(4 * MIB)
+    assert {call(4 * MIB) for _ in range(20)} > {4 * MIB} == {call(4 * MIB) for _ in range(400)}
+    for _ in range(400):
+        call(1000)
+    assert call(4 * MIB) == first < MIB // 8
+
+
+@pytest.mark.full
+def test_a_rotation_of_snapshots_leaves_a_promoted_replica_a_point_to_restore():
+    with two_sites() as (group, eu, us):
+        home, sharing = replicated(eu, "models", {"file": b"release 1"}), eu.sharing("models")
+        home.snapshot("stable")
+        wait_for_replica(sharing, "us")
+        group.limit("eu", "us", 200_000)
+        group.cut("us")
+        home.put("file", DATA[:MIB])
+        home.snapshot("between")
+        before = group.link_bytes("eu", "us")
+        group.heal()
+        wait_for("the copy", lambda: group.link_bytes("eu", "us") > before + 100_000, 60)
+        home.put("file", DATA)
+        for name in ("stable", "between"):
+            home.delete_snapshot(name)
+        home.snapshot("stable")
+        home.put("file", b"latest")
+        position = home.info().position
+        wait_for("the files", lambda: sharing.status().copy_at("us").position == position, 60)
+        group.cut("us")
+        wait_for_link_to_eu(group, is_up=False)
+        assert us.sharing("models").status().copy_at("us").lag_changes == 1
+        us.sharing("models").promote(home_is_lost=True)
+        assert us.volume("models").get("file") == b"latest"
+        assert [it.name for it in us.volume("models").snapshots()] == ["models@between.deleted"]
+        assert us.volume("models@between.deleted").get("file") == DATA[:MIB]

@@ -207,7 +207,18 @@ class Reader:
         leases = [each.file.lease for each in ranges if each.file.lease is not None]
         if not leases:
             return
-        with Transfer(self._namespace, self._volume.spaces, leases[0], is_put=False) as transfer:
+        try:
+            self._get_chunks(ranges, memory, leases[0], is_retry)
+        except HoldfastError as error:
+            # The files may have been opened at a former home, which no longer has the volume.
+            if error.retryable or not self._namespace.router.bring_home(leases):
+                raise
+            self._get_chunks(ranges, memory, leases[0], is_retry)
+
+    def _get_chunks(
+        self, ranges: Sequence[Range], memory: Memory, lease: Lease, is_retry: bool
+    ) -> None:
+        with Transfer(self._namespace, self._volume.spaces, lease, is_put=False) as transfer:
             transfer.hints = self._hints
             if is_retry:
                 transfer.definite_s = 0.0

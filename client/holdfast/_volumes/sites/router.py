@@ -95,6 +95,19 @@ class Router:
 
         return self._run(operations, send, _CHANGE_WAIT_S)
 
+    def bring_home(self, leases: Sequence[Lease]) -> bool:
+        """Moves the leases of open files to this site, if it has become their volume's home.
+
+        Returns whether it has moved them.
+        """
+        former = home_of(leases[0])
+        if former is None or former.location.is_local:
+            return False
+        home = self._locate(former.location.volume, 0)
+        for lease in leases if home.location.is_local else ():
+            home.leases.take(lease)
+        return home.location.is_local
+
     def check_copy(self, source: ns.VolumeRecord, target: ns.VolumeRecord) -> None:
         """Raises PermissionDenied if a copy that the client carries out would escape a policy."""
         if source.name != target.name:

@@ -30,6 +30,11 @@ _HOMELESS = (
     "the home was restored from a backup in which it was not the home yet, so no site serves the "
     "volume. Stop the home's site gateway, and promote the replica"
 )
+_INDEPENDENT = (
+    "it has an independent volume of this name, because a replica was promoted that its home had "
+    "given up. Delete the one that you do not need. A replica is discarded at its own site, with "
+    "`holdfast volume unshare --force`"
+)
 
 
 def merge_directory(change: Change, command: pb.SiteCommand) -> None:
@@ -111,10 +116,10 @@ def _note_home(change: Change, shared: pb.SharedVolume, entry: pb.DirectoryEntry
         records.announce(change.writer)  # The gateway takes up replication again.
     shared.is_orphan, shared.is_suspended = False, entry.is_suspended
     _note_purges(change, shared, entry)
-    if entry.HasField("snapshots"):
-        shared.snapshots.CopyFrom(entry.snapshots)
-    else:
+    if not entry.HasField("snapshots"):
         shared.ClearField("snapshots")
+    elif not (entry.gaps and _is_replica_newer(change, shared.id, entry)):
+        shared.snapshots.CopyFrom(entry.snapshots)  # A restore, however, has deleted nothing.
     if shared.SerializeToString(deterministic=True) != before:
         records.put_shared(change.writer, shared)
 
@@ -162,10 +167,18 @@ def _would_lose_newer_data(
 ) -> bool:
     """Returns whether an entry withdraws a replica that has what its home's backup lacked."""
     name = records.local_site(change.reader).info.name
-    replica = records.replica_of(change.reader, volume.id)
     is_withdrawn = name not in (entry.sharing.home, *entry.sharing.replicas)
+    return (
+        purges.has_identities(change)
+        and is_withdrawn
+        and _is_replica_newer(change, volume.id, entry)
+    )
+
+
+def _is_replica_newer(change: Change, volume_id: int, entry: pb.DirectoryEntry) -> bool:
+    replica = records.replica_of(change.reader, volume_id)
     unknown = [gap for gap in entry.gaps if gap not in replica.head.gaps]
-    return purges.has_identities(change) and is_withdrawn and is_newer(replica, unknown)
+    return is_newer(replica, unknown, entry.snapshots.ids)
 
 
 def _keep_replica(change: Change, shared: pb.SharedVolume) -> None:
@@ -209,11 +222,12 @@ def _merge(
         and _was_restored(change, shared, asked.directory)
     ):
         shared.problems[local.info.name] = _HOMELESS
+    is_independent = _is_independent(change, peer, entry, volume, shared)
     # A promoted replica may have passed the home on since, so it need not name itself.
     has_moved_on = new.epoch > old.epoch and new.home != local.info.name
     may_claim = site in (*old.replicas, shared.guard, *shared.unconfirmed)
     may_claim |= shared.is_orphan and new.home == site and has_moved_on
-    is_claim = (new.home == site or has_moved_on) and may_claim
+    is_claim = (new.home == site or has_moved_on) and may_claim and not is_independent
     if is_restored or ((site == old.home or is_claim) and _rank(new) > _rank(old)):
         if _would_lose_newer_data(change, volume, entry):
             _keep_replica(change, shared)
@@ -225,14 +239,48 @@ def _merge(
         volume, shared = records.get_shared(reader, volume_id)
     elif has_moved_on and not volume.is_away and recovery_of(reader).generation:
         return TWO_HOMES
+    elif is_independent:
+        return _INDEPENDENT
     if not volume.is_away:
         if purges.has_identities(change) and site not in records.known_sites(shared):
             records.announce(change.writer)  # The site has a copy that it must be told to drop.
         _confirm(shared, site, new, asked)
+        if _rank(new) == _rank(shared.sharing) and site in new.sites:
+            purges.withdraw_purges(change, volume, peer)
     elif site == new.home == volume.home and new.epoch == shared.sharing.epoch:
         shared.is_handing_over = False
     records.put_shared(change.writer, shared)
-    return ""
+    return "" if volume.is_away else _rival_refusal(change, site, new, shared.sharing)
+
+
+def _is_independent(
+    change: Change,
+    peer: pb.PeerRecord,
+    entry: pb.DirectoryEntry,
+    volume: ns.VolumeRecord,
+    shared: pb.SharedVolume,
+) -> bool:
+    """Returns whether an entry shows a promotion that must not replace the volume known here.
+
+    Only a replica's promotion does. To be offered a replica afterwards changes nothing.
+    """
+    site, old = peer.info.name, shared.sharing
+    if not purges.has_identities(change) or site == old.home:
+        return False
+    if entry.id in peer.problems and peer.problems[entry.id].reason == _INDEPENDENT:
+        return entry.sharing.home != old.home and _rank(entry.sharing) > _rank(old)
+    if not homes.is_promoted_since(old, entry.sharing):
+        return False
+    if volume.is_away:
+        return site not in old.replicas
+    return not returns.may_have(change, shared, site)
+
+
+def _rival_refusal(change: Change, site: str, theirs: pb.Sharing, ours: pb.Sharing) -> str:
+    """Returns the refusal for a site that offers a volume which a promotion has taken from it."""
+    is_offer = theirs.home == site and ours.home in theirs.sites
+    is_rival = is_offer and homes.is_promoted_since(theirs, ours)
+    return _INDEPENDENT if is_rival and purges.has_identities(change) else ""
 
 
 def _merge_unknown(
@@ -249,7 +297,7 @@ def _merge_unknown(
             if records.has_site(new, site) and purge not in records.open_purges(reader, ended):
                 residency.publish(reader, own, ended.sharing)
                 purges.add_purge(change, own, ended, purge)
-            return ""
+            return _rival_refusal(change, site, new, ended.sharing)
         if new.home != local.info.name and recovery_of(reader).generation:
             return TWO_HOMES
     if new.home == site and local.info.name in new.sites:

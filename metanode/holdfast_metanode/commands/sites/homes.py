@@ -14,7 +14,7 @@ from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.catalog import update_settings
 from holdfast_metanode.state.namespace.editor import queue_orphans
 from holdfast_metanode.state.namespace.uploads import schedule_uploads
-from holdfast_metanode.state.sites import diverged, records
+from holdfast_metanode.state.sites import diverged, records, replica_snapshots
 from holdfast_metanode.state.sites.gate import (
     check_not_suspended,
     check_served,
@@ -106,8 +106,15 @@ def promote(change: Change, command: pb.SiteCommand) -> None:
     record.position = record.position_dropped = record.position + _SKIPPED_NUMBERS
     copies.release(change.writer, record.private_rows)
     record.private_rows = record.upload_bytes = 0
+    if purges.has_identities(change):
+        replica_snapshots.rename_deleted(replica, shared)
     records.put_replica(change.writer, volume.id, replica)
     _activate(change, volume, shared, replica)
+
+
+def is_promoted_since(old: pb.Sharing, new: pb.Sharing) -> bool:
+    """Returns whether moves alone cannot have led from one sharing to a later one."""
+    return new.epoch // _PROMOTION_EPOCHS > old.epoch // _PROMOTION_EPOCHS
 
 
 def give_way(

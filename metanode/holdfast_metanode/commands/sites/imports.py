@@ -195,9 +195,11 @@ def commit_import(change: Change, command: pb.SiteCommand) -> None:
     release(writer, replica.layer)
     replica.point, replica.layer = done.point, done.record.layer
     layers.add_reference(writer, replica.layer, 1)
+    replica.deleted[:] = _kept_although_deleted(replica, done) if has_identities(change) else ()
+    kept = {*done.snapshots, *replica.deleted}
     for index in reversed(range(len(replica.snapshots))):
         old = replica.snapshots[index]
-        if old.id not in done.snapshots or old.snapshot == done.record.snapshot:
+        if old.id not in kept or old.snapshot == done.record.snapshot:
             release(writer, old.layer)
             del replica.snapshots[index]
     if done.record.snapshot:
@@ -208,6 +210,21 @@ def commit_import(change: Change, command: pb.SiteCommand) -> None:
     replica.ClearField("staged")
     replica.cursor = b""
     records.put_replica(writer, volume.id, replica)
+
+
+def _kept_although_deleted(replica: pb.Replica, done: pb.Round) -> list[int]:
+    """Returns the newest deleted snapshots, one for each that the replica still lacks.
+
+    Otherwise a rotation of snapshots over a slow link could leave it without any.
+    """
+    listed = set(done.snapshots)
+    missing = listed - {done.record.id, *(snapshot.id for snapshot in replica.snapshots)}
+    deleted = [
+        snapshot.id
+        for snapshot in reversed(replica.snapshots)
+        if snapshot.id not in listed and snapshot.snapshot != done.record.snapshot
+    ]
+    return deleted[: len(missing)]
 
 
 def _staged(change: Change, command: pb.SiteCommand) -> tuple[ns.VolumeRecord, pb.Replica]:

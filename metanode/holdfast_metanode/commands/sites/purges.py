@@ -43,6 +43,12 @@ def remove_purges(change: Change, purges: list[pb.Purge]) -> None:
         records.announce(change.writer)
 
 
+def withdraw_purges(change: Change, volume: ns.VolumeRecord, peer: pb.PeerRecord) -> None:
+    """Ends the purge at a peer that has accepted the volume again."""
+    purges = records.purges(change.reader, volume.id)
+    remove_purges(change, [purge for purge in purges if records.is_for(purge, peer)])
+
+
 def keep_rules(change: Change, volume: ns.VolumeRecord) -> None:
     """Lets the policy of a volume that is being deleted go on reporting its purges."""
     for purge in records.purges(change.reader, volume.id) if volume.residency else ():

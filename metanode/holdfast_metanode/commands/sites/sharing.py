@@ -258,8 +258,4 @@ def save(change: Change, shared: pb.SharedVolume) -> None:
     residency.publish(change.reader, _volume(change, shared), shared.sharing)
     shared.sharing.version += 1
     shared.discarded[:] = [site for site in shared.discarded if site not in shared.sharing.replicas]
-    for purge in records.purges(change.reader, shared.id):
-        if purge.site in shared.sharing.sites and records.can_be_confirmed(change.reader, purge):
-            shared.seen.setdefault(purge.site, 0)  # It may keep its copy after all.
-            purges.remove_purges(change, [purge])
     records.put_shared(change.writer, shared)

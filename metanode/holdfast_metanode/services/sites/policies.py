@@ -80,8 +80,9 @@ def _report(
         why = residency.reason(status.rules, local, Use.STORE)
         status.problems.append(f"this site is the home, and may not store the data: {why}")
     for purge in purges:
+        # A removed site has no labels, and its name may be another site's by now.
         is_paired = records.can_be_confirmed(reader, purge)
-        site = residency.site_info(reader, purge.site) if is_paired else SiteInfo(name=purge.site)
+        site = residency.site_info(reader, purge.site) if is_paired else SiteInfo()
         if not residency.allows(status.rules, site, Use.STORE):
             purging.add(purge.site)
             advice = (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from holdfast_kvstore.cluster.sites import REPLICA_DAMAGED
 from holdfast_metanode.cluster.scan_results import ScanResults
 from holdfast_metanode.state.namespace.change_log import count_changes
-from holdfast_metanode.state.sites import records
+from holdfast_metanode.state.sites import records, replica_snapshots
 from holdfast_metanode.state.sites.gate import why_not_served
 from holdfast_metanode.state.sites.revisions import behind_since_ms, digest_of
 from holdfast_metanode.state.view import StateView
@@ -34,6 +34,7 @@ def sharing_status(
         own.has_replica, own.position = replica.HasField("head"), replica.head.record.position
         known = ns.VolumeRecord(gaps=replica.staged.gaps or replica.head.gaps)
         own.lag_changes = count_changes(known, own.position, replica.home_position)
+        own.lag_changes = max(own.lag_changes, replica_snapshots.lacks_any(replica))
         own.as_of_ms, own.problem = replica.head.as_of_ms, shared.problems.get(name, "")
         home = records.find_peer(reader, volume.home)
         status.is_cut_off = shared.is_orphan or not (home and volume.tenant_number in home.tenants)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from holdfast_kvstore.cluster.sites import is_deleted, moved
+from holdfast_kvstore.cluster.sites import moved
 from holdfast_kvstore.errors import (
     Busy,
     FailedPrecondition,
@@ -38,7 +38,7 @@ from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.reads import Reads
 from holdfast_metanode.state.namespace.slice_copies import copies_of
 from holdfast_metanode.state.namespace.slices import find_slice
-from holdfast_metanode.state.sites import records, residency
+from holdfast_metanode.state.sites import records, replica_snapshots, residency
 from holdfast_metanode.state.sites.gate import check_not_suspended
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import command_pb2
@@ -190,7 +190,8 @@ class SitesService(SitesServicer):
             if link.is_up:
                 raise FailedPrecondition(
                     f"{home} is reachable: run `holdfast volume move-home` there, which loses "
-                    "nothing"
+                    "nothing, and needs the tenant linked at both sites. To take the volume over "
+                    "regardless, remove that site here"
                 )
             if link.may_be_up:
                 raise Unavailable(f"{home} may only be slow to respond: try again in 10 s")
@@ -295,9 +296,5 @@ def _snapshots(reader: Reader, volume_id: int) -> dict[int, ns.VolumeRecord]:
     replica, shared = records.replica_of(reader, volume_id), records.find_shared(reader, volume_id)
     if shared is None or not replica.HasField("head") or replica.head.record.audit == "all":
         return {}
-    return {
-        snapshot.id: snapshot
-        for snapshot in replica.snapshots
-        if not (shared.HasField("snapshots") and is_deleted(snapshot, shared.snapshots))
-        and (not replica.staged.point or snapshot.id in replica.staged.snapshots)
-    }
+    deleted = replica_snapshots.deleted_ids(replica, shared)
+    return {snapshot.id: snapshot for snapshot in replica.snapshots if snapshot.id not in deleted}

@@ -51,7 +51,8 @@ class Allowance:
         return QuotaExceeded(
             f"tenant {self._tenant.name!r} has filled its share of the metadata store, "
             f"{self._limit_bytes} bytes: delete files, versions, snapshots, unfinished uploads, "
-            "topics, groups or keys, or ask an operator to raise it (`holdfast tenant limits`)",
+            "topics, groups or keys, or ask an operator to raise it (`holdfast tenant limits`)"
+            f"{self._replica_advice}",
             reason=Reason.METADATA_LIMIT,
         )
 
@@ -60,7 +61,8 @@ class Allowance:
         return QuotaExceeded(
             f"tenant {self._tenant.name!r} is beyond its share of the metadata store, and this "
             "delete would add rows: delete old versions, snapshots or whole clones first, lower "
-            "the volume's changes_kept, or ask an operator (`holdfast tenant limits`)",
+            "the volume's changes_kept, or ask an operator (`holdfast tenant limits`)"
+            f"{self._replica_advice}",
             reason=Reason.METADATA_LIMIT,
         )
 

@@ -1,4 +1,4 @@
-"""Estimates the flash that the home cannot free, because a replica is behind."""
+"""Estimates the space that the home cannot free, because a replica is behind."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _SHARED_SLICES_MAX = 1 << 18
 
 
 class HeldSpace:
-    """Adds up, a page at a time, the slices that only the state of one replica refers to."""
+    """Adds up, a page at a time, the data that only the state of one replica refers to."""
 
     def __init__(self, volume_id: int, site: str) -> None:
         self.nbytes = 0
@@ -52,6 +52,8 @@ class HeldSpace:
             found, self._cursor = _slices(reader, held_rows, key), key
             for slice_id in found and found - _slices(reader, used_rows, key):
                 self._count(reader, slice_id)
+            if inline := _inline_data(held_rows, key):
+                self.nbytes += sum(map(len, inline - _inline_data(used_rows, key)))
             if (work := work + len(used) + len(found)) >= _PAGE_WORK:
                 return True
         return False
@@ -84,3 +86,8 @@ def _layers_in_use(reader: Reader, volume: ns.VolumeRecord, positions: set[int])
 def _slices(reader: Reader, states: list[Rows], key: bytes) -> set[bytes]:
     extents = (flattened(reader, extents_in(key, rows.get(key))) for rows in states)
     return {slice_id for packed in extents for slice_id in slice_ids(packed)}
+
+
+def _inline_data(states: list[Rows], key: bytes) -> set[bytes]:
+    """Returns the contents of a file that is small enough to lie in the metadata store."""
+    return {ns.Inode.FromString(rows.get(key) or b"").inline for rows in states} - {b""}

@@ -84,7 +84,7 @@ def lagging_replicas(reader: Reader) -> list[tuple[int, ns.VolumeRecord, str]]:
 
 
 def advice_on_room(reader: Reader, tenant_number: int) -> str:
-    """Returns, for a tenant that is out of storage, which replicas may hold its deleted data."""
+    """Returns, for a tenant that is out of room, which replicas may hold its deleted data."""
     names = [
         f"of volume {volume.name!r} at site {site!r}"
         for _, volume, site in lagging_replicas(reader)
@@ -96,5 +96,6 @@ def advice_on_room(reader: Reader, tenant_number: int) -> str:
     return (
         ". Deleted data is kept for a replica that is behind, as is that "
         f"{', '.join(names[:_NAMED_MAX])}{more} (`holdfast volume sites`): restore the link, or "
-        "give the replica up with `holdfast volume unshare VOLUME --site SITE --force`"
+        "give the replica up with `holdfast volume unshare VOLUME --site SITE --force`, after "
+        "an operator has changed any policy that requires it"
     )
