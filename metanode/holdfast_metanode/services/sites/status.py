@@ -34,7 +34,8 @@ def sharing_status(
         own.has_replica, own.position = replica.HasField("head"), replica.head.record.position
         known = ns.VolumeRecord(gaps=replica.staged.gaps or replica.head.gaps)
         own.lag_changes = count_changes(known, own.position, replica.home_position)
-        own.lag_changes = max(own.lag_changes, replica_snapshots.lacks_any(replica))
+        if replica_snapshots.lacks_any(replica):
+            own.lag_changes = max(1, own.lag_changes)
         own.as_of_ms, own.problem = replica.head.as_of_ms, shared.problems.get(name, "")
         home = records.find_peer(reader, volume.home)
         status.is_cut_off = shared.is_orphan or not (home and volume.tenant_number in home.tenants)
