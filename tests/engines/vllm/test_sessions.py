@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import numpy as np
 import pytest
 
@@ -10,6 +12,7 @@ from tests.engines.vllm.test_sides import MIXED, WINDOW, prompt
 from tests.engines.vllm.vllm_stand_in import HASH_TOKENS, PAGE_BYTES, Request, StandInEngine
 from tests.support.engines.advice import hints
 from tests.support.engines.settings import settings_for
+from tests.support.metanode.member_processes import wait_until
 
 pytestmark = pytest.mark.process
 SESSION = {"session_id": "agent"}
@@ -113,6 +116,10 @@ def test_the_engines_own_prefix_is_touched_and_the_rest_is_prefetched(engine, ad
     request = engine.arrive("next", prompt(9), num_computed_tokens=2 * HASH_TOKENS)
     if is_queued:
         engine.until(lambda: advice.keys("prefetch"))
+    else:
+        # No step may run first: it would act on the lookup with an estimate from the empty pool.
+        ask = partial(engine.scheduler.matched, request, request.num_computed_tokens)
+        wait_until("the lookup ends", lambda: ask()[0] is not None)
     assert engine.matched(request) == 3 * HASH_TOKENS
     assert (advice.keys("touch"), advice.keys("prefetch")) == (keys[:2], keys[2:5])
     engine.until(lambda: engine.counters.total("touch_blocks_good") == 2)
