@@ -60,6 +60,7 @@ __all__ = [
     "InvalidArgument",
     "IsADirectory",
     "Limits",
+    "MergeConflict",
     "Node",
     "NodeState",
     "NotADirectory",

@@ -10,6 +10,7 @@ is never an exception; per-key results say so.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from typing import ClassVar
 
@@ -30,6 +31,7 @@ __all__ = [
     "Internal",
     "InvalidArgument",
     "IsADirectory",
+    "MergeConflict",
     "NotADirectory",
     "NotEmpty",
     "NotFound",
@@ -162,6 +164,17 @@ class ConditionFailed(FailedPrecondition):
     """The file does not have the ETag that `if_match` names. Read it again, and decide again."""
 
     code = "condition_failed"
+
+
+class MergeConflict(FailedPrecondition):
+    """A clone and its origin have changed the same paths, so nothing was merged."""
+
+    code = "merge_conflict"
+
+    @property
+    def conflicts(self) -> dict[str, str]:
+        """The reason for each conflict by its path."""
+        return dict(json.loads(self.details.get("conflicts", "{}")))
 
 
 class NotEmpty(FailedPrecondition):

@@ -51,6 +51,7 @@ from holdfast_metanode.controller.audit_writer import AuditWriter
 from holdfast_metanode.controller.backup_schedule import BackupSchedule
 from holdfast_metanode.controller.collector import Collector
 from holdfast_metanode.controller.event_publisher import EventPublisher
+from holdfast_metanode.controller.export_watch import ExportWatch
 from holdfast_metanode.controller.health import watch_health
 from holdfast_metanode.controller.recalls import RecallTimer
 from holdfast_metanode.controller.reconciler import Reconciler
@@ -255,6 +256,7 @@ class Metanode:
         self._spawn(collector.run())
         self._spawn(Scanner(member).run())
         self._spawn(BackupSchedule(member).run())
+        self._spawn(ExportWatch(member).run())
         self._spawn(log_flash_marks(member))
         self._spawn(publisher.run())
         self._spawn(SiteJobs(member).run())

@@ -44,10 +44,10 @@ def moved(name: str, volume_id: int, home: str) -> HoldfastError:
     )
 
 
-def not_now(message: str) -> HoldfastError:
+def not_now(message: str, **details: str) -> HoldfastError:
     """Returns the error for a call that may succeed in a moment. It is not `retryable`, because a
     retry under the same sequence number would only recall this result."""
-    return FailedPrecondition(message, reason=Reason.WAIT)
+    return FailedPrecondition(message, reason=Reason.WAIT, **details)
 
 
 def is_deleted(snapshot: ns.VolumeRecord, existing: pb.SnapshotIds) -> bool:

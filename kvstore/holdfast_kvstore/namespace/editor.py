@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from functools import lru_cache
 
-from holdfast_kvstore.namespace.entries import delete_entry, put_entry
+from holdfast_kvstore.namespace.entries import delete_entry, find_entry, put_entry
 from holdfast_kvstore.namespace.rows import WritableRows
 from holdfast_kvstore.namespace.tree import DIRECTORY, FILE, Node, Tree, inode_key, size_of, split
 from holdfast_proto import namespace_pb2 as ns
@@ -18,6 +18,7 @@ MOVES_LEVEL = 9
 INODES_LEVEL = 10
 """The feature level from which an operation can find an inode that has moved, and has its mount's
 times."""
+_LINK_LOCATIONS_MAX = 15
 _parse_inode = ns.Inode.FromString
 
 
@@ -196,6 +197,35 @@ class Editor:
                 return
             self.tree.unsaved[parent] = inode
 
+    def note_arrival(self, node: Node, source: tuple[int, bytes]) -> None:
+        """As `note_location`, after a rename or hard link from the parent and name `source`.
+
+        The first location stays known, so that a comparison with an older state finds the rename.
+        """
+        location = node.inode.location
+        first = next(((it.parent, it.name) for it in location.others), source)
+        known = [source, *((it.parent, it.name) for it in (location, *location.others))]
+        links = [
+            it
+            for it in dict.fromkeys(known if node.inode.links > 1 else ())
+            if find_entry(self.rows, *it) == node.number
+        ]
+        del location.others[:]
+        for parent, name in (first, *links[:_LINK_LOCATIONS_MAX]):
+            location.others.add(parent=parent, name=name)
+        self.note_location(node)
+
+    def note_departure(self, path: bytes) -> tuple[int, bytes]:
+        """Makes sure that the directories of a path have their locations. Returns its own."""
+        self.note_location(Node(path, 0, inode := ns.Inode()))
+        return inode.location.parent, inode.location.name
+
+    def create_directory(self, path: bytes, inode: ns.Inode) -> Node:
+        """As `create`, in a directory that exists."""
+        if self.level >= INODES_LEVEL:
+            self.note_location(Node(path, 0, inode))
+        return self.create(path, inode)
+
     def make_directories(self, path: bytes, *, implicit: bool) -> int:
         """Creates the missing directories of `path`, and returns the number of the last one."""
         found, number = self.tree.deepest_directory(path)
@@ -203,7 +233,7 @@ class Editor:
             found = path[: path.index(b"/", len(found)) + 1]
             inode = new_inode(DIRECTORY, self.now_ms)
             inode.implicit = implicit
-            number = self.tree.known_directories[found] = self.create(found, inode).number
+            number = self.tree.known_directories[found] = self.create_directory(found, inode).number
             self.tree.lookups += 4
         return number
 

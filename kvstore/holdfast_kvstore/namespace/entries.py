@@ -22,7 +22,7 @@ def find_entry(rows: Rows, directory: int, name: bytes) -> int | None:
     if len(name) <= PART_BYTES:
         value = rows.get(ENTRY + directory.to_bytes(8) + name)
     else:
-        value = rows.get(_keys(directory, name)[-1])
+        value = rows.get(entry_keys(directory, name)[-1])
     return None if value is None else int.from_bytes(value, "big")
 
 
@@ -31,7 +31,7 @@ def put_entry(rows: WritableRows, directory: int, name: bytes, number: int, is_n
     if len(name) <= PART_BYTES:
         rows.put(ENTRY + directory.to_bytes(8) + name, number.to_bytes(8))
         return
-    keys = _keys(directory, name)
+    keys = entry_keys(directory, name)
     rows.put(keys.pop(), number.to_bytes(8, "big"))
     if is_new:
         for marker in keys:
@@ -40,7 +40,7 @@ def put_entry(rows: WritableRows, directory: int, name: bytes, number: int, is_n
 
 def delete_entry(rows: WritableRows, directory: int, name: bytes) -> None:
     """Removes a name that exists."""
-    keys = _keys(directory, name)
+    keys = entry_keys(directory, name)
     rows.delete(keys.pop())
     for marker in keys:
         _count(rows, marker, -1)
@@ -66,7 +66,7 @@ def _scan(rows: Rows, prefix: bytes, start: bytes) -> Iterator[tuple[bytes, int]
             yield part + tail, number
 
 
-def _keys(directory: int, name: bytes) -> list[bytes]:
+def entry_keys(directory: int, name: bytes) -> list[bytes]:
     """Returns the keys of a name's markers, and then that of its entry."""
     prefix = ENTRY + directory.to_bytes(8, "big")
     keys = []

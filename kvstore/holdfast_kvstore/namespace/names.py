@@ -68,7 +68,7 @@ def mkdir(editor: Editor, operation: ops.Mkdir, creator: str = "") -> Node:
         existing, _ = editor.tree.deepest_directory(path)
         _charge(editor, path.count(b"/", len(existing)))
         editor.make_directories(split(path)[0], implicit=False)
-        node = editor.create(path, inode)
+        node = editor.create_directory(path, inode)
         editor.record("mkdir", node)
     elif node.inode.implicit:
         _charge(editor, 1)
@@ -113,7 +113,7 @@ def link(editor: Editor, operation: ops.Link, reach: links.Limit = None) -> Node
     editor.tree.lookups += len(inode.extents) >> 12
     node = Node(path, source.number, inode)
     if editor.level >= INODES_LEVEL:
-        editor.note_location(node)
+        editor.note_arrival(node, editor.note_departure(source.path))
         editor.update(node.number, inode)
     if inode.kind == SYMLINK and editor.confines_links:
         links.confine(editor, node, links.limit_of(editor.tree, source), reach)
@@ -154,12 +154,13 @@ def rename(editor: Editor, operation: ops.Rename, reach: links.Limit = None) -> 
     limits = []
     if source.inode.kind != FILE and editor.confines_links:
         limits = [links.limit_of(editor.tree, source), reach]
+    departure = editor.note_departure(source.path) if editor.level >= INODES_LEVEL else None
     editor.attach(path, source.number, replaced)
     editor.detach(source.path, keep_parent=is_posix)
     node = Node(path, source.number, editor.tree.inode(source.number))
     links.confine(editor, node, *limits)
-    if editor.level >= INODES_LEVEL:
-        editor.note_location(node)
+    if departure is not None:
+        editor.note_arrival(node, departure)
     if is_posix:
         node.inode.ctime_ns = editor.now_ms * 1_000_000
     if objects.note_move(editor, node.inode) or is_posix:

@@ -163,6 +163,7 @@ class Symlink(Operation):
     link_target: str
     attributes: ns.AttributeUpdate
     etag: str
+    limit: ns.LinkLimit | None
 
 
 @dataclass(slots=True)

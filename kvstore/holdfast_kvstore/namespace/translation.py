@@ -82,7 +82,8 @@ def read_mkdir(message: _Message, target: Target, context: Context) -> ops.Mkdir
 
 def read_symlink(message: _Message, target: Target, context: Context) -> ops.Symlink:
     """Is the `Read` of SYMLINK."""
-    return ops.Symlink(target, context, message.source, message.attributes, message.etag)
+    limit = message.link_limit if message.HasField("link_limit") else None
+    return ops.Symlink(target, context, message.source, message.attributes, message.etag, limit)
 
 
 def read_link(message: _Message, target: Target, context: Context) -> ops.Link:

@@ -36,6 +36,10 @@ SNAPSHOTS_MAX = 256
 """Snapshots of one volume."""
 LAYERS_MAX = 512
 """Layers below one volume. Each snapshot or clone of a changed volume adds one."""
+MERGED_CHANGES_MAX = 10_000
+"""Changes of one merge."""
+SELECTED_PATHS_MAX = 1000
+"""Paths to which one diff or merge is limited."""
 CHANGES_KEPT_DEFAULT = 100_000
 CHANGES_KEPT_MAX = 100_000_000
 PAGE_MAX = 1000

@@ -14,6 +14,8 @@ from holdfast_kvstore.objects.limits import (
 )
 from holdfast_kvstore.reasons import Reason
 
+VOLUME_HEADER = "x-holdfast-volume"
+"""In the S3 gateway's response to HeadBucket, it has the bucket's `Volume.global_id`."""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}\Z")
 _DOTS = re.compile(rb"(?:\A|/)\.\.?(?:/|\Z)")
 

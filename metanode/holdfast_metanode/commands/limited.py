@@ -9,7 +9,7 @@ from holdfast_kvstore.errors import HoldfastError, NotFound
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.accounting.ledger import Account, Ledger
 from holdfast_metanode.state.change import Change
-from holdfast_metanode.state.namespace.editor import has_level
+from holdfast_metanode.state.levels import has_level
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import command_pb2 as records
 

@@ -46,6 +46,7 @@ _LOCAL = (
     "change_leases",
     "compact_segments",
     "merge_segments",
+    "merge_volume",
     "note_key_uses",
     "publish_events",
 )

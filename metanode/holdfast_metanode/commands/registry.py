@@ -9,6 +9,7 @@ from holdfast_metanode.commands import write_group
 from holdfast_metanode.commands.audit import logs
 from holdfast_metanode.commands.cluster import cluster_record, members, rewind_time
 from holdfast_metanode.commands.files import batch
+from holdfast_metanode.commands.merges import apply as merges
 from holdfast_metanode.commands.nodes import join_node, placement, remove_node, states
 from holdfast_metanode.commands.operation import Operation
 from holdfast_metanode.commands.recovery import apply as recovery
@@ -39,6 +40,7 @@ _MODULES = (
     logs,
     manage_triggers,
     members,
+    merges,
     placement,
     recalls,
     recovery,

@@ -1,5 +1,9 @@
 """Cluster levels: what commands and the state mean from which one on. All members agree on it."""
 
+from holdfast_metanode.state import tables
+from holdfast_metanode.store.interface import Reader
+from holdfast_proto import command_pb2 as records
+
 INITIAL = 1
 """The operations that every version supports."""
 HANDOVER = 2
@@ -31,6 +35,15 @@ operations that are addressed by inode."""
 SITE_IDENTITIES = DISK_FAULTS
 """Sites that are known by their identities and confirm purges; revisions of volumes; rounds of
 replication that resume."""
+EXPORTS = DISK_FAULTS
+"""Residency policies that forbid exports; symbolic links that are created with a given limit."""
+MERGES = DISK_FAULTS
+"""The bases of clones, layers that have the paths to their changes, and merges."""
 
 LEVEL_MAX = DISK_FAULTS
 """Highest level that this build supports; commands carry the level that they need."""
+
+
+def has_level(reader: Reader, level: int) -> bool:
+    """Returns whether the cluster has reached a feature level."""
+    return records.ClusterRecord.FromString(reader.get(tables.CLUSTER) or b"").level >= level

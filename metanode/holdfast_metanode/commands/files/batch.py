@@ -69,11 +69,15 @@ def apply(change: Change, command: records.WriteFiles) -> records.Result:
                 volumes.save()
             return outcome
     except BUGS:
-        _LOG.exception("a batch of file operations failed unexpectedly and was undone")
-        raise Internal(
-            "internal error in the metadata node; nothing was changed: see its log, and report the "
-            "bug"
-        ) from None
+        raise undone_bug("a batch of file operations") from None
+
+
+def undone_bug(what: str) -> Internal:
+    """Logs the exception that is being handled, and returns the error for the caller."""
+    _LOG.exception(f"{what} failed unexpectedly and was undone")
+    return Internal(
+        "internal error in the metadata node; nothing was changed: see its log, and report the bug"
+    )
 
 
 def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:

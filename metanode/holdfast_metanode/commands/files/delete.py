@@ -71,7 +71,7 @@ def undelete(batch: Batch, operation: ops.Undelete, result: ns.OperationResult) 
         links.confine(
             editor, node, links.limit_of(editor.tree, node), link_limit(batch, operation.target)
         )
-    editor.log.append("mkdir" if node.inode.kind == DIRECTORY else "put", node)
+    editor.record("mkdir" if node.inode.kind == DIRECTORY else "put", node)
     node.describe(result.entry)
 
 
@@ -123,14 +123,14 @@ def _delete_version(
         describe(editor.tree, operation.target, archived.node, result)
         versions.drop_archived(editor, archived)
     if result.entry.is_latest and (restored := versions.restore_newest(editor, key)):
-        editor.log.append("put", restored)
+        editor.record("put", restored)
 
 
 def _remove(editor: VolumeEditor, node: Node) -> None:
     # In the change log, the delete of a path with a final "/" stands for the whole tree.
     stays = node.inode.kind == DIRECTORY and node.inode.size > 0
     objects.remove_object(editor, node)
-    editor.log.append("attributes" if stays else "delete", node)
+    editor.record("attributes" if stays else "delete", node)
 
 
 def _check_conditions(editor: VolumeEditor, operation: ops.Delete, node: Node) -> None:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.namespace import links, names, translation
 from holdfast_kvstore.namespace import operations as ops
 from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import creator_of, link_limit
 from holdfast_metanode.commands.files.rules import describe
+from holdfast_metanode.state import levels
 from holdfast_proto import namespace_pb2 as ns
+
+_LIMIT_BYTES_MAX = 128 << 10
 
 
 @declare(ops.Create, translation.read_create, needs=(Action.CREATE,), makes_version=True)
@@ -30,10 +34,13 @@ def mkdir(batch: Batch, operation: ops.Mkdir, result: ns.OperationResult) -> Non
 def symlink(batch: Batch, operation: ops.Symlink, result: ns.OperationResult) -> None:
     """Whoever follows the link needs access to its target, as its maker does."""
     editor, target = batch.editor(operation.target.volume), operation.target
+    limit = operation.limit if editor.level >= levels.EXPORTS else None
+    if limit is not None and limit.ByteSize() > _LIMIT_BYTES_MAX:
+        raise InvalidArgument(f"the limit of a link has at most {_LIMIT_BYTES_MAX} bytes")
     node = names.symlink(editor, operation, creator_of(batch, target))
     describe(editor.tree, target, node, result)
     if editor.confines_links:
-        links.confine(editor, node, link_limit(batch, target))
+        links.confine(editor, node, link_limit(batch, target), limit)
 
 
 # The new name can be read and written, so the key must be allowed both at the old one.

@@ -59,6 +59,8 @@ _MAY_END_SHARINGS = ("end_sharings", "merge_directory", "remove_site", "unlink_t
 
 
 def _level(command: pb.SiteCommand) -> int:
+    if command.set_policy.rule.no_export:
+        return levels.EXPORTS
     is_later = command.WhichOneof("command") in ("end_sharings", "forget_site")
     return levels.SITE_IDENTITIES if is_later else levels.VOLUMES
 

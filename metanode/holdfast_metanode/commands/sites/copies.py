@@ -19,6 +19,7 @@ from holdfast_metanode.commands.volumes.pools import (
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
+from holdfast_metanode.state.namespace.staged_merges import drop_merge
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2
@@ -69,6 +70,8 @@ def make_away(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) 
     """Stores a volume as one without files. The caller has taken care of its layers and usage."""
     writer = change.writer
     volume.home, volume.is_away = shared.sharing.home, True
+    layers.set_base(writer, volume, 0)
+    drop_merge(writer, volume)
     volume.layer, volume.private_rows = layers.create_layer(writer), layers.create_layer(writer)
     volume.used_bytes = volume.upload_bytes = volume.files = volume.snapshots = 0
     volume.position_dropped = volume.position

@@ -145,6 +145,7 @@ def _start_round(change: Change, export: pb.Export, source: ns.VolumeRecord, poi
     started.point, started.base_point, started.as_of_ms = point, export.base_point, change.now_ms
     started.record.CopyFrom(source)
     started.record.layer = layer
+    started.record.ClearField("merge")
     if not source.snapshot:
         started.record.settings.CopyFrom(settings_of(writer, source))
         oldest = max(dropped_position(source), position_before(source, _MOVED_CHANGES_MAX))

@@ -126,6 +126,8 @@ def give_way(
     volume.ClearField("position_held")
     kept.CopyFrom(volume)
     kept.id, kept.home, kept.origin = layers.next_id(writer), "", volume.name
+    kept.origin_id = kept.base_layer = 0
+    kept.ClearField("merge")
     copy = pb.DivergedCopy(number=1, volume=records.wire_id(records.local_site(writer), volume.id))
     kept.name = diverged.name_of(volume.name, copy.number)
     while catalog.find_volume(writer, volume.tenant_number, kept.name) is not None:
@@ -244,4 +246,5 @@ def _localized(record: ns.VolumeRecord, away: ns.VolumeRecord) -> ns.VolumeRecor
     )
     local.spaces[:] = away.spaces
     local.home, local.is_away = "", False
+    local.origin_id = local.base_layer = 0
     return local

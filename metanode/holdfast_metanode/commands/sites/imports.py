@@ -60,7 +60,8 @@ def begin_import(change: Change, command: pb.SiteCommand) -> None:
     replica.staged.CopyFrom(started)
     replica.home_position, replica.cursor = started.home_position, b""
     record = replica.staged.record
-    record.layer = layers.create_layer(writer, replica.layer if started.base_point else 0)
+    parent = replica.layer if started.base_point else 0
+    record.layer = layers.create_layer(writer, parent, is_imported=True)
     record.private_rows = layers.create_layer(writer) if started.is_final else 0
     records.put_replica(writer, volume.id, replica)
 

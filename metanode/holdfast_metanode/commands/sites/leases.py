@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.levels import has_level
 from holdfast_metanode.state.namespace.change_log import changed_at_ms
-from holdfast_metanode.state.namespace.editor import has_level
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.state.sites.gate import recall_leases
 from holdfast_metanode.store.interface import Reader

@@ -132,7 +132,7 @@ def _sweep_orphans(change: Change, slices: Slices, volume_id: int, budget: int) 
     """From level 9 on, this also drops the changes beyond a `changes_kept` that was lowered."""
     writer, queue_key = change.writer, tables.u64_key(tables.ORPHAN_QUEUE, volume_id)
     volume = catalog.volume_of_id(writer, volume_id)
-    if volume is None:
+    if volume is None or volume.HasField("merge"):  # The end of a merge queues it again.
         writer.delete(queue_key)
         return 0
     usage = catalog.usage_of(writer, volume.tenant_number)

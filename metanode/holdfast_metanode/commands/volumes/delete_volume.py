@@ -15,6 +15,7 @@ from holdfast_metanode.state import key_history, levels, tables, triggers
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.rows import DELEGATION, Rows
+from holdfast_metanode.state.namespace.staged_merges import drop_merge
 from holdfast_metanode.state.sites import diverged
 from holdfast_metanode.state.sites.gate import require_exclusive
 from holdfast_metanode.store.interface import Writer
@@ -71,4 +72,6 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
 
 def _remove(writer: Writer, volume: ns.VolumeRecord) -> None:
     layers.add_reference(writer, volume.layer, -1)
+    layers.set_base(writer, volume, 0)
+    drop_merge(writer, volume)
     catalog.remove_volume(writer, volume)

@@ -8,6 +8,7 @@ from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.staged_merges import drop_merge
 from holdfast_metanode.state.namespace.subtree_leases import (
     HELD,
     WritableLeases,
@@ -34,6 +35,8 @@ def change_leases(change: Change, command: records.LeaseCommand) -> records.Resu
         volume_id, name = recalled_by(expired.key)
         if value and (volume := catalog.volume_of_id(writer, volume_id)) is not None:
             WritableLeases(writer, volume, change.appended_to).expire(name, change.now_ms)
+            if name.id == volume.merge.lease:  # Its client has gone.
+                drop_merge(writer, volume)
             catalog.put_volume(writer, volume)
         if writer.get(expired.key) == value:  # It had no lease left.
             writer.delete(expired.key)

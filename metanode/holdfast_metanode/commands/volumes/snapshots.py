@@ -99,6 +99,9 @@ def clone_volume(change: Change, command: records.VolumeCommand) -> records.Resu
     clone.inode_last, clone.versioning = source.inode_last, source.versioning
     clone.used_bytes, clone.files = source.used_bytes, source.files
     clone.residency.extend(own_rules(writer, source))
+    if live is not None and change.hot.level >= levels.MERGES:
+        clone.origin_id, clone.origin_inode_last = live.id, source.inode_last
+        layers.set_base(writer, clone, frozen)
     store_volume(change, clone, frozen)
     queue_orphans(writer, clone)
     inherit_change(writer, live or source, clone)

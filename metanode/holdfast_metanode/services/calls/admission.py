@@ -46,6 +46,7 @@ _WAIT_PART = 0.5
 _LOGS_OF_REQUEST: dict[type, tuple[Category, ...]] = {
     ns.WriteBatch: (Category.WRITE, Category.READ),
     ns.ReadBatch: (Category.READ,),
+    ns.MergeRequest: (Category.WRITE, Category.READ),
     streams_pb2.FetchRequest: (Category.READ,),
     audit.AuditStatement: (Category.QUERY,),
 }
@@ -90,7 +91,9 @@ def scheduled(handler: _Handler, member: MemberContext) -> _Handler:
             if not_run := counted - len(reply.results):
                 scheduler.refund(tenant, not_run)
             if isinstance(request, ns.ReadBatch) and reply.ByteSize() > _SMALL_REPLY_BYTES:
-                listed = sum(len(it.entries) + len(it.changes) for it in reply.results)
+                listed = sum(
+                    len(it.entries) + len(it.changes) + len(it.differences) for it in reply.results
+                )
                 scheduler.charge(tenant, listed // _ENTRIES_PER_OPERATION)
         return reply
 
@@ -139,7 +142,7 @@ def is_known_unaudited(member: MemberContext, request: Any) -> bool:
         return False
     known = identity.unaudited
     for operation in request.operations:
-        if is_write and operation.source_volume:
+        if operation.source_volume if is_write else operation.earlier_volume:
             return False
         is_append = is_write and operation.kind == _APPEND_RECORDS
         if is_append and not _is_unaudited_topic(member, identity, operation.path):
@@ -175,7 +178,11 @@ def check_audit_room(reader: Reader, tenant_number: int, request: Any) -> None:
     """
     call, categories = CALL.get(), _LOGS_OF_REQUEST.get(type(request), ())
     if call.act is not None and call.act.action not in _NEVER_REFUSED:
-        categories = (Category.ADMIN,)
+        categories = (
+            (Category.ADMIN, *categories)
+            if isinstance(request, ns.MergeRequest)
+            else (Category.ADMIN,)
+        )
     if not categories or (bounds := Bounds.of(reader)) is None:
         return
     for category in categories:
@@ -200,7 +207,14 @@ def _is_recorded(reader: Reader, tenant_number: int, request: Any, category: Cat
         case streams_pb2.FetchRequest(), _:
             names = {it.topic for it in request.items}
         case ns.ReadBatch(), _:
-            volume_ids = {it.volume for it in request.operations}
+            volume_ids = {
+                one for it in request.operations for one in (it.volume, it.earlier_volume)
+            }
+        case ns.MergeRequest(), Category.READ:
+            volume_ids = {request.id}
+        case ns.MergeRequest(), Category.WRITE:
+            clone = catalog.find_volume(reader, tenant_number, request.name.partition("@")[0][:64])
+            volume_ids = {clone.origin_id} if clone else set()
         case ns.WriteBatch(), Category.READ:
             copies = (it for it in request.operations if it.source_volume != it.volume)
             volume_ids = {it.source_volume for it in copies}

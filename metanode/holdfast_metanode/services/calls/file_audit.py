@@ -47,9 +47,10 @@ def read_records(
             break
         is_idle_poll = operation.kind == ns.ReadOperation.CHANGES and not result.changes
         is_denied = result.error.code == PermissionDenied.code
-        if operation.volume in audited and not (is_idle_poll or is_denied):
-            records.append(file_record(caller, audited[operation.volume], operation, result))
-            nbytes += records[-1].ByteSize()
+        for volume_id in dict.fromkeys((operation.earlier_volume, operation.volume)):
+            if volume_id in audited and not (is_idle_poll or is_denied):
+                records.append(file_record(caller, audited[volume_id], operation, result))
+                nbytes += records[-1].ByteSize()
     return records
 
 

@@ -26,9 +26,11 @@ def redact_volume(caller: Caller, volume: ns.VolumeRecord) -> ns.VolumeRecord:
 
     Another site caches the record for all its keys, and redacts it for each.
     """
+    volume.ClearField("merge")
     if caller.key is None or caller.site:
         return volume
     rights = caller.rights_in(volume.name)
+    volume.is_key_confined = rights.reach() is not None
     del volume.permitted[:]
     for action in _ON_PATHS:
         volume.permitted.add(actions=[action], prefixes=rights.prefixes(action))

@@ -55,6 +55,7 @@ def translate_call(call: pb.SiteCall, translate: Callable[[int], int]) -> None:
     call.volume = translate(call.volume)
     for read in call.read.operations:
         read.volume = translate(read.volume)
+        read.earlier_volume = read.earlier_volume and translate(read.earlier_volume)
     for write in call.write.operations:
         write.volume = write.volume and translate(write.volume)
         write.source_volume = write.source_volume and translate(write.source_volume)

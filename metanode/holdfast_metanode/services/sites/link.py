@@ -16,8 +16,8 @@ from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.services.sites.admin import check_site
 from holdfast_metanode.services.sites.volume_calls import VolumeCalls, propose
 from holdfast_metanode.state import levels
+from holdfast_metanode.state.levels import has_level
 from holdfast_metanode.state.namespace import catalog
-from holdfast_metanode.state.namespace.editor import has_level
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.state.sites.directories import directory_for, entry_of
 from holdfast_metanode.state.sites.gate import why_not_served

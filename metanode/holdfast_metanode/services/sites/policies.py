@@ -28,9 +28,10 @@ def check_request(request: pb.PolicyRequest) -> None:
         check_volume_name("volume", request.volume)
     rule = request.rule
     given = [*rule.store, *rule.cache, *rule.read, *rule.replicas]
-    if request.HasField("rule") and not 1 <= len(given) <= _SELECTORS_MAX:
+    if request.HasField("rule") and not (1 - rule.no_export) <= len(given) <= _SELECTORS_MAX:
         raise InvalidArgument(
-            f"a policy needs 1 to {_SELECTORS_MAX} selectors, such as `--store region=eu`"
+            f"a policy needs 1 to {_SELECTORS_MAX} selectors, such as `--store region=eu`, "
+            "or `--no-export`"
         )
     for selector in given:
         conditions = [condition.partition("=") for condition in selector.split(",")]

@@ -20,8 +20,9 @@ from holdfast_kvstore.objects.extents import refuse_fitted
 from holdfast_kvstore.objects.limits import DERIVED_KEY_PERIOD_MS, PAGE_MAX
 from holdfast_kvstore.objects.names import check_volume_name, shortened
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.security.audit import CLIENT_ADDRESS_HEADER
 from holdfast_kvstore.security.secret import Secret
-from holdfast_metanode.audit.call import CALL
+from holdfast_metanode.audit.call import CALL, set_client_address
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.auth import access_keys
 from holdfast_metanode.auth.access_keys import checked_rules, stored_scope
@@ -61,13 +62,16 @@ from holdfast_metanode.state.audit.files import audit_level
 from holdfast_metanode.state.key_history import last_use
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.catalog import settings_of
+from holdfast_metanode.state.namespace.diff_reads import origin_name
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.reads import Reads
 from holdfast_metanode.state.namespace.rows import ORPHAN, Rows
+from holdfast_metanode.state.namespace.selection import Selection
 from holdfast_metanode.state.namespace.slice_copies import describe_reencoding
 from holdfast_metanode.state.namespace.subtree_leases import wakeup_key
 from holdfast_metanode.state.rights import grants
 from holdfast_metanode.state.sites.gate import check_served
+from holdfast_metanode.state.sites.residency import export_forbidden_by
 from holdfast_metanode.state.view import StateView
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import command_pb2 as records
@@ -79,6 +83,7 @@ _POINT_READS = (ns.ReadOperation.STAT, ns.ReadOperation.OPEN)
 _KEPT_READS_MAX = 512
 """So many callers keep their volumes open from one such read to the next, until a write."""
 _WAIT_MS_MAX = 30_000
+_NAME_CHARACTERS_MAX = 64
 _READ_WORK_MAX = 2_000
 _READ_BYTES_MAX = 4 << 20
 """A batch of reads ends after this much, because Raft's messages share the event loop."""
@@ -189,6 +194,7 @@ class NamespaceService(NamespaceServicer):
             catalog.describe_room(volume, catalog.usage_of(view.reader, caller.tenant_number))
             volume.audit = audit_level(view.reader, volume)
             describe_reencoding(view.reader, volume)
+            volume.export_forbidden_by = export_forbidden_by(view.reader, volume)
             return redact_volume(caller, volume)
 
     @not_audited
@@ -244,6 +250,23 @@ class NamespaceService(NamespaceServicer):
     @audited("name", "target")
     async def RollbackVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:
         return await self._manage("rollback_volume", request)
+
+    @audited("name")
+    async def MergeVolume(self, request: ns.MergeRequest, context: Any) -> ns.MergeOutcome:
+        _, caller = await authenticate_writer(self._member)
+        self._check_store()
+        Selection.of_paths(request.paths)  # What is too long must not reach the log.
+        request.DiscardUnknownFields()
+        with self._member.machine.view() as view:
+            name = request.name[:_NAME_CHARACTERS_MAX].partition("@")[0]
+            clone = catalog.find_volume(view.reader, caller.tenant_number, name)
+        if clone is not None and (act := CALL.get().act) is not None:
+            act.volume = origin_name(clone) or clone.name  # That is the volume that changes.
+        batch = write_command(self._member, caller, ns.WriteBatch()).write_files
+        address = CALL.get().connection.headers.get(CLIENT_ADDRESS_HEADER, "")
+        set_client_address(batch.caller, address)
+        command = records.Command(merge_volume=records.MergeCommand(batch=batch, request=request))
+        return (await self._propose(command, caller, request)).merge
 
     async def _manage(
         self,
@@ -324,7 +347,7 @@ class NamespaceService(NamespaceServicer):
         self,
         command: records.Command,
         caller: Caller,
-        request: ns.WriteBatch | ns.VolumeRequest | ns.AccessKeyRequest,
+        request: ns.WriteBatch | ns.VolumeRequest | ns.MergeRequest | ns.AccessKeyRequest,
     ) -> records.Result:
         client_id = session_id(caller, request.client_id)
         return await self._member.proposer.propose(command, client_id, request.sequence)

@@ -205,7 +205,9 @@ def named_by(key: bytes, value: bytes) -> Named:
         return Named(topic.tenant_number, topic.id, [])
     if key.startswith(tables.VOLUMES):
         volume = ns.VolumeRecord.FromString(value)
-        return Named(volume.tenant_number, volume.id, list(_layers_of(volume)))
+        bases = filter(None, [volume.base_layer, volume.merge.base_layer])
+        tops = [*_layers_of(volume, volume.merge.staged), *bases]
+        return Named(volume.tenant_number, volume.id, tops)
     replica = sites_pb2.Replica.FromString(value)
     layers = _layers_of(replica.head.record, replica.staged.record, *replica.snapshots)
     return Named(0, int.from_bytes(key[2:]), [*filter(None, [replica.layer]), *layers])

@@ -15,7 +15,7 @@ from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as pb
 
-_DETAILS = ("recursive", "version", "upload", "part")
+_DETAILS = ("recursive", "version", "upload", "part", "of_base")
 
 
 def audit_level(reader: Reader, volume: ns.VolumeRecord) -> str:

@@ -7,21 +7,16 @@ from holdfast_kvstore.namespace.tree import Node, Tree
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.namespace import catalog, versions
 from holdfast_metanode.state.namespace.change_log import ChangeLog
+from holdfast_metanode.state.namespace.change_paths import ChangePaths
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.rows import ORPHAN, WritableRows
 from holdfast_metanode.state.namespace.slices import Slices
 from holdfast_metanode.state.sites.revisions import note_change
-from holdfast_metanode.store.interface import Reader, Writer
-from holdfast_proto import command_pb2 as records
+from holdfast_metanode.store.interface import Writer
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
 
 _TRIMMED_CHANGES_MAX = 1024
-
-
-def has_level(reader: Reader, level: int) -> bool:
-    """Returns whether the cluster has reached a feature level."""
-    return records.ClusterRecord.FromString(reader.get(tables.CLUSTER) or b"").level >= level
 
 
 class VolumeEditor(Editor):
@@ -47,6 +42,8 @@ class VolumeEditor(Editor):
         self.confines_links = level >= levels.RECOVERY
         self.work_per_lookup = 1 + rows.depth // 8
         self._first_position = volume.position
+        has_paths = rows.depth > 1 and level >= levels.MERGES
+        self._paths = ChangePaths(writer, volume.layer, self.tree, rows) if has_paths else None
 
     def begin_command(self, now_ms: int) -> None:
         """Goes on with the next command, whose work is counted as with a new editor."""
@@ -76,6 +73,12 @@ class VolumeEditor(Editor):
     def record(self, kind: str, node: Node, source: str = "") -> None:
         """See `Editor`."""
         self.log.append(kind, node, source)
+        self.add_path(kind, node, source)
+
+    def add_path(self, kind: str, node: Node, source: str = "") -> None:
+        """Lets a diff find a change. `record` does this too."""
+        if self._paths is not None:
+            self._paths.add(kind, node, source)
 
     def next_etag(self) -> str:
         """See `Editor`."""

@@ -13,7 +13,7 @@ from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.objects.limits import EXTENTS_MAX, PAGED_EXTENTS_MAX
 from holdfast_metanode.state import levels
-from holdfast_metanode.state.namespace.editor import has_level
+from holdfast_metanode.state.levels import has_level
 from holdfast_metanode.state.namespace.extent_pages import (
     END,
     Pages,

@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from itertools import islice
 
 from holdfast_kvstore.namespace.rows import INODE
-from holdfast_metanode.state import tables
+from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state.namespace.comparison import content_digest
 from holdfast_metanode.state.namespace.layers import (
     child_key,
     children_of,
@@ -33,12 +34,12 @@ _BUDGET = 2000
 def sweep_layer(writer: Writer, slices: Slices, layer: int, budget: int) -> int:
     """Does one step for a queued layer, and returns the work done.
 
-    A layer without references is deleted if it has no children, and merged with its child if it
-    has one. Otherwise it leaves the queue until one of its children is deleted.
+    A layer that has no references and is no clone's base is deleted if it has no children, and
+    merged with its child if it has one. Otherwise it leaves the queue until that may have changed.
     """
     record = find_layer(writer, layer)
     children = list(islice(children_of(writer, layer), 2))
-    if record is None or record.references or len(children) > 1:
+    if record is None or record.references or record.bases or len(children) > 1:
         writer.delete(tables.u64_key(tables.LAYER_QUEUE, layer))
         return 1
     if children:
@@ -67,6 +68,9 @@ def _merge(
     upper = get_layer(writer, child)
     prefix = rows_prefix(upper.rows)
     lower = WritableRows(writer, stack_of(writer, layer), slices, None)
+    if record.has_paths and not upper.has_paths:
+        record.has_paths = False
+        put_layer(writer, layer, record)
     weight = 1 + lower.depth // 16
     rows_max = max(1, budget // weight)
     rows = list(islice(writer.scan(prefix), rows_max))
@@ -86,7 +90,7 @@ def _merge(
         # The empty child takes its parent's place, so nothing that refers to the child changes.
         _remove(writer, layer, record)
         writer.delete(child_key(layer, child))
-        record.references = upper.references
+        record.references, record.bases = upper.references, upper.bases
         record.is_continued = upper.is_continued and upper.index == record.index
         put_layer(writer, child, record)
     return len(rows) * weight + 1
@@ -128,13 +132,21 @@ def is_hidden(reader: Reader, layer: int, key: bytes) -> tuple[bool, int]:
 
 
 def drop_if_hidden(writer: Writer, slices: Slices, row: records.LayerRow) -> int:
-    """Deletes an inode that nobody can see, which releases its slices. Returns the work done."""
+    """Releases the slices of an inode that nobody can see. Returns the work done.
+
+    Its attributes stay, because the base of a clone may include it.
+    """
     record = find_layer(writer, row.layer)
     if record is None:
         return 1
     hidden, searched = is_hidden(writer, row.layer, row.key)
-    if hidden:
-        _drop_row(writer, slices, record, row.key, writer.get(rows_prefix(record.rows) + row.key))
+    value = writer.get(key := rows_prefix(record.rows) + row.key) if hidden else None
+    if hidden and not levels.has_level(writer, levels.MERGES):
+        _drop_row(writer, slices, record, row.key, value)
+    elif value and (inode := ns.Inode.FromString(value)).extents:
+        slices.exchange(inode.extents, b"")
+        inode.dropped_digest, inode.inline, inode.extents = content_digest(inode), b"", b""
+        writer.put(key, inode.SerializeToString(deterministic=True))
     return searched
 
 

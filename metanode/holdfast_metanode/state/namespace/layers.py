@@ -6,13 +6,15 @@ layer and starts new ones on top of it, which takes constant time.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from holdfast_kvstore.errors import QuotaExceeded
+from holdfast_kvstore.namespace.tree import Tree
 from holdfast_kvstore.objects.limits import LAYERS_MAX
-from holdfast_metanode.state import tables
+from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.namespace.rows import (
     Indexed,
+    ScatteredRows,
     Stack,
     ancestors,
     is_indexed,
@@ -74,10 +76,38 @@ def stack_of(reader: Reader, layer: int) -> Stack:
     return stack
 
 
-def create_layer(writer: Writer, parent: int = 0) -> int:
-    """Creates an empty layer with one reference, and returns its number."""
+def tree_of(reader: Reader, layer: int, volume: ns.VolumeRecord) -> Tree:
+    """Returns the content of a layer, for scattered lookups. `volume` names it in errors."""
+    return Tree(ScatteredRows(reader, stack_of(reader, layer)), volume)
+
+
+def is_empty(reader: Reader, layer: int) -> bool:
+    """Returns whether a layer has no rows of its own."""
+    return next(reader.scan(rows_prefix(get_layer(reader, layer).rows)), None) is None
+
+
+def unshared_layers(reader: Reader, tops: Sequence[int]) -> tuple[list[records.LayerRecord], int]:
+    """Returns the layers that only some of `tops` rest on, and the highest that all do, or 0.
+
+    A row can differ between them only if it lies in one of the former.
+    """
+    stacks = [dict(ancestors(reader, top)) for top in tops]
+    layers = {number: record for stack in stacks for number, record in stack.items()}
+    shared = [number for number in stacks[0] if all(number in stack for stack in stacks)]
+    for number in shared:
+        del layers[number]
+    return list(layers.values()), shared[0] if shared else 0
+
+
+def create_layer(writer: Writer, parent: int = 0, *, is_imported: bool = False) -> int:
+    """Creates an empty layer with one reference, and returns its number.
+
+    `is_imported` says that its rows will come from another site, and not from an editor.
+    """
     layer = next_id(writer)
-    put_layer(writer, layer, records.LayerRecord(parent=parent, rows=layer, references=1))
+    record = records.LayerRecord(parent=parent, rows=layer, references=1)
+    record.has_paths = bool(parent) and not is_imported and levels.has_level(writer, levels.MERGES)
+    put_layer(writer, layer, record)
     # Accounts begin with level 9, as indexes do. Their census queues the layers that are older.
     if parent and writer.get(tables.CENSUS) is not None:
         queue_for_indexing(writer, layer)
@@ -98,6 +128,18 @@ def add_reference(writer: Writer, layer: int, change: int) -> None:
         writer.put(tables.u64_key(tables.LAYER_QUEUE, layer), b"")
 
 
+def set_base(writer: Writer, clone: ns.VolumeRecord, layer: int) -> None:
+    """Gives a clone another base, or with 0 none. The caller stores the clone's record."""
+    for number, change in ((layer, 1), (clone.base_layer, -1)):
+        if number:
+            record = get_layer(writer, number)
+            record.bases += change
+            put_layer(writer, number, record)
+            if not (record.bases or record.references):
+                writer.put(tables.u64_key(tables.LAYER_QUEUE, number), b"")
+    clone.base_layer = layer
+
+
 def freeze(writer: Writer, volume: ns.VolumeRecord) -> int:
     """Returns a layer with the present content of `volume` that is never written to again.
 
@@ -106,7 +148,7 @@ def freeze(writer: Writer, volume: ns.VolumeRecord) -> int:
     if volume.snapshot:
         return volume.layer
     frozen, top = volume.layer, get_layer(writer, volume.layer)
-    if top.parent and next(writer.scan(rows_prefix(top.rows)), None) is None:
+    if top.parent and is_empty(writer, frozen):
         return top.parent
     if len(list(ancestors(writer, frozen))) >= LAYERS_MAX:
         raise QuotaExceeded(

@@ -15,8 +15,8 @@ from holdfast_kvstore.namespace.objects import ObjectTimes
 from holdfast_kvstore.namespace.tree import Tree
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.access import Caller
+from holdfast_metanode.state.levels import has_level
 from holdfast_metanode.state.namespace.catalog import settings_of, volume_of_id
-from holdfast_metanode.state.namespace.editor import has_level
 from holdfast_metanode.state.namespace.following import Follower
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.listing import list_page

@@ -25,6 +25,7 @@ from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.audit.files import audit_level
+from holdfast_metanode.state.levels import has_level
 from holdfast_metanode.state.namespace.addressing import check_not_reset, present_path
 from holdfast_metanode.state.namespace.catalog import is_unlimited, spaces_holding, usage_of
 from holdfast_metanode.state.namespace.change_log import (
@@ -32,12 +33,18 @@ from holdfast_metanode.state.namespace.change_log import (
     count_changes,
     dropped_position,
 )
-from holdfast_metanode.state.namespace.editor import has_level
+from holdfast_metanode.state.namespace.diff_reads import (
+    clone_of,
+    diff_page,
+    find_in_base,
+    origin_name,
+)
 from holdfast_metanode.state.namespace.extent_pages import END, flattened, is_paged
 from holdfast_metanode.state.namespace.following import Follower
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.listing import describe_object, list_page
 from holdfast_metanode.state.namespace.rows import DELEGATION, Rows
+from holdfast_metanode.state.namespace.selection import Selection, named
 from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_metanode.state.namespace.subtree_leases import LeaseName, SubtreeLeases, in_use
 from holdfast_metanode.state.namespace.uploads import Uploads
@@ -100,11 +107,7 @@ class Reads:
                 self._locate(operation, result)
                 return
             raise InvalidArgument(f"read operation {operation.kind} is not known")
-        tree = self._trees.get(operation.volume)
-        if tree is None:
-            volume = self._caller.open_volume(self._reader, operation.volume)
-            check_served(self._reader, volume, self._now_ms)
-            tree = self.admit(volume)
+        tree = self._trees.get(operation.volume) or self._open_volume(operation.volume)
         if not operation.HasField("lineage"):
             self._run(handler, tree, operation, result)
             return
@@ -117,6 +120,11 @@ class Reads:
             result.Clear()
             self._run(handler, tree, moved, result)
             operation.CopyFrom(moved)  # for the audit log
+
+    def _open_volume(self, volume_id: int) -> Tree:
+        volume = self._caller.open_volume(self._reader, volume_id)
+        check_served(self._reader, volume, self._now_ms)
+        return self.admit(volume)
 
     def _moved(self, tree: Tree, operation: ns.ReadOperation) -> ns.ReadOperation | None:
         """Returns the operation with the present path of its inode, if that is another one."""
@@ -192,6 +200,9 @@ class Reads:
     def _rights(self, operation: ns.ReadOperation) -> VolumeRights:
         return self._volume_rights[operation.volume]
 
+    def _rights_in_base(self, tree: Tree) -> VolumeRights:
+        return self._caller.rights_in(origin_name(clone_of(self._reader, tree.volume)))
+
     @cached_property
     def _tracks_moves(self) -> bool:
         """Whether all members store the times of moves, and the limits of symbolic links."""
@@ -230,7 +241,13 @@ class Reads:
         self._describe(tree, operation, result.entry, with_content=False)
 
     def _open(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
-        self._describe(tree, operation, result.entry, with_content=True)
+        if operation.of_base:
+            path = self._rights(operation).require(operation.path, Action.READ, exact=True)
+            self._rights_in_base(tree).require(path, Action.READ, exact=True)
+            node = find_in_base(self._reader, tree.volume, encode_literal(path))
+            node.describe(result.entry, with_content=True)
+        else:
+            self._describe(tree, operation, result.entry, with_content=True)
         if is_paged(root := result.entry.inode.extents):
             wanted = operation.range
             end = wanted.end if operation.HasField("range") else END
@@ -265,6 +282,27 @@ class Reads:
                 ObjectTimes(tree).set_times(result.entries)
         if operation.inode:
             tree.find_guarded(operation.path.encode(), operation.inode)
+
+    def _diff(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
+        """A key with prefixes sees the paths that it may list in both states."""
+        earlier = self._open_volume(operation.earlier_volume) if operation.earlier_volume else None
+        selection = Selection.of_paths(operation.paths)
+        for side in filter(None, (earlier, tree)):
+            rights = self._volume_rights[side.volume.id]
+            selection = selection.within(rights.prefixes(Action.LIST))
+            if not selection.prefixes:
+                raise rights.refusal(f"list {named(operation.paths)} in {side.volume.name!r}")
+            if side.volume.delegations:
+                whole = ns.ReadOperation(kind=_Kind.LIST, recursive=True, lease=operation.lease)
+                self._require_undelegated(side, whole)
+        if earlier is None:
+            rights = self._rights_in_base(tree)
+            selection = selection.within(rights.prefixes(Action.LIST))
+            if not selection.prefixes:
+                raise rights.refusal(f"list {named(operation.paths)} in the origin of this clone")
+        states = earlier.volume if earlier else None, tree.volume
+        work = diff_page(self._reader, states, selection, operation, _limit(operation), result)
+        tree.lookups += work
 
     def _resolve(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         """It needs no action, because it only tells of links that the key may see."""
@@ -345,6 +383,7 @@ _HANDLERS: dict[int, _Handler] = {
     ns.ReadOperation.UPLOADS: Reads._uploads,
     ns.ReadOperation.PARTS: Reads._parts,
     ns.ReadOperation.RESOLVE: Reads._resolve,
+    ns.ReadOperation.DIFF: Reads._diff,
 }
 
 

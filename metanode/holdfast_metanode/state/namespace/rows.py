@@ -194,6 +194,12 @@ class Rows:
         return value
 
 
+class ScatteredRows(Rows):
+    """For lookups all over the volume, where a miss says nothing about the next one."""
+
+    _remembers_gaps = False
+
+
 class WritableRows(Rows):
     """Writes to the top layer of a stack. It keeps that layer's index, if it has one, and the
     reference counts of slices right."""
@@ -219,6 +225,11 @@ class WritableRows(Rows):
         self._writer.put(self._top + key, value)
         if self._indexed is not None:
             update_index(self._writer, self._indexed, key, True)
+
+    def copy_up(self, key: bytes) -> None:
+        """Makes the top layer have a row that refers to no slices, if it is visible."""
+        if self._writer.get(self._top + key) is None and (value := self.get(key)):
+            self.put(key, value)
 
     def put_inode(self, key: bytes, inode: ns.Inode, *, is_new: bool = False) -> None:
         """Sets an inode. `is_new` promises that the key has no row."""

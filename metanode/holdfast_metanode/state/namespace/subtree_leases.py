@@ -70,6 +70,8 @@ def recalled_by(key: bytes) -> tuple[int, LeaseName]:
 
 def in_use(volume: ns.VolumeRecord) -> HoldfastError:
     """Returns the error for a call that must wait for a recall."""
+    if volume.HasField("merge"):
+        return not_now(f"a merge into volume {volume.name!r} is in progress", waits_for="merge")
     return not_now(f"a mount of volume {volume.name!r} has not yet returned its lease")
 
 

@@ -13,8 +13,8 @@ from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.limits import EXTENTS_MAX
 from holdfast_metanode.state.namespace.extent_pages import is_paged, leaves
 from holdfast_metanode.state.namespace.extent_tree import count_extents
-from holdfast_metanode.state.namespace.layers import stack_of
-from holdfast_metanode.state.namespace.rows import CHANGE, Rows, ancestors, extents_in
+from holdfast_metanode.state.namespace.layers import stack_of, unshared_layers
+from holdfast_metanode.state.namespace.rows import CHANGE, Rows, extents_in
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
@@ -40,14 +40,9 @@ def changed_rows(
 
 
 def changed_keys(reader: Reader, tops: Sequence[int], after: bytes) -> Iterator[bytes]:
-    """Yields, in order, the keys behind `after` whose rows may differ between some layers.
-
-    A row can differ only if it lies in a layer that they do not all have in common.
-    """
-    stacks = [_ancestors(reader, top) for top in tops]
-    layers = {number: rows for stack in stacks for number, rows in stack.items()}
-    if apart := [rows for it, rows in layers.items() if not all(it in each for each in stacks)]:
-        yield from (key for key, _ in Rows(reader, apart).scan(b"", after + b"\0"))
+    """Yields, in order, the keys behind `after` whose rows may differ between some layers."""
+    if unshared := [record.rows for record in unshared_layers(reader, tops)[0]]:
+        yield from (key for key, _ in Rows(reader, unshared).scan(b"", after + b"\0"))
 
 
 def _sent(rows: Rows, key: bytes, in_parts: bool, offset: int = 0) -> Iterator[tuple[bytes, bytes]]:
@@ -81,11 +76,6 @@ def private_rows(
     before_log = takewhile(lambda row: row[0] < CHANGE, rows.scan(b"", after + b"\0"))
     start = max(after, CHANGE + volume.position_dropped.to_bytes(8, "big"))
     return _page(chain(before_log, rows.scan(b"", start + b"\0")), bytes_max)
-
-
-def _ancestors(reader: Reader, layer: int) -> dict[int, int]:
-    """Returns the row numbers of a layer and of those below it, by layer."""
-    return {number: record.rows for number, record in ancestors(reader, layer)}
 
 
 def _page(rows: Iterable[tuple[bytes, bytes]], bytes_max: int) -> pb.RowPage:

@@ -70,7 +70,7 @@ def is_as_strict(rule: ResidencyRule, other: ResidencyRule) -> bool:
     def implies(selector: str, wider: str) -> bool:
         return wider == ANYWHERE or set(wider.split(",")) <= set(selector.split(","))
 
-    return all(
+    return rule.no_export >= other.no_export and all(
         any(implies(selector, wider) for wider in selectors(other, use))
         for use in Use
         for selector in selectors(rule, use)
@@ -88,6 +88,11 @@ def rules_of(reader: Reader, volume: ns.VolumeRecord) -> list[ResidencyRule]:
     """Returns all rules for a volume whose home is here, including its tenant's."""
     data = reader.get(tables.u32_key(tables.TENANTS, volume.tenant_number))
     return [*own_rules(reader, volume), *command_pb2.TenantRecord.FromString(data or b"").residency]
+
+
+def export_forbidden_by(reader: Reader, volume: ns.VolumeRecord) -> str:
+    """Names the policy that keeps a volume from other object stores, or returns ""."""
+    return next((_title(rule) for rule in rules_of(reader, volume) if rule.no_export), "")
 
 
 def site_info(reader: Reader, name: str) -> pb.SiteInfo:

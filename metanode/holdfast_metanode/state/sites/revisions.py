@@ -43,8 +43,9 @@ def visible_part(volume: ns.VolumeRecord) -> ns.VolumeRecord:
 def _replicated_part(volume: ns.VolumeRecord) -> ns.VolumeRecord:
     state = ns.VolumeRecord()
     state.CopyFrom(volume)
-    state.layer = state.leases = state.delegations = state.hidden_changes = 0
+    state.layer = state.base_layer = state.leases = state.delegations = state.hidden_changes = 0
     state.ClearField("position_held")
+    state.ClearField("merge")
     return state
 
 

@@ -1,0 +1,31 @@
+"""The properties in which exports and imports leave their progress on a volume."""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+EXPORT_PREFIX = "holdfast.export."
+"""It is followed by a hash of the export's URL."""
+UNFINISHED_IMPORT = "holdfast.import"
+LINK_LIMITS_LEVEL = 10
+"""The feature level from which a symbolic link can be created with a given limit."""
+_MARK = re.compile(r"time_ms=([0-9]{1,18}) max_age_s=([0-9]{1,18})")
+
+
+class ExportMark(NamedTuple):
+    """The age of an export, and the age from which it is reported."""
+
+    time_ms: int
+    """Of the newest exported snapshot. Before the first, of the first attempt."""
+    max_age_s: int
+
+    def encode(self) -> str:
+        """Returns the value of the property."""
+        return f"time_ms={self.time_ms} max_age_s={self.max_age_s}"
+
+    @staticmethod
+    def parse(text: str) -> ExportMark | None:
+        """Returns None for any other text, which a tenant is free to store."""
+        found = _MARK.fullmatch(text)
+        return ExportMark(int(found[1]), int(found[2])) if found else None

@@ -1,0 +1,1 @@
+"""Merges a clone into its origin."""

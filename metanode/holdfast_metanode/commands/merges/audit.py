@@ -1,0 +1,39 @@
+"""Records the changes of a merge in the audit log, once only the switch is left."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from holdfast_metanode.commands.files.batch import BatchAudit
+from holdfast_metanode.commands.merges import staging
+from holdfast_metanode.commands.merges.step import Step
+from holdfast_metanode.state.namespace.rows import CHANGE
+from holdfast_proto import namespace_pb2 as ns
+
+_KINDS = {
+    "put": ns.WriteOperation.COPY,
+    "mkdir": ns.WriteOperation.MKDIR,
+    "attributes": ns.WriteOperation.SET_ATTRIBUTES,
+    "rename": ns.WriteOperation.RENAME,
+    "delete": ns.WriteOperation.DELETE,
+}
+
+
+def audit_changes(step: Step) -> Iterator[None]:
+    """Yields after each record. A file that is put is a copy from the clone."""
+    staged, clone = step.progress.staged, step.clone.volume
+    is_audited = staged.audit or clone.audit == "all"
+    if not is_audited or step.is_refused or step.command.request.is_dry_run:
+        return
+    staging.check_quotas(step.writer, step.origin_record)
+    audit = BatchAudit(step.batch, step.command.batch.caller)
+    for _, value in step.planned(CHANGE):
+        change = ns.ChangeRecord.FromString(value)
+        operation = ns.WriteOperation(kind=_KINDS[change.kind], volume=staged.id, path=change.path)
+        operation.source = change.source
+        if is_copy := operation.kind == operation.COPY:
+            operation.source_volume, operation.source = clone.id, change.path
+        result = ns.OperationResult(entry=ns.NamedInode(number=change.inode))
+        audit.record(operation, result, is_copy=is_copy)
+        audit.save()
+        yield

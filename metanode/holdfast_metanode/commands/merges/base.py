@@ -1,0 +1,35 @@
+"""The base that a clone has while it is merged, and after a merge of only some paths."""
+
+from __future__ import annotations
+
+from holdfast_kvstore.namespace import objects
+from holdfast_kvstore.namespace.editor import Editor
+from holdfast_kvstore.namespace.tree import Node, Tree
+from holdfast_metanode.commands.files.context import Batch
+from holdfast_metanode.state.namespace import layers
+from holdfast_metanode.state.namespace.change_paths import ChangePaths
+from holdfast_metanode.state.namespace.rows import WritableRows
+from holdfast_proto import namespace_pb2 as ns
+
+
+class NextBase(Editor):
+    """A layer on top of the clone's base. It has no usage, versions or change log.
+
+    It takes its inode numbers from the clone, so that no number means two inodes.
+    """
+
+    def __init__(self, batch: Batch, layer: int, clone: ns.VolumeRecord) -> None:
+        writer = batch.writer
+        rows = WritableRows(writer, layers.stack_of(writer, layer), batch.slices, None)
+        super().__init__(Tree(rows, clone), rows, batch.now_ms, batch.change.hot.level)
+        self._paths = ChangePaths(writer, layer, self.tree, rows)
+
+    def record(self, kind: str, node: Node, source: str = "") -> None:
+        """See `Editor`."""
+        self._paths.add(kind, node, source)
+
+    def remove(self, path: bytes) -> None:
+        """Removes a file, or a directory without its entries."""
+        if (node := self.tree.exact(path)) is not None:
+            objects.remove_object(self, node)
+            self.record("delete", node)

@@ -1,0 +1,51 @@
+"""Gives one tree a file or directory of another. Both then share its data."""
+
+from __future__ import annotations
+
+from holdfast_kvstore.namespace import objects
+from holdfast_kvstore.namespace import operations as ops
+from holdfast_kvstore.namespace.editor import Editor, new_inode
+from holdfast_kvstore.namespace.translation import moved_source, translate
+from holdfast_kvstore.namespace.tree import DIRECTORY, FILE, Node, size_of
+from holdfast_proto import namespace_pb2 as ns
+
+_CONTENT = ("etag", "target", "inline", "extents", "hole_bytes", "special", "device")
+
+
+def copy_attributes(source: ns.Inode, target: ns.Inode) -> None:
+    """Copies what a user can set."""
+    for field in ("mode", "uid", "gid", "mtime_ns", "atime_ns"):
+        setattr(target, field, getattr(source, field))
+    for field in ("metadata", "tags", "xattrs"):
+        values, stored = getattr(source, field), getattr(target, field)
+        if values or stored:
+            stored.clear()
+            stored.update(values)
+
+
+def place(editor: Editor, source: Node) -> Node:
+    """Puts a copy of `source` at its path, whatever the quotas. A directory keeps its entries."""
+    path, _, inode = source
+    is_directory = inode.kind == DIRECTORY
+    copy = new_inode(FILE if is_directory else inode.kind, editor.now_ms)
+    for field in _CONTENT:
+        setattr(copy, field, getattr(inode, field))
+    copy_attributes(inode, copy)
+    copy.size, copy.stored_at_ms = size_of(inode), editor.now_ms
+    replaced = objects.find_object(editor.tree, path)
+    if has_content := bool(inode.etag or (replaced and replaced.inode.etag)):
+        copy.version = editor.begin_version(path, replaced)
+    node = objects.set_object(editor, path, copy, replaced)
+    if is_directory:
+        node.inode.mode, node.inode.uid, node.inode.gid = inode.mode, inode.uid, inode.gid
+        editor.update(node.number, node.inode)
+    editor.record("put" if has_content else "attributes" if replaced else "mkdir", node)
+    return node
+
+
+def rename_of(source: bytes, path: bytes) -> ops.Rename:
+    """Returns the operation that moves `source` to `path`."""
+    message = ns.WriteOperation(source=source.decode(), path=path.decode())
+    operation = translate(message, lambda m, t, c: ops.Rename(t, c, moved_source(m)))
+    assert isinstance(operation, ops.Rename), "it is what the function above returns"
+    return operation

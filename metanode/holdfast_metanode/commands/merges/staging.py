@@ -1,0 +1,115 @@
+"""Begins a merge, keeps the origin's writers waiting, and switches the origin to the result."""
+
+from __future__ import annotations
+
+from holdfast_kvstore.cluster.sites import not_now
+from holdfast_metanode.state.accounting.ledger import Ledger
+from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.namespace import catalog, layers
+from holdfast_metanode.state.namespace.change_log import ChangeLog
+from holdfast_metanode.state.namespace.rows import CHANGE, READ_LEASE, rows_prefix
+from holdfast_metanode.state.namespace.staged_merges import drop_merge
+from holdfast_metanode.state.namespace.subtree_leases import LeaseName, WritableLeases
+from holdfast_metanode.store.interface import Reader
+from holdfast_proto import namespace_pb2 as ns
+
+_WRITERS_TURN_MS = 500
+"""Longer than a writer pauses that has had to wait for a merge."""
+_STAGED_FIELDS = (
+    *("id", "tenant_number", "name", "redundancy", "versioning", "audit"),
+    *("inode_last", "used_bytes", "files", "position"),
+)
+
+
+def check_turn(origin: ns.VolumeRecord, now_ms: int) -> None:
+    """Raises `not_now` just after a long merge, so that several of them starve no writer."""
+    if 0 <= now_ms - origin.long_merge_ended_ms < _WRITERS_TURN_MS:
+        raise not_now(f"other merges into volume {origin.name!r} are in progress")
+
+
+def begin(change: Change, origin: ns.VolumeRecord, source: ns.VolumeRecord, digest: bytes) -> None:
+    """Fixes the state of the clone, and gives the origin's next state its layers."""
+    writer, progress = change.writer, origin.merge
+    progress.digest, progress.clone_layer = digest, layers.freeze(writer, source)
+    progress.clone_position = source.position
+    layers.add_reference(writer, progress.clone_layer, 1)
+    catalog.put_volume(writer, source)
+    clone = catalog.get_volume(writer, source.tenant_number, source.name)
+    progress.base_layer = layers.create_layer(writer, clone.base_layer)
+    for field in _STAGED_FIELDS:
+        setattr(progress.staged, field, getattr(origin, field))
+    progress.staged.spaces.extend(origin.spaces)
+    frozen = layers.freeze(writer, origin)
+    progress.staged.layer = layers.create_layer(writer, frozen)
+    progress.staged.private_rows = layers.create_layer(writer)
+    progress.origin_layer, progress.origin_position = origin.layer, origin.position
+    catalog.put_volume(writer, origin)
+    assert isinstance(writer, Ledger), "commands write through the ledger"
+    writer.settle()  # The new layers get their tenant from the record, while it names them.
+
+
+def is_valid(reader: Reader, origin: ns.VolumeRecord) -> bool:
+    """Returns whether the origin is still as the merge found it. A restore changes it."""
+    progress, staged = origin.merge, origin.merge.staged
+    return (
+        (origin.layer, origin.position) == (progress.origin_layer, progress.origin_position)
+        and (origin.redundancy, origin.versioning) == (staged.redundancy, staged.versioning)
+        and origin.audit == staged.audit
+        and origin.leases == 1
+        and layers.is_empty(reader, origin.layer)
+    )
+
+
+def hold(change: Change, origin: ns.VolumeRecord, seed: bytes) -> None:
+    """Stores the progress, and keeps writers out until the next step is due.
+
+    The lease is recalled from the start. So no mount gets one, and it expires without the client.
+    """
+    leases = WritableLeases(change.writer, origin, change.appended_to)
+    if not origin.merge.lease:
+        origin.merge.lease = int.from_bytes(seed[:8]) | 1
+        leases.put(READ_LEASE, LeaseName(b"", origin.merge.lease), ns.SubtreeLease())
+        leases.recall(LeaseName(b"", origin.merge.lease))
+    leases.extend(LeaseName(b"", origin.merge.lease))
+    catalog.put_volume(change.writer, origin)
+
+
+def check_quotas(reader: Reader, origin: ns.VolumeRecord) -> None:
+    """Raises QuotaExceeded unless there is room for all changes together."""
+    catalog.check_quotas(origin, catalog.usage_of(reader, origin.tenant_number), *_growth(origin))
+
+
+def switch(
+    change: Change, origin: ns.VolumeRecord, clone: ns.VolumeRecord, *, is_whole: bool
+) -> None:
+    """Makes the staged state that of the origin, and advances the clone's base."""
+    writer, progress, staged = change.writer, origin.merge, origin.merge.staged
+    usage = catalog.usage_of(writer, origin.tenant_number)
+    catalog.count_usage(origin, usage, *_growth(origin))
+    catalog.put_usage(writer, origin.tenant_number, usage)
+    source, target = (rows_prefix(it.private_rows) + CHANGE for it in (staged, origin))
+    changes = list(writer.scan(source))
+    for key, value in changes:
+        writer.put(target + key[len(source) :], value)
+    origin.position, origin.inode_last = staged.position, max(staged.inode_last, origin.inode_last)
+    origin.hidden_changes += staged.hidden_changes
+    ChangeLog(writer, origin, change.now_ms).trim(len(changes))
+    origin.layer, staged.layer = staged.layer, origin.layer
+    layers.set_base(writer, clone, progress.clone_layer if is_whole else progress.base_layer)
+    clone.base_position = progress.clone_position
+    catalog.put_volume(writer, clone)
+
+
+def end(change: Change, origin: ns.VolumeRecord) -> None:
+    """Lets the writers in, and drops whatever is still staged."""
+    leases = WritableLeases(change.writer, origin, change.appended_to)
+    if leases.find(name := LeaseName(b"", origin.merge.lease), [READ_LEASE]) is not None:
+        leases.remove(READ_LEASE, name)
+        origin.long_merge_ended_ms = change.now_ms
+    drop_merge(change.writer, origin)
+    catalog.put_volume(change.writer, origin)
+
+
+def _growth(origin: ns.VolumeRecord) -> tuple[int, int]:
+    staged = origin.merge.staged
+    return staged.used_bytes - origin.used_bytes, staged.files - origin.files

@@ -1,0 +1,108 @@
+"""Serves pages of a diff, and the files of a clone's base."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+
+from holdfast_kvstore.errors import Expired, FailedPrecondition, InvalidArgument
+from holdfast_kvstore.namespace.tree import Node
+from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.comparison import changed_fields, content_digest
+from holdfast_metanode.state.namespace.diff import Diff
+from holdfast_metanode.state.namespace.layers import tree_of
+from holdfast_metanode.state.namespace.selection import Selection
+from holdfast_metanode.store.interface import Reader
+from holdfast_proto import namespace_pb2 as ns
+
+_WORK_MAX = 5000
+"""Rows after which a page ends even if it is not full."""
+_PAGE_BYTES_MAX = 2 << 20
+
+
+def clone_of(reader: Reader, state: ns.VolumeRecord) -> ns.VolumeRecord:
+    """Returns the clone that `state` is, or is a snapshot of. Raises FailedPrecondition."""
+    clone = catalog.get_volume(reader, state.tenant_number, state.name)
+    if clone.base_layer:
+        return clone
+    if not clone.origin:
+        raise FailedPrecondition(
+            f"volume {clone.name!r} is not a clone: name a snapshot or clone to compare it with"
+        )
+    raise FailedPrecondition(
+        f"it is not known where clone {clone.name!r} began, because it was made below feature "
+        "level 10 or has moved to another site: compare it with its origin by naming both, and "
+        "copy the files that you need"
+    )
+
+
+def origin_name(clone: ns.VolumeRecord) -> str:
+    """Returns the volume in which a key needs its rights to see a clone's base.
+
+    The base has what was deleted from the clone before the key was handed out.
+    """
+    return clone.origin.partition("@")[0]
+
+
+def state_name(volume: ns.VolumeRecord, paths: Sequence[str] = ()) -> str:
+    """Returns a name that changes with any of a volume's bytes, and covers only `paths`, if any.
+
+    A compaction takes its bytes from the caller, and is not in the change log.
+    """
+    name = f"{volume.id:x}-{volume.position + volume.hidden_changes:x}"
+    chosen = b"\0".join(Selection.of_paths(paths).prefixes)
+    return f"{name}-{hashlib.blake2b(chosen, digest_size=4).hexdigest()}" if chosen else name
+
+
+def diff_page(
+    reader: Reader,
+    states: tuple[ns.VolumeRecord | None, ns.VolumeRecord],
+    selection: Selection,
+    query: ns.ReadOperation,
+    limit: int,
+    result: ns.OperationResult,
+) -> int:
+    """Compares a state with an earlier one, or with its base. Returns the work done."""
+    earlier, later = states
+    layers = clone_of(reader, later).base_layer if earlier is None else earlier.layer, later.layer
+    diff = Diff(reader, later, layers, selection, finds_renames=not query.ignores_renames)
+    if earlier is not None and earlier.name != later.name and not diff.is_related:
+        raise InvalidArgument(
+            f"volumes {earlier.name!r} and {later.name!r} cannot be compared: they are not "
+            "snapshots or clones of one volume"
+        )
+    result.state, nbytes = state_name(later, query.paths), 0
+    for position, difference in diff.walk(query.cursor):
+        if difference is not None:
+            path, before, after, is_renamed = difference
+            described = result.differences.add(path=path.decode(), is_renamed=is_renamed)
+            for node, entry in ((before, described.before), (after, described.after)):
+                if node is not None:
+                    node.describe(entry)
+            if before and after:
+                described.fields.extend(changed_fields(before.inode, after.inode))
+            nbytes += described.ByteSize()
+        if len(result.differences) == limit or nbytes > _PAGE_BYTES_MAX or diff.work > _WORK_MAX:
+            result.cursor = position
+            break
+    return diff.work
+
+
+def find_in_base(reader: Reader, state: ns.VolumeRecord, path: bytes) -> Node:
+    """Returns a file as it is in the base of a clone. Raises NotFound, Expired.
+
+    A base keeps no data. Once the clone has replaced a file, only the origin may still have it.
+    """
+    clone = clone_of(reader, state)
+    node = tree_of(reader, clone.base_layer, clone).find_file(path)
+    if not node.inode.dropped_digest:
+        return node
+    if (origin := catalog.volume_of_id(reader, clone.origin_id)) is not None:
+        found = tree_of(reader, origin.layer, origin).exact(path)
+        if found is not None and content_digest(found.inode) == node.inode.dropped_digest:
+            node.inode.inline, node.inode.extents = found.inode.inline, found.inode.extents
+            return node
+    raise Expired(
+        f"the earlier content of {node.quoted} is no longer stored, because the origin has changed "
+        "it too"
+    )

@@ -1,0 +1,74 @@
+"""The paths that a diff or merge covers: those that the caller names and its key permits."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Sequence
+from itertools import takewhile
+
+from holdfast_kvstore.errors import InvalidArgument
+from holdfast_kvstore.objects.limits import SELECTED_PATHS_MAX
+from holdfast_kvstore.objects.names import encode_literal, shortened
+
+END = b"\0"
+"""Follows a prefix that stands for one file. No path contains it."""
+
+
+class Selection:
+    """A set of prefixes, none of which starts with another."""
+
+    def __init__(self, prefixes: Iterable[bytes]) -> None:
+        self.prefixes: list[bytes] = []
+        for prefix in sorted(prefixes):
+            if not (self.prefixes and prefix.startswith(self.prefixes[-1])):
+                self.prefixes.append(prefix)
+
+    @classmethod
+    def of_paths(cls, paths: Sequence[str]) -> Selection:
+        """Selects files and whole directories, or with no paths all. Raises InvalidArgument."""
+        if len(paths) > SELECTED_PATHS_MAX:
+            raise InvalidArgument(
+                f"{len(paths)} paths are given, and the limit is {SELECTED_PATHS_MAX}"
+            )
+        prefixes: list[bytes] = []
+        for path in map(encode_literal, paths or [""]):
+            prefixes += [path] if path[-1:] in (b"", b"/") else [path + END, path + b"/"]
+        return cls(prefixes)
+
+    @property
+    def is_everything(self) -> bool:
+        """Whether it leaves no path out."""
+        return self.prefixes == [b""]
+
+    def within(self, prefixes: Iterable[str]) -> Selection:
+        """Returns the part that starts with one of `prefixes`."""
+        other = Selection(prefix.encode() for prefix in prefixes)
+        own = filter(other._covers, self.prefixes)
+        return Selection([*own, *filter(self._covers, other.prefixes)])
+
+    def includes(self, path: bytes) -> bool:
+        """Returns whether a path is selected. All that lies in a selected directory is too."""
+        return self._covers(path + END)
+
+    def reaches(self, path: bytes) -> bool:
+        """Returns whether a path, or anything that lies in it, is selected."""
+        return self.includes(path) or (path.endswith(b"/") and bool(self.stems(path)))
+
+    def stems(self, directory: bytes) -> list[bytes]:
+        """Returns, in order, what the names in a directory must start with to matter."""
+        if self._covers(directory):
+            return [b""]
+        later = self.prefixes[bisect_left(self.prefixes, directory) :]
+        below = (
+            it[len(directory) :] for it in takewhile(lambda it: it.startswith(directory), later)
+        )
+        return list(dict.fromkeys(rest[: rest.find(b"/") + 1 or None] for rest in below))
+
+    def _covers(self, text: bytes) -> bool:
+        at = bisect_right(self.prefixes, text)
+        return at > 0 and text.startswith(self.prefixes[at - 1])
+
+
+def named(paths: Sequence[str]) -> str:
+    """Returns the paths of a request as an error message names them."""
+    return (shortened(paths[0]) + " and others" * (len(paths) > 1)) if paths else "any path"
