@@ -369,7 +369,7 @@ PROGRAMS: dict[str, tuple[Group, Source]] = {
     "kube-apiserver": ("test", CondaForge("kubernetes-server", "1.33.4", _KUBECTL)),
     "kube-apiserver@1.34": ("full", CondaForge("kubernetes-server", "1.34.3", _KUBECTL)),
     "mc": ("full", CondaForge("minio-client", "2025.08.13.08.35.41")),
-    "minio": ("peers", CondaForge("minio-server", "2025.01.20.14.49.07")),
+    "minio": ("test", CondaForge("minio-server", "2025.01.20.14.49.07")),
     "prometheus": ("test", CondaForge("prometheus", "2.34.0")),
     "promtool": ("test", UnpackedDebian("prometheus")),
     "nixl": ("full", Wheel("nixl-cu12", "1.5.1")),

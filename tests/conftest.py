@@ -12,6 +12,7 @@ from hypothesis import HealthCheck, settings
 pytest.register_assert_rewrite("tests.support")
 pytest_plugins = [
     "tests.support.selection",
+    "tests.support.minio",
     "tests.support.fixtures.gateways",
     "tests.support.fixtures.spaces",
     "tests.support.fixtures.volumes",

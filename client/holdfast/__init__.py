@@ -65,6 +65,7 @@ _EXPORTS = {
     "._volumes.aio": "VolumeAio",
     "._volumes.batch": "VolumeBatch",
     "._volumes.data.pinned": "PinnedFile",
+    "._volumes.differences": "Diff DiffPage Difference MergeReport",
     "._volumes.objects.copying": "CopySource",
     "._volumes.objects.objects": "Objects",
     "._volumes.objects.uploads": "ObjectUploads",
@@ -156,6 +157,7 @@ if TYPE_CHECKING:
     from holdfast._volumes.aio import VolumeAio
     from holdfast._volumes.batch import VolumeBatch
     from holdfast._volumes.data.pinned import PinnedFile
+    from holdfast._volumes.differences import Diff, Difference, DiffPage, MergeReport
     from holdfast._volumes.objects.copying import CopySource
     from holdfast._volumes.objects.objects import Objects
     from holdfast._volumes.objects.uploads import ObjectUploads
@@ -237,6 +239,9 @@ __all__ = [
     "DaemonProcess",
     "DeadlineExceeded",
     "DeleteResult",
+    "Diff",
+    "DiffPage",
+    "Difference",
     "Entry",
     "Event",
     "ExistsResult",
@@ -264,6 +269,8 @@ __all__ = [
     "ListPage",
     "LocalCluster",
     "LocalLayout",
+    "MergeConflict",
+    "MergeReport",
     "NotADirectory",
     "NotEmpty",
     "NotFound",

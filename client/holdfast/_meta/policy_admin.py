@@ -31,6 +31,7 @@ class PolicyAdmin:
         cache: Selectors = (),
         read: Selectors = (),
         replicas: Selectors = (),
+        no_export: bool = False,
     ) -> pb.PolicyStatus:
         """Replaces a policy, which is enforced at once. See `list` for the progress of purges.
 
@@ -44,9 +45,11 @@ class PolicyAdmin:
             cache: Further sites that may cache the data.
             read: Further sites that may read and write it, without keeping it.
             replicas: For each selector, a matching site other than the home keeps a replica.
+            no_export: Forbids copies to other object stores. It needs feature level 10.
         """
         request = _request(tenant, volume)
         request.rule.SetInParent()
+        request.rule.no_export = bool(no_export)
         given = {"store": store, "cache": cache, "read": read, "replicas": replicas}
         for field, selectors in given.items():
             for selector in [selectors] if isinstance(selectors, str) else selectors:

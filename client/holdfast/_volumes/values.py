@@ -8,6 +8,7 @@ from typing import Literal
 
 from holdfast._volumes.access_rules import AccessRule
 from holdfast._volumes.reencoding import Reencoding, reencoding_of
+from holdfast_kvstore.objects.export_marks import UNFINISHED_IMPORT
 from holdfast_proto import namespace_pb2 as ns
 
 POLL_S = 0.1
@@ -182,6 +183,8 @@ class VolumeInfo:
     """Whether versioning was ever enabled, so that a change may keep what it replaces."""
     reencoding: Reencoding | None = None
     """The progress of a change to `redundancy`, or None. For a snapshot, ask its volume."""
+    is_importing: bool = False
+    """Whether the import of an export is unfinished. Only `Volume.info` reports it."""
 
 
 def info_of(record: ns.VolumeRecord) -> VolumeInfo:
@@ -206,6 +209,7 @@ def info_of(record: ns.VolumeRecord) -> VolumeInfo:
         _free(record, "free_files", record.quota_files, record.files),
         bool(record.versioning),
         reencoding_of(record),
+        UNFINISHED_IMPORT in record.settings.properties,
     )
 
 

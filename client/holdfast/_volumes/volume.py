@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import base64
 import builtins
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property, partial
 from typing import Any, Literal, Unpack
 
 from holdfast._kv.space import Space
 from holdfast._memory.region import Region
 from holdfast._meta import metadata_methods as methods
+from holdfast._volumes import differences
 from holdfast._volumes.aio import VolumeAio
 from holdfast._volumes.batch import VolumeBatch
 from holdfast._volumes.check import check_volume
+from holdfast._volumes.differences import Diff, DiffPage, MergeReport, Side, checked_paths
 from holdfast._volumes.files import Files
 from holdfast._volumes.namespace import set_audit_level, volume_request
 from holdfast._volumes.objects.listing import archived_versions
@@ -36,7 +38,7 @@ from holdfast._volumes.values import (
     info_of,
     oldest_first,
 )
-from holdfast.errors import FailedPrecondition, InvalidArgument, NotFound
+from holdfast.errors import FailedPrecondition, InvalidArgument, NotFound, Unsupported
 from holdfast_kvstore.checks import check_integer, check_text, checked_ms
 from holdfast_kvstore.metadata.calls import Method
 from holdfast_kvstore.objects.limits import PAGE_MAX
@@ -286,6 +288,11 @@ class Volume(Files):
 
     # ------------------------------------------------------------------------ the whole volume
 
+    @property
+    def global_id(self) -> str:
+        """Tells the volume from all others, also of other clusters. Its form is CLUSTER-VOLUME."""
+        return f"{self._namespace.session.cluster_id.hex()}-{self._id}"
+
     def info(self) -> VolumeInfo:
         """Returns the present settings and usage."""
         return self._noted(self._namespace.call(methods.DESCRIBE_VOLUME, self._request()))
@@ -355,6 +362,84 @@ class Volume(Files):
         check_volume_name("volume", name)
         request = self._request(name, quota_bytes=quota_bytes, quota_files=quota_files)
         return Volume(self._namespace, self._namespace.change(methods.CLONE_VOLUME, request))
+
+    def diff(
+        self,
+        later: Volume | None = None,
+        *,
+        paths: Sequence[str] | None = None,
+        renames: bool = True,
+    ) -> Diff:
+        """Yields what differs between this state and a `later` one of the same family.
+
+            for change in clone.diff():
+                print(change.kind, change.path)
+
+        Its time depends on the size of the difference. Like a listing, it is exact only for what
+        does not change meanwhile. A key with prefixes sees the paths that it may list.
+
+        Args:
+            later: A snapshot, clone or volume. Without it, this clone is compared with its base:
+                the state in which it began, or which was last merged. The key needs its rights
+                in the origin for that.
+            paths: The files and directories to compare; by default all.
+            renames: With False, a rename appears as deletions and additions of each path.
+        """
+        fetch = partial(self.diff_page, later, paths=paths, renames=renames)
+        if isinstance(later, Volume):
+            return Diff(fetch, self._reader, later._reader)
+        return Diff(fetch, None, self._reader)
+
+    def diff_page(
+        self,
+        later: Volume | None = None,
+        *,
+        paths: Sequence[str] | None = None,
+        renames: bool = True,
+        token: str | None = None,
+        limit: int = PAGE_MAX,
+    ) -> DiffPage:
+        """Returns one page of `diff`, of up to `limit` differences (at most 1,000)."""
+        check_integer("limit", limit, 1, PAGE_MAX)
+        query = ns.ReadOperation(kind=ns.ReadOperation.DIFF, volume=self._id, limit=limit)
+        query.paths[:], query.ignores_renames = checked_paths(paths), not renames
+        if later is not None:
+            if not isinstance(later, Volume):
+                raise InvalidArgument(f"later must be a Volume, not {type(later).__name__}")
+            if len({*map(self._namespace.router.site_of, (self._id, later._id))}) > 1:
+                raise Unsupported("volumes whose homes are different sites cannot be compared")
+            query.earlier_volume, query.volume = self._id, later._id
+        return differences.read_diff(self._namespace, query, token)
+
+    def merge(
+        self,
+        *,
+        paths: Sequence[str] | None = None,
+        prefer: Side | None = None,
+        reviewed: str | None = None,
+        dry_run: bool = False,
+    ) -> MergeReport:
+        """Applies this clone's changes to its origin, all at once, and copies no data.
+
+            diff = clone.diff()
+            if all(change.path.startswith("results/") for change in diff):
+                clone.merge(reviewed=diff.state)
+
+        The clone stays as it is, and can be merged again. One merge takes up to 10,000 changes.
+
+        Args:
+            paths: The files and directories to merge; by default all. The rest stays in `diff`.
+            prefer: The side that wins each conflict: "clone" or "origin".
+            reviewed: The `state` of a diff. The merge fails if the clone has changed since.
+            dry_run: Change nothing, but return or raise what a merge would.
+
+        Raises:
+            MergeConflict: Both sides have changed a path, and none is preferred.
+            ConditionFailed: The clone is not in the `reviewed` state.
+        """
+        request = ns.MergeRequest(name=self.name, id=self._id, paths=checked_paths(paths))
+        request.is_dry_run = bool(dry_run)
+        return differences.merge(self._namespace, request, prefer, reviewed)
 
     def check(self, progress: Callable[[int, int], None] | None = None) -> CheckReport:
         """Verifies every file's references, and reads all its chunks against their checksums.

@@ -56,6 +56,9 @@ class InProcess(Namespace):
         request = ns.VolumeRequest(name=name, **settings)
         return holdfast.Volume(self, self._manage("Create" if create else "Describe", request))
 
+    def id_of(self, volume):
+        return self._manage("Describe", ns.VolumeRequest(name=volume.name)).id
+
     def delete_volume(self, name, force=False):
         self._manage("Delete", ns.VolumeRequest(name=name, force=force))
 
@@ -71,6 +74,13 @@ class InProcess(Namespace):
             return self.apply_batch(request.operations)
         if name == "CheckCopy":  # There are no sites, and so no policies.
             return request
+        if name == "MergeVolume":
+            batch = records.WriteFiles(principal=self.principal, grace_ms=GRACE_MS)
+            batch.seed = os.urandom(16)
+            self.rig.now_ms += 1000
+            return self.rig.apply(
+                merge_volume=records.MergeCommand(batch=batch, request=request)
+            ).merge
         if name != "Read":
             return self._manage(name.removesuffix("Volume"), request)
         reply = ns.BatchResults(grace_ms=GRACE_MS)

@@ -25,6 +25,7 @@ _Change = (
     SharingRequest
     | ns.WriteBatch
     | ns.VolumeRequest
+    | ns.MergeRequest
     | ns.AccessKeyRequest
     | RoleRequest
     | TopicRequest

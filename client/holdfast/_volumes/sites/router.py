@@ -33,12 +33,15 @@ VOLUME_CALLS = {
     methods.ROLLBACK_VOLUME.path: "rollback",
     methods.DELETE_VOLUME.path: "delete_snapshot",
     methods.CLONE_VOLUME.path: "",
+    methods.MERGE_VOLUME.path: "",
 }
 """By method: the kind of call that it is forwarded as, if any."""
 _LOCATION_S = 1.0
 """A home that is lost cannot say that it has moved, so the local site is asked this often."""
 _CHANGE_WAIT_S = 3 * LEASE_MS / 1000
 """Longer than a change waits for a lease to end, or for the final round of a move."""
+_MERGE_WAIT_S = 60.0
+"""What a change waits in addition for a merge. One that stalls ends within seconds."""
 _BACKOFF = Backoff(0.02, 0.25, growth=1.5)
 
 
@@ -49,7 +52,8 @@ class _Patience:
 
     def pause(self, error: HoldfastError) -> None:
         """Raises Unavailable with the message of `error` when the time is up."""
-        if monotonic() > self._end_s:
+        is_merge = error.details.get("waits_for") == "merge"
+        if monotonic() > self._end_s + is_merge * _MERGE_WAIT_S:
             raise Unavailable(error.message, reason=Reason.NOT_APPLIED) from None
         sleep(next(self._pauses))
 
@@ -67,6 +71,11 @@ class Router:
     def home_of(self, number: int) -> Home | None:
         """Returns the last known home of a volume or snapshot, or None if it was always here."""
         return self._homes[self._owners[number]] if number in self._owners else None
+
+    def site_of(self, number: int) -> str:
+        """Returns the name of a volume's last known home, or nothing if that is this site."""
+        home = self.home_of(number)
+        return "" if home is None or home.location.is_local else home.location.site
 
     # ------------------------------------------------------------------------ files
 

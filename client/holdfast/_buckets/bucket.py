@@ -1,0 +1,392 @@
+"""A bucket of S3, Google Cloud Storage or Azure, or a local directory, through obstore."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime, timedelta
+from functools import cached_property
+from importlib.util import find_spec
+from itertools import chain, islice
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from holdfast._buckets.checksums import EtagDigest, parts_of
+from holdfast._buckets.failures import translated
+from holdfast._buckets.read_ahead import read_ahead
+from holdfast._buckets.urls import KEY_RULE, is_addressable, is_bucket_url, split_bucket_url
+from holdfast.errors import (
+    AlreadyExists,
+    ConditionFailed,
+    Corrupt,
+    FailedPrecondition,
+    HoldfastError,
+    InvalidArgument,
+    NotFound,
+    Unavailable,
+)
+
+if TYPE_CHECKING:
+    from obstore import GetOptions, ObjectMeta
+    from obstore.store import ObjectStore
+
+    from holdfast._buckets.aws import Aws
+
+__all__ = ["Bucket", "BucketObject", "Download", "Listing", "is_bucket_url", "open_bucket"]
+
+PART_BYTES = 8 << 20
+_PARTS_IN_FLIGHT = 3
+_PARTS_MAX = 9000
+"""S3 allows 10,000. The rest is for a file that grows while it is read."""
+_KEYS_PER_REQUEST = 1000
+_EPOCH = datetime.fromtimestamp(0, UTC)
+
+
+class BucketObject(NamedTuple):
+    """One object. Its key is relative to the URL that was opened."""
+
+    key: str
+    size: int
+    mtime_ns: int
+    """When the store received it, by the store's clock."""
+    etag: str
+
+
+_Objects = list[BucketObject]
+_Keys = list[str]
+
+
+class Download(NamedTuple):
+    """One version of an object. `chunks` raises ConditionFailed rather than mix two versions."""
+
+    object: BucketObject
+    attributes: Mapping[str, str]
+    """User metadata, and headers such as "Content-Type" in exactly that spelling."""
+    chunks: Iterator[bytes]
+
+
+class Listing(NamedTuple):
+    """The entries of one directory, in no particular order."""
+
+    objects: Sequence[BucketObject]
+    directories: Sequence[str]
+    """Their keys end with "/"."""
+    marker: BucketObject | None
+    """The object that has the directory's own key, with the final "/"."""
+
+
+def open_bucket(url: str) -> Bucket:
+    """Returns the objects below a URL, with the user's usual credentials. It reads none yet.
+
+    Raises InvalidArgument, Unauthenticated, or FailedPrecondition if the extra is missing.
+    """
+    root, path = split_bucket_url(url)
+    if not (find_spec("obstore") and find_spec("botocore")):
+        raise FailedPrecondition("other object stores need Holdfast's extra `buckets`")
+    if (path := path.removesuffix("/")) and not is_addressable(path):
+        raise InvalidArgument(f"cannot open {url!r}: {KEY_RULE}")
+    from holdfast._buckets import stores
+
+    with _translating(f"open {url}"):
+        if not root.startswith("s3://"):
+            return Bucket(stores.other_store(root), root, path and f"{path}/")
+        from holdfast._buckets.aws import Aws
+
+        aws = Aws()
+        return Bucket(stores.s3_store(root, aws), root, path and f"{path}/", aws)
+
+
+def matches_etag(etag: str, chunks: Iterable[bytes]) -> bool:
+    """Returns whether an ETag proves that `Bucket.put` has stored this content."""
+    if parts_of(etag) is None:
+        return False
+    digest = EtagDigest(PART_BYTES)
+    for chunk in chunks:
+        digest.update(chunk)
+    return digest.matches(etag)
+
+
+class Bucket:
+    """The objects below one URL. It is thread-safe, and raises only `HoldfastError`.
+
+    Every request has a deadline and a bounded number of retries.
+    """
+
+    def __init__(self, store: ObjectStore, root: str, prefix: str, aws: Aws | None = None) -> None:
+        self._store, self._root, self._prefix, self._aws = store, root, prefix, aws
+        self._is_local = root == "file://"
+        self._name = root.partition("://")[2]
+        self.url = f"{root}/{prefix}"
+        """It ends with "/"."""
+
+    @cached_property
+    def volume_id(self) -> str:
+        """The bucket's `Volume.global_id` if the store is Holdfast's own gateway, or ""."""
+        with _translating(f"open {self.url}"):
+            return self._aws.volume_id(self._name) if self._aws else ""
+
+    def list(self, directory: str = "") -> Iterator[BucketObject]:
+        """Yields all objects below a directory, in no particular order. It is complete or raises.
+
+        It is meant for keys that `put` wrote: another program's "a/" appears as "a".
+        """
+        with _translating(f"list {self.url}{directory}"):
+            for page in self._store.list(self._directory(directory), chunk_size=_KEYS_PER_REQUEST):
+                yield from (found for found in map(self._object, page) if found.key)
+
+    def first(self, directory: str) -> BucketObject | None:
+        """Returns any one object below a directory, or None. A marker comes before the others."""
+        prefix = self._directory(directory)
+        try:
+            with _translating(f"list {self.url}{directory}"):
+                page = next(iter(self._store.list(prefix, chunk_size=1)), None)
+        except InvalidArgument as error:
+            if KEY_RULE not in error.message:
+                raise
+            return BucketObject(f"{directory}/", 0, 0, "")  # It stands for the unreadable key.
+        return self._object(page[0]) if page else None
+
+    def list_directory(self, directory: str) -> Listing:
+        """Returns all entries of "" or "a/" under their literal keys, or raises.
+
+        obstore fails on a key that it cannot address. On S3, the listing includes such keys.
+        """
+        prefix = self._directory(directory)
+        try:
+            with _translating(f"list {self.url}{directory}"):
+                found = self._store.list_with_delimiter(prefix)
+            objects = [self._object(meta) for meta in found["objects"]]
+            directories = [f"{it}/"[len(self._prefix) :] for it in found["common_prefixes"]]
+        except InvalidArgument as error:
+            if self._aws is None or KEY_RULE not in error.message:
+                raise
+            objects, directories = self._list_literally(self._aws, directory)
+        own = (directory, directory.removesuffix("/"))
+        marker = next((it for it in objects if it.key in own), None)
+        return Listing([it for it in objects if it is not marker], directories, marker)
+
+    def _list_literally(self, aws: Aws, directory: str) -> tuple[_Objects, _Keys]:
+        objects: _Objects = []
+        directories: _Keys = []
+        start = len(self._prefix)
+        with _translating(f"list {self.url}{directory}"):
+            pages = aws.client().get_paginator("list_objects_v2")
+            query = {"Bucket": self._name, "Prefix": self._prefix + directory, "Delimiter": "/"}
+            for page in pages.paginate(**query, **aws.payer):
+                directories += [it["Prefix"][start:] for it in page.get("CommonPrefixes", ())]
+                objects += [
+                    BucketObject(it["Key"][start:], it["Size"], _ns(it["LastModified"]), it["ETag"])
+                    for it in page.get("Contents", ())
+                ]
+        return objects, directories
+
+    def attributes(self, key: str) -> Mapping[str, str]:
+        """Returns the attributes that a `Download` would have. Raises NotFound."""
+        with _translating(f"read {self.url}{key}"):
+            return self._store.get(self._path(key), options={"head": True}).attributes
+
+    def head(self, key: str) -> BucketObject:
+        """Describes an object. Raises NotFound."""
+        with _translating(f"read {self.url}{key}"):
+            return self._object(self._store.head(self._path(key)))
+
+    def read(self, key: str, start: int = 0, end: int | None = None) -> bytes:
+        """Returns an object, or its bytes from `start` up to `end`. Raises NotFound."""
+        return b"".join(self.get(key, start, end).chunks)
+
+    def get(self, key: str, start: int = 0, end: int | None = None) -> Download:
+        """As `read`, but in chunks, of which the next few are fetched in parallel."""
+        if end is not None and end <= start:
+            return Download(self.head(key), {}, iter(()))
+        options: GetOptions = {}
+        if start or end is not None:
+            options["range"] = (start, min(start + PART_BYTES, end or start + PART_BYTES))
+        with _translating(f"read {self.url}{key}"):
+            # A range would fail for an empty object, so a large one's response is cut short.
+            result = self._store.get(self._path(key), options=options)
+            found, attributes = self._object(result.meta), result.attributes
+            first = bytes(next(iter(result.stream(PART_BYTES)), b""))
+        end = found.size if end is None else min(end, found.size)
+        return Download(found, attributes, self._chunks(found, first, start, end))
+
+    def _chunks(self, found: BucketObject, first: bytes, start: int, end: int) -> Iterator[bytes]:
+        action = f"read {self.url}{found.key}"
+
+        def part(offset: int) -> bytes:
+            stop = min(offset + PART_BYTES, end)
+            options: GetOptions = {"range": (offset, stop), "if_match": found.etag or None}
+            with _translating(action):
+                result = self._store.get(self._path(found.key), options=options)
+                if self._object(result.meta) != found:  # Some stores ignore the condition.
+                    raise ConditionFailed(f"cannot {action}: the object has changed meanwhile")
+                data = b"".join(result.stream(PART_BYTES))  # `bytes()` would copy twice.
+            if len(data) != stop - offset:
+                raise Corrupt(f"cannot {action}: {len(data)} of {stop - offset} bytes arrived")
+            return data
+
+        if start + len(first) > end:
+            raise Corrupt(f"cannot {action}: it is longer than the store has announced")
+        yield first
+        if offsets := range(start + len(first), end, PART_BYTES):
+            yield from read_ahead(part, offsets, _PARTS_IN_FLIGHT)
+
+    def verified(self, download: Download) -> Iterator[bytes]:
+        """Yields a whole object, and then raises Corrupt if its ETag is a checksum that differs."""
+        found = download.object
+        parts = None if self._is_local else parts_of(found.etag)
+        part_bytes = self._part_bytes(found, 1) if parts and parts > 1 else found.size or 1
+        if parts is None or not part_bytes or (parts > 1 and -(-found.size // part_bytes) != parts):
+            yield from download.chunks
+            return
+        digest = EtagDigest(part_bytes)
+        for chunk in download.chunks:
+            digest.update(chunk)
+            yield chunk
+        if digest.matches(found.etag):
+            return
+        # The ETag of an encrypted object, or of one with unequal parts, cannot be computed here.
+        sizes = (self._part_bytes(found, part) for part in range(1, parts) or [0])
+        if self._aws is None or all(size in (part_bytes, 0) for size in sizes):
+            raise Corrupt(
+                "its content does not match its ETag: if this store's ETags are not MD5 "
+                "digests, pass --ignore-checksum"
+            )
+
+    def _part_bytes(self, found: BucketObject, part: int) -> int | None:
+        if self._aws is None:
+            return None
+        with _translating(f"read {self.url}{found.key}"):
+            return self._aws.part_bytes(self._name, self._path(found.key), part)
+
+    def put(
+        self,
+        key: str,
+        data: bytes | Iterable[bytes],
+        *,
+        size: int = 0,
+        if_absent: bool = False,
+        attributes: Mapping[str, str] | None = None,
+    ) -> None:
+        """Stores an object atomically and durably. An error of `data` is raised as it is.
+
+        Args:
+            key: The object's key.
+            data: Its content. More than 8 MiB go as a multipart upload.
+            size: The expected size. Without it, S3 takes at most 78 GiB.
+            if_absent: Raise AlreadyExists if the key is taken. Up to 8 MiB this is atomic. For
+                a larger object it is checked before the upload.
+            attributes: As those of a `Download`. A `file://` URL keeps none.
+        """
+        path, action = self._path(key), f"write {self.url}{key}"
+        kept = None if self._is_local else dict(attributes or {})
+        rest = iter([data] if isinstance(data, bytes) else data)
+        head, head_bytes = [], 0
+        while head_bytes <= PART_BYTES and (chunk := next(rest, None)) is not None:
+            head.append(chunk)
+            head_bytes += len(chunk)
+        if head_bytes <= PART_BYTES:
+            with _translating(action):
+                self._store.put(
+                    path,
+                    b"".join(head),
+                    attributes=kept,
+                    mode="create" if if_absent else "overwrite",
+                    use_multipart=False,
+                )
+        else:
+            if if_absent:
+                with suppress(NotFound):
+                    self.head(key)
+                    raise AlreadyExists(f"cannot {action}: the object exists")
+            self._upload(key, chain(head, rest), size, kept)
+        if self._is_local:
+            with _translating(action):
+                self._sync(key)
+
+    def _upload(
+        self, key: str, chunks: Iterator[bytes], size: int, attributes: dict[str, str] | None
+    ) -> None:
+        failures: list[BaseException] = []
+
+        def pulled(pool: ThreadPoolExecutor) -> Iterator[bytes]:
+            # obstore cannot be called from its own callback, and `chunks` may read a bucket.
+            try:
+                while (chunk := pool.submit(next, chunks, None).result()) is not None:
+                    yield chunk
+            except BaseException as error:
+                failures.append(error)
+                raise
+
+        try:
+            with ThreadPoolExecutor(1) as pool, _translating(f"write {self.url}{key}"):
+                self._store.put(
+                    self._path(key),
+                    pulled(pool),
+                    attributes=attributes,
+                    chunk_size=max(PART_BYTES, -(-size // _PARTS_MAX)),
+                    max_concurrency=_PARTS_IN_FLIGHT,
+                )
+        except HoldfastError as error:
+            raise (failures[0] if failures else error) from None
+
+    def _sync(self, key: str) -> None:
+        """obstore syncs neither a local file nor the directories that it has created."""
+        file = Path("/", self._path(key))
+        for path in (file, *file.parents[: key.count("/") + 2]):
+            descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+            try:
+                os.fsync(descriptor)
+            finally:
+                os.close(descriptor)
+
+    def delete(self, keys: str | Iterable[str]) -> None:
+        """Deletes one object or many. One that does not exist is no error."""
+        paths = map(self._path, [keys] if isinstance(keys, str) else keys)
+        # Only S3 deletes the rest of a batch in which an object is missing.
+        while batch := [*islice(paths, _KEYS_PER_REQUEST if self._aws else 1)]:
+            try:
+                self._delete(batch)
+            except Unavailable:
+                # obstore does not repeat this POST if the store had closed the connection.
+                self._delete(batch)
+
+    def _delete(self, paths: _Keys) -> None:
+        with _translating(f"delete {self._root}/{paths[0]}"), suppress(FileNotFoundError):
+            self._store.delete(paths)
+
+    def delete_marker(self, directory: str) -> None:
+        """Deletes the object "a/". obstore would delete "a" instead, so this needs S3."""
+        if self._aws is None:
+            raise InvalidArgument(f"the marker {self.url}{directory} needs the store's own tool")
+        with _translating(f"delete {self.url}{directory}"):
+            self._aws.client().delete_object(
+                Bucket=self._name, Key=f"{self._directory(directory)}/", **self._aws.payer
+            )
+
+    def _path(self, key: str) -> str:
+        if not is_addressable(key):
+            raise InvalidArgument(f"cannot address {self.url + key!r}: {KEY_RULE}")
+        return self._prefix + key
+
+    def _directory(self, directory: str) -> str | None:
+        return self._path(directory.removesuffix("/")) if directory else self._prefix or None
+
+    def _object(self, meta: ObjectMeta) -> BucketObject:
+        key = meta["path"][len(self._prefix) :]
+        return BucketObject(key, meta["size"], _ns(meta["last_modified"]), meta["e_tag"] or "")
+
+
+def _ns(time: datetime) -> int:
+    return (time - _EPOCH) // timedelta(microseconds=1) * 1000
+
+
+@contextmanager
+def _translating(action: str) -> Iterator[None]:
+    try:
+        yield
+    except HoldfastError:
+        raise
+    except Exception as error:
+        raise translated(error, action) from None
