@@ -22,7 +22,7 @@ class ExitCode(IntEnum):
     UNAVAILABLE = 5
     """The cluster did not respond in time."""
     UNHEALTHY = 6
-    """`doctor`, `status`, `validate`, `volume check` or `audit verify` found a problem."""
+    """`doctor`, `status`, `validate`, or a command that verifies data found a problem."""
     INTERRUPTED = 130
     """Ctrl-C."""
 

@@ -149,8 +149,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The metadata has no recent backup: see `holdfast doctor`"
+      - alert: HoldfastExportOverdue
+        expr: holdfast_metanode_problem{check="export"} > 0 and on (job, instance) holdfast_metanode_is_leader == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "A volume has no recent export: see `holdfast doctor`"
       - alert: HoldfastCheckFails
-        expr: holdfast_metanode_problem{check!~"lost_data|degraded_data|backup|metadata_forked|metadata_rolled_back|metadata_store|second_cluster|unexplained_orphans"} > 0
+        expr: holdfast_metanode_problem{check!~"lost_data|degraded_data|backup|export|metadata_forked|metadata_rolled_back|metadata_store|second_cluster|unexplained_orphans"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -250,3 +250,39 @@ def test_topics_show_their_lag_and_triggers_their_state(page, local, cluster):
     follow(page, "Functions")
     expect(page.get_by_role("row").filter(has_text="nightly")).to_contain_text("Stopped")
     expect(page.get_by_role("row").filter(has_text="Losing events")).to_contain_text("37")
+
+
+def test_a_clone_is_reviewed_and_merged(page, local, cluster):
+    origin = cluster.volume("reviewed", create=True)
+    origin.batch.put({"lib/notes": b"one\n", "both": b"base\n"})
+    clone = origin.clone("agent")
+    clone.rename("lib", "src")
+    clone.batch.put({"src/notes": f"{MARKUP}\n".encode(), "both": b"clone\n", MARKUP: b""})
+    origin.put("both", b"origin\n")
+    log_in(page, local.key)
+    follow(page, "Volumes")
+    follow(page, "agent")
+    press(page, "Changes")
+    expect(page.get_by_role("table")).to_contain_text("lib/ → src/")
+    press(page, "src/notes")
+    expect(page.locator("pre")).to_contain_text(f"-one\n+{MARKUP}\n")
+    press(page, "Close")
+
+    def merge(side):
+        press(page, "Merge")
+        page.get_by_label("If both have changed a path").select_option(side)
+        page.get_by_role("dialog").get_by_role("button", name="Merge").click()
+
+    merge("")
+    expect(page.get_by_role("dialog")).to_contain_text("changed on both sides")
+    press(page, "Close")
+    clone.put("unseen", b"")
+    merge("clone")
+    expect(page.get_by_role("alert")).to_contain_text("review it again")
+    press(page, "Cancel")
+    press(page, "Refresh")
+    expect(page.get_by_role("table")).to_contain_text("unseen")
+    merge("clone")
+    expect(page.get_by_text("No changes")).to_be_visible()
+    assert origin.get("both") == b"clone\n" and origin.exists("src/notes")
+    assert page.locator("main img").count() == 0

@@ -117,6 +117,7 @@ tests:
       - {series: 'holdfast_metanode_problem{job="h",instance="a",check="degraded_data"}', values: 1+0x40}
       - {series: 'holdfast_metanode_problem{job="h",instance="a",check="backup"}', values: 1+0x40}
       - {series: 'holdfast_metanode_problem{job="h",instance="b",check="backup"}', values: 1+0x40}
+      - {series: 'holdfast_metanode_problem{job="h",instance="a",check="export"}', values: 1+0x40}
       - {series: 'holdfast_metanode_problem{job="h",instance="b",check="clock"}', values: 1+0x40}
       - {series: 'holdfast_metanode_problem{job="h",instance="b",check="metadata_forked"}', values: 1+0x40}
     promql_expr_test:
@@ -130,4 +131,5 @@ tests:
         exp_samples:
           - {labels: '{alertname="HoldfastDataDegraded"}', value: 1}
           - {labels: '{alertname="HoldfastBackupMissing"}', value: 1}
+          - {labels: '{alertname="HoldfastExportOverdue"}', value: 1}
           - {labels: '{alertname="HoldfastCheckFails"}', value: 1}

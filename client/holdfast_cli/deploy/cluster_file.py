@@ -84,26 +84,26 @@ def read_cluster_file(path: Path) -> list[Service] | Release:
     """Returns the daemons that the file lists, or its Helm release. Raises ConfigInvalid."""
     values = read_toml(path, "cluster file")
     with located(path):
-        _check_keys(values, (METANODE, DATANODE, "gateway", "kubernetes"), "section")
+        check_keys(values, (METANODE, DATANODE, "gateway", "export", "kubernetes"), "section")
         if "kubernetes" in values:
             if len(values) > 1:
                 raise ConfigInvalid(
                     "[kubernetes] must be the only section: the chart's values describe the nodes"
                 )
             with located("[kubernetes]"):
-                return _release(_table(values["kubernetes"]))
+                return _release(section_of(values["kubernetes"]))
         services: list[Service] = []
         for role in (METANODE, DATANODE):
             if role not in values:
                 raise ConfigInvalid(f'section [{role}] is missing: add it, with hosts = ["..."]')
             with located(f"[{role}]"):
-                services += _services(role, _table(values[role]))
+                services += _services(role, section_of(values[role]))
         with located("[gateway]"):
-            gateways = _table(values.get("gateway", {}))
-            _check_keys(gateways, GATEWAYS, "gateway")
+            gateways = section_of(values.get("gateway", {}))
+            check_keys(gateways, GATEWAYS, "gateway")
         for role, section in gateways.items():
             with located(f"[gateway.{role}]"):
-                services += _services(role, _table(section))
+                services += _services(role, section_of(section))
         if sum(service.role == SITE_GATEWAY.name for service in services) > 1:
             raise ConfigInvalid("[gateway.site]: a site has one gateway, so list one host")
         _check_addresses(services)
@@ -128,13 +128,15 @@ def is_ip_address(host: str) -> bool:
     return True
 
 
-def _table(value: object) -> Settings:
+def section_of(value: object) -> Settings:
+    """Returns its argument. Raises ConfigInvalid unless that is a table."""
     if not isinstance(value, dict):
         raise ConfigInvalid("it must be a section, with its name in single brackets")
     return value
 
 
-def _check_keys(table: Settings, known: Collection[str], what: str) -> None:
+def check_keys(table: Settings, known: Collection[str], what: str) -> None:
+    """Raises ConfigInvalid for a key that is not known, and suggests another."""
     for key in table:
         if key not in known:
             close = difflib.get_close_matches(key.lower(), known, 1)
@@ -214,7 +216,7 @@ def _check_addresses(services: list[Service]) -> None:
 
 def _release(section: Settings) -> Release:
     defaults = {"release": "holdfast", "namespace": "holdfast", "domain": "cluster.local"}
-    _check_keys(section, (*defaults, "gateway_names"), "setting")
+    check_keys(section, (*defaults, "gateway_names"), "setting")
     values = defaults | section
     for key in defaults:
         form = _DNS_NAME if key == "domain" else _LABEL

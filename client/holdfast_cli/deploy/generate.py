@@ -21,6 +21,7 @@ from holdfast_cli.deploy.cluster_file import (
 )
 from holdfast_cli.deploy.credentials import Credentials
 from holdfast_cli.deploy.drives import with_a_node_for_each_drive
+from holdfast_cli.deploy.exports import read_exports
 from holdfast_cli.deploy.folder import PRIVATE, locked_folder, write_private_file
 from holdfast_cli.deploy.hosts import HostFolders
 from holdfast_cli.deploy.inventory import INVENTORY_FILE
@@ -52,7 +53,8 @@ def generate(cluster_file: Path, output: Path, renew: bool) -> Generated:
         else:
             with located(cluster_file):
                 cluster = with_a_node_for_each_drive(cluster, folder)
-                files |= HostFolders(cluster, folder, credentials).files()
+                exports = read_exports(cluster_file, cluster)
+                files |= HostFolders(cluster, folder, credentials).files(exports)
             addresses: dict[str, list[str]] = {}
             for service in cluster:
                 addresses.setdefault(service.role, []).append(service.address)

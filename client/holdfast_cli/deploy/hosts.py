@@ -21,6 +21,7 @@ from holdfast_cli.commands import gateway
 from holdfast_cli.deploy import node_configs
 from holdfast_cli.deploy.cluster_file import DATANODE, METANODE, Service, Settings, located
 from holdfast_cli.deploy.credentials import Credentials
+from holdfast_cli.deploy.exports import TEMPLATE, ScheduledExport
 from holdfast_cli.deploy.folder import OutputFolder
 from holdfast_cli.deploy.members import membership_settings
 from holdfast_cli.deploy.node_configs import (
@@ -62,7 +63,7 @@ class HostFolders:
         datanodes = sum(service.role == DATANODE for service in services)
         self._planned_nodes: int = folder.state.setdefault("planned_nodes", max(4, datanodes))
 
-    def files(self) -> dict[str, bytes]:
+    def files(self, exports: Sequence[ScheduledExport]) -> dict[str, bytes]:
         """Returns the contents of each file by its path, such as `hosts/meta-1/ca.pem`."""
         hosts: dict[str, _Host] = {}
         add = {METANODE: self._add_metanode, DATANODE: self._add_datanode}
@@ -70,6 +71,13 @@ class HostFolders:
             host = hosts.setdefault(service.host, _Host({"ca.pem": self._credentials.ca_pem}))
             with located(service):
                 add.get(service.role, self._add_gateway)(host, service)
+        for export in exports:
+            host = hosts[export.host]
+            host.files |= export.files(self._members)
+            host.files[f"systemd/{TEMPLATE}"] = (_RESOURCES / "systemd" / TEMPLATE).read_bytes()
+            host.units.append(export.timer)
+            host.folders += export.folders
+            host.extras.add("buckets")
         return {
             f"hosts/{folder_name(name)}/{file}": content
             for name, host in hosts.items()

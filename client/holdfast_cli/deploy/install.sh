@@ -89,6 +89,13 @@ for unit in $UNITS; do
     if [ -n "$needs_restart" ] && systemctl is-active --quiet "$unit"; then
         echo "$unit is running. To apply the change: systemctl restart $unit"
     fi
+    case $unit in
+    holdfast-export@*.timer)
+        name=${unit#holdfast-}
+        file=/etc/holdfast/export-$(basename "${name#export@}" .timer).credentials
+        [ -e "$file" ] || echo "$unit cannot export until you write $file"
+        ;;
+    esac
     # A data node waits for the metadata nodes, so hosts can be installed in any order.
     systemctl enable --now --no-block "$unit"
 done

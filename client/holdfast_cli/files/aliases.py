@@ -1,4 +1,4 @@
-"""Recognizes one file behind two names: through a mount, or through a symbolic link."""
+"""Recognizes one file behind two names: through a mount, the S3 gateway or a symbolic link."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class Aliases:
 
     def parts_of(self, tree: Location) -> list[Location]:
         """Returns a directory, and the mounts of volumes below it."""
-        if tree.volume is not None:
+        if not tree.is_local:
             return [tree]
         top = os.path.join(os.path.realpath(tree.path), "")  # noqa: PTH118 - keeps the final "/"
         below = (it.point for it in self._mounts if it.volume and it.point.startswith(top))
@@ -67,7 +67,9 @@ class Aliases:
 
     def _canonical(self, location: Location, volume: Volume | None) -> str:
         """Returns the URL if the location is in `volume`, and otherwise a name that is unique."""
-        if location.volume is not None:
+        if location.bucket and volume and location.bucket.volume_id == volume.global_id:
+            return str(Location(volume, location.path))
+        if not location.is_local:
             return str(location)
         directory = os.path.realpath(location.path.removesuffix(location.name))
         path = f"{directory.rstrip('/')}/{location.name}"
@@ -79,6 +81,8 @@ class Aliases:
 
 def resolved(link: Location) -> Location:
     """Returns where a kernel would end up if it followed a path, in a mount of the whole volume."""
+    if link.bucket is not None:
+        return link
     if link.volume is None:
         return replace(link, path=os.path.realpath(link.path))
     done: list[str] = []

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from holdfast.errors import InvalidArgument, IsADirectory, NotADirectory, NotFound
+from holdfast.errors import InvalidArgument, IsADirectory, NotADirectory, NotFound, PermissionDenied
+from holdfast_cli.files import bucket_sync
 from holdfast_cli.files.aliases import Aliases, resolved
 from holdfast_cli.files.exclusions import Exclusions
 from holdfast_cli.files.links import path_to_remove
@@ -113,7 +115,11 @@ def copy_source(
         destination.take(target)
         if item.kind == "symlink" and transfer.overwrite:
             destination.check_link(source, target)
-        transfer.add(destination.file_copy(source, item, target, move=transfer.move))
+        copy = destination.file_copy(source, item, target, move=transfer.move)
+        if not _resumes(transfer, copy.source, copy.destination) or not bucket_sync.is_copied(
+            copy.source, copy.destination, item, target.existing()
+        ):
+            transfer.add(copy)
     if is_alone:
         transfer.drain()
 
@@ -175,14 +181,36 @@ def _copy_tree(
     top = replace(top, path="") if found is None else Item("", "directory")
     transfer.add(Copy(origin, top, into, ""))
     may_replace = transfer.overwrite and found is not None and not transfer.move
-    for item in destination.exclusions.below(name).walk(origin, transfer.failures.add):
+    exclusions = destination.exclusions.below(name)
+    items = exclusions.walk(origin, transfer.failures.add)
+    if follow:
+        items = _dereferenced(transfer, origin, items)
+    if found is not None and _resumes(transfer, origin, into):
+        changes = bucket_sync.changed(origin, into, items, _visible(into, exclusions))
+        items = (item for _, item in changes)
+    for item in items:
         copy = Copy(origin, item, into, item.path, is_in_moved_tree=transfer.move)
         with transfer.failures.catching(origin.name(item.path)):
-            if item.kind == "symlink" and follow:
-                copy = copy._replace(item=_linked_file(origin, item))
-            elif item.kind == "symlink" and may_replace:
+            if item.kind == "symlink" and may_replace:
                 destination.check_link(source.child(item.path), target.child(item.path))
             transfer.add(copy)
+
+
+def _resumes(transfer: Transfer, source: Store, destination: Store) -> bool:
+    """Returns whether a file that an earlier run has copied is skipped, rather than refused."""
+    return not transfer.overwrite and bucket_sync.has_bucket(source, destination)
+
+
+def _visible(store: Store, exclusions: Exclusions) -> Iterator[Item]:
+    """Lists a destination as far as it can. A copy still replaces nothing that this leaves out."""
+    with suppress(PermissionDenied):
+        yield from exclusions.walk(store, lambda _name, _error: None)
+
+
+def _dereferenced(transfer: Transfer, store: Store, items: Iterator[Item]) -> Iterator[Item]:
+    for item in items:
+        with transfer.failures.catching(store.name(item.path)):
+            yield _linked_file(store, item) if item.kind == "symlink" else item
 
 
 def _check_apart(aliases: Aliases, source: Location, target: Location) -> None:

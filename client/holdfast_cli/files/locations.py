@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
 
 from holdfast import Cluster, Volume
+from holdfast.buckets import Bucket, is_bucket_url, open_bucket, split_bucket_url
 from holdfast.errors import InvalidArgument, NotFound, PermissionDenied
+from holdfast.exports import check_may_leave
 from holdfast_cli.files import links
+from holdfast_cli.files.bucket_store import BucketStore
 from holdfast_cli.files.local_store import LocalStore
 from holdfast_cli.files.name_guard import NameGuard
 from holdfast_cli.files.store import Item, Store, is_url, parse_url, url_of
@@ -17,7 +22,7 @@ from holdfast_cli.files.volume_store import VolumeStore
 
 @dataclass(frozen=True, slots=True)
 class Location:
-    """A path in a volume, or on this machine if `volume` is None.
+    """A path in a volume, in a bucket, or else on this machine.
 
     The kernel follows the symbolic links in a local path. Those in a volume's path are followed
     only by `followed`, `in_real_directory` and `as_destination`.
@@ -29,19 +34,29 @@ class Location:
     """Whether local writes are synced."""
     guard: NameGuard | None = None
     """Of a volume. All locations that derive from one argument share it."""
+    bucket: Bucket | None = None
+    checksums: bool = True
+    """Whether what is read from a bucket is checked against its ETag."""
 
     @classmethod
-    def parse(cls, cluster: Cluster, text: str, *, durable: bool = False) -> Location:
+    def parse(cls, cluster: Callable[[], Cluster], text: str, *, durable: bool = False) -> Location:
         """Opens the volume of a URL. Raises InvalidArgument, NotFound."""
         if not text:
             raise InvalidArgument("a path is empty: write . for the current directory")
         if not is_url(text):
             return cls(None, text, durable)
         url = parse_url(text)
-        volume = cluster.volume(url.volume)
+        volume = cluster().volume(url.volume)
         return cls(volume, url.path, guard=NameGuard(volume))
 
+    @property
+    def is_local(self) -> bool:
+        """Whether it is a path on this machine."""
+        return self.volume is None and self.bucket is None
+
     def __str__(self) -> str:
+        if self.bucket is not None:
+            return self.bucket.url + self.path
         return self.path if self.volume is None else url_of(self.volume.name, self.path)
 
     @property
@@ -78,6 +93,9 @@ class Location:
         Raises NotADirectory if a file is in the way, and the errors of `followed`.
         """
         self.check_writable()
+        if self.bucket is not None:
+            with suppress(PermissionDenied):  # A missing bucket must not pass for a new directory.
+                self.bucket.first(self.path)
         if self.guard is None:
             return self
         real = self.in_real_directory(to_write=True)
@@ -100,6 +118,8 @@ class Location:
         return self._store(self.path.removesuffix(self.name))
 
     def _store(self, root: str) -> Store:
+        if self.bucket is not None:
+            return BucketStore(self.bucket, root, checksums=self.checksums)
         if self.volume is None:
             return LocalStore(Path(root), durable=self.durable)
         assert self.guard is not None, "`parse` gives every location in a volume a guard"
@@ -126,14 +146,38 @@ class Location:
         """Returns whether both are in the same volume."""
         return bool(self.volume and other.volume and self.volume.name == other.volume.name)
 
+    def check_may_go_to(self, destination: Location) -> None:
+        """Raises PermissionDenied if a residency policy keeps this volume out of buckets."""
+        if self.volume is not None and destination.bucket is not None:
+            check_may_leave(self.volume)
+
     def check_writable(self) -> None:
         """Raises InvalidArgument for a snapshot."""
         if self.volume is not None and self.volume.is_snapshot:
             raise InvalidArgument(f"{self.volume.name} is a snapshot, which is read-only")
 
 
+class Locations:
+    """Parses the arguments of a command that takes buckets too."""
+
+    def __init__(self, cluster: Callable[[], Cluster], *, checksums: bool) -> None:
+        self._cluster, self._checksums = cluster, checksums
+        self._open_bucket = cache(open_bucket)
+
+    def parse(self, text: str) -> Location:
+        """As `Location.parse`. A `file://` URL is a local path, so that links and modes count."""
+        if not is_bucket_url(text):
+            return Location.parse(self._cluster, text)
+        root, path = split_bucket_url(text)
+        if root == "file://":
+            return Location(None, f"/{path}")
+        return Location(None, path, bucket=self._open_bucket(root), checksums=self._checksums)
+
+
 def check_one_is_url(source: str, destination: str) -> None:
     """Raises InvalidArgument if both are local, which usually means that a scheme was forgotten."""
+    for text in filter(is_bucket_url, (source, destination)):
+        split_bucket_url(text)  # It refuses credentials before a message can repeat them.
     if not is_url(source) and not is_url(destination):
         raise InvalidArgument(
             f"{source} and {destination} are both local: write one as holdfast://VOLUME/PATH"

@@ -1,10 +1,10 @@
-"""The two ends of a copy: their URLs, and the interface that a directory and a volume share."""
+"""The two ends of a copy: their URLs, and the interface that all stores share."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, Protocol
 
 from holdfast.errors import HoldfastError, InvalidArgument
@@ -13,6 +13,11 @@ from holdfast_kvstore.objects.names import encode_path, shortened, split_volume_
 SCHEME = "holdfast://"
 _LIKE_URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://|holdfast:")
 CHUNK_BYTES = 8 << 20
+HEADERS = (
+    *("Cache-Control", "Content-Disposition", "Content-Encoding", "Content-Language"),
+    "Content-Type",
+)
+"""Those of an object that a copy from or to a bucket keeps."""
 FILE_ERRORS = (HoldfastError, OSError)
 """The errors that fail one file and leave the others alone."""
 FileError = HoldfastError | OSError
@@ -37,7 +42,8 @@ def is_url(text: str) -> bool:
 def parse_url(text: str) -> Url:
     """Raises InvalidArgument unless `text` is a valid URL."""
     if not text.startswith(SCHEME):
-        raise InvalidArgument(f"{shortened(text)} is not a URL of the form {SCHEME}VOLUME/PATH")
+        shown = re.sub(r"(?s)(?<=/).*[@?].*", "...", text)  # It may contain credentials.
+        raise InvalidArgument(f"{shortened(shown)} is not a URL of the form {SCHEME}VOLUME/PATH")
     volume, _, path = text.removeprefix(SCHEME).partition("/")
     split_volume_name(volume)
     encode_path(path)
@@ -58,12 +64,16 @@ class Item:
     kind: Literal["file", "directory", "symlink", "special"]
     size: int = 0
     mode: int | None = None
-    """None for a directory of a volume that exists only because it has entries."""
+    """None in a bucket, and for a directory that exists only because it has entries."""
     mtime_ns: int | None = None
+    """None for a directory that exists only because it has entries."""
     target: str = ""
     etag: str = ""
     linked_path: str = ""
     """For a symbolic link in a volume that was followed, the file's path from the volume's root."""
+    metadata: Mapping[str, str] | None = field(default=None, compare=False)
+    """User metadata. Like `headers`, it is set only in a copy from or to a bucket."""
+    headers: Mapping[str, str] | None = field(default=None, compare=False)
 
 
 class Store(Protocol):

@@ -17,10 +17,10 @@ def changed(
 
     `mode_bits` are the bits of a mode that the destination keeps.
     """
-    for new, old in _pairs(source, destination):
+    for new, old in pairs(source, destination):
         if new is None:
             continue
-        if old is None or _has_other_content(new, old):
+        if old is None or has_other_content(new, old):
             yield "copy", new
         elif _has_other_mode(new, old, mode_bits):
             yield "chmod" if new.kind == "file" else "copy", new
@@ -35,7 +35,7 @@ def extraneous(
     """
     unwanted: list[Item] = []
     entered: list[int] = []  # The indexes of the unwanted directories above the current entry.
-    for new, old in _pairs(source, destination):
+    for new, old in pairs(source, destination):
         if new is not None or old is None:
             continue
         while entered and not old.path.startswith(unwanted[entered[-1]].path):
@@ -50,9 +50,10 @@ def extraneous(
     return unwanted[: entered[0] + 1] if entered else unwanted
 
 
-def _pairs(
+def pairs(
     source: Iterator[Item], destination: Iterator[Item]
 ) -> Iterator[tuple[Item | None, Item | None]]:
+    """Yields the entries of both listings by path, with None for one that is missing."""
     old = next(destination, None)
     for new in source:
         while old is not None and old.path < new.path:
@@ -74,7 +75,8 @@ def _has_other_mode(new: Item, old: Item, mode_bits: int) -> bool:
     return old.mode is None or bool((new.mode ^ old.mode) & mode_bits)
 
 
-def _has_other_content(new: Item, old: Item) -> bool:
+def has_other_content(new: Item, old: Item) -> bool:
+    """Compares two entries of one path by their kind, size and time."""
     if new.kind == "directory":
         return False
     if new.kind != old.kind or new.kind == "symlink":

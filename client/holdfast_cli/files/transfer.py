@@ -23,6 +23,7 @@ from holdfast.errors import (
     Unauthenticated,
 )
 from holdfast_cli.exit_codes import ExitCode, exit_code_of
+from holdfast_cli.files.bucket_store import BucketStore
 from holdfast_cli.files.store import CHUNK_BYTES, FILE_ERRORS, FileError, Item, Store
 from holdfast_cli.files.volume_store import VolumeStore
 from holdfast_cli.output.console import counted, human_bytes, print_error, progress_bars
@@ -205,10 +206,11 @@ class Transfer:
                 destination.copy_from(source, item, copy.path, overwrite=overwrite)
                 self._advance(0, item.size)
             else:
-                result, chunks = copy.result, self.counting(source.read(item))
+                opened, chunks = _open(copy)
+                result = replace(opened, path=copy.path)
                 if isinstance(source, VolumeStore) and item.kind == "symlink":
                     result = replace(result, target=source.checked_target(item.path))
-                destination.write(result, chunks, overwrite=overwrite)
+                destination.write(result, self.counting(chunks), overwrite=overwrite)
         except FILE_ERRORS as error:
             self._failed(copy, error)
         else:
@@ -226,14 +228,14 @@ class Transfer:
         overwrite = self.overwrite and not batch[0].is_in_moved_tree
         readable: list[tuple[Copy, bytes]] = []
         try:
-            contents = source.read_small([copy.item for copy in batch])
+            contents = _read_small(source, destination, [copy.item for copy in batch])
         except FILE_ERRORS as error:
             contents = [error] * len(batch)
-        for copy, content in zip(batch, contents, strict=True):
-            if isinstance(content, bytes):
-                readable.append((copy, content))
+        for copy, read in zip(batch, contents, strict=True):
+            if isinstance(read, tuple):
+                readable.append((copy._replace(item=read[0]), read[1]))
             else:
-                self.failures.add(source.name(copy.item.path), content)
+                self.failures.add(source.name(copy.item.path), read)
         files = [(copy.result, content) for copy, content in readable]
         try:
             errors = destination.write_small(files, overwrite=overwrite)
@@ -316,6 +318,36 @@ class Transfer:
         self.failures.is_fatal = True  # What an interrupt makes fail is not worth reporting.
         self._workers.shutdown(cancel_futures=True)
         self._removers.shutdown()
+
+
+def _open(copy: Copy) -> tuple[Item, Iterator[bytes]]:
+    """Returns an entry with all that its copy keeps, and its content."""
+    source, item = copy.source, copy.item
+    if isinstance(source, BucketStore):
+        return source.open(item)
+    (described,) = _described(source, copy.destination, [item])
+    if not isinstance(described, Item):
+        raise described
+    return described, source.read(item)
+
+
+def _read_small(
+    source: Store, destination: Store, items: list[Item]
+) -> list[tuple[Item, bytes] | FileError]:
+    """As `_open` for each file."""
+    if isinstance(source, BucketStore):
+        return source.open_small(items)
+    both = zip(_described(source, destination, items), source.read_small(items), strict=True)
+    return [
+        item if not isinstance(item, Item) else (item, data) if isinstance(data, bytes) else data
+        for item, data in both
+    ]
+
+
+def _described(source: Store, destination: Store, items: list[Item]) -> list[Item | FileError]:
+    if isinstance(source, VolumeStore) and isinstance(destination, BucketStore):
+        return source.with_metadata(items)
+    return [*items]
 
 
 def _is_remote(copy: Copy) -> bool:

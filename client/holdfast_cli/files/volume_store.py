@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import cast
@@ -17,8 +17,19 @@ from holdfast.errors import (
 )
 from holdfast_cli.files.links import followed
 from holdfast_cli.files.name_guard import NameGuard
-from holdfast_cli.files.store import CHUNK_BYTES, FileError, IsExcluded, Item, OnError, url_of
+from holdfast_cli.files.store import (
+    CHUNK_BYTES,
+    HEADERS,
+    FileError,
+    IsExcluded,
+    Item,
+    OnError,
+    url_of,
+)
 from holdfast_kvstore.objects.names import encode_path
+
+_XATTRS = {name: f"s3.{name.lower()}" for name in HEADERS}
+"""The extended attributes in which the S3 gateway keeps the headers."""
 
 
 class VolumeStore:
@@ -79,6 +90,16 @@ class VolumeStore:
         valid = [self._origin(item) for item, error in zip(items, errors, strict=True) if not error]
         contents = iter(self.volume.batch.get(valid, return_exceptions=True))
         return [error or next(contents) for error in errors]
+
+    def with_metadata(self, items: Sequence[Item]) -> list[Item | FileError]:
+        """Adds to each file what the S3 gateway would serve as its metadata and headers."""
+        found = self.volume.objects.stat_many((self._origin(item), None) for item in items)
+        return [
+            info
+            if isinstance(info, HoldfastError)
+            else replace(item, metadata=info.metadata, headers=_headers(info.xattrs))
+            for item, info in zip(items, found, strict=True)
+        ]
 
     def write(self, item: Item, chunks: Iterable[bytes], *, overwrite: bool) -> None:
         path = self._checked(item.path)
@@ -142,7 +163,7 @@ class VolumeStore:
 
     def finish_directory(self, item: Item) -> None:
         path = self.root + item.path
-        if item.mode is None or not path:
+        if item.mtime_ns is None or not path:
             return
         self._guard.check(path)
         entry = self.volume.mkdir(path, exist_ok=True, **_kept(item))
@@ -188,4 +209,17 @@ def _item(path: str, entry: Entry) -> Item:
 
 
 def _kept(item: Item) -> Attributes:
-    return Attributes(mode=item.mode, mtime_ns=item.mtime_ns)
+    kept = Attributes(mode=item.mode, mtime_ns=item.mtime_ns)
+    if item.metadata:
+        kept["metadata"] = item.metadata
+    if item.headers:
+        kept["xattrs"] = {_XATTRS[name]: value.encode() for name, value in item.headers.items()}
+    return kept
+
+
+def _headers(xattrs: Mapping[str, bytes]) -> dict[str, str]:
+    return {
+        name: xattrs[xattr].decode(errors="replace")
+        for name, xattr in _XATTRS.items()
+        if xattr in xattrs
+    }

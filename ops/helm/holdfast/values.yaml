@@ -111,6 +111,16 @@ gatewayPods:
   # injected secret.
   checkStart: true
 
+# Scheduled exports of volumes, each a CronJob with the resources and placement of gatewayPods:
+#   datasets:
+#     url: s3://backups/datasets
+#     schedule: "0 */6 * * *"
+#     maxAge: 12h                  # The cluster reports the export once it is older.
+#     secretName: export-datasets  # HOLDFAST_EXPORT_KEY, and the credentials of the store
+# Each also takes `volume` (by default its name), `keep` (7), `serviceAccountName`, `extraVolumes`
+# and `extraVolumeMounts`.
+exports: {}
+
 # Further options of `holdfast validate`, which `helm test` runs.
 validateArgs: []
 

@@ -130,6 +130,31 @@ _row(
     "volumes",
     name="lake-new",
 )
+_CLONE = {"given": given.changed_clone, "volume": "lake-new"}
+_row(
+    "GET changes",
+    "any volume=lake-new; list in/ or list out/",
+    "Diff",
+    shows="marked-name hidden-name",
+    **_CLONE,
+)
+_row(
+    "GET changes/patch",
+    "any volume=lake-new; list in/file; read in/file",
+    "Open in/file",
+    shows="marked-bytes",
+    path="in/file",
+    source="in/file",
+    **_CLONE,
+)
+_ROWS["POST changes/merge"] = Row(
+    lambda cell: send(cell, "POST changes/merge", volume="lake-new"),
+    "any volume=lake-new",
+    "MergeVolume",
+    "in/new",
+    given=lambda cell: cell.tenant.lake.clone("lake-new").put("in/new", b"new"),
+    reaches="list in/new; read in/new; create in/new",
+)
 
 CONSOLE = Protocol(
     "console", [*ROUTES, "POST login", "POST logout", "download"], _ROWS, "console sql"

@@ -96,7 +96,7 @@ class Run:
         with self._caller:
             self._run(keys)
         self._check_records(keys)
-        tenant.is_usable = not self._problems
+        tenant.is_usable = not (self._problems or tenant.is_spent)
         return self._problems
 
     def _boundary_keys(self, keys):

@@ -32,6 +32,13 @@ def changes(cell):
     cell.tenant.lake.batch.put({"in/marked-name": b"", "out/new": b"", "hidden/hidden-name": b""})
 
 
+def changed_clone(cell):
+    """Makes `lake-new` a clone of `lake` with changed files."""
+    clone = cell.tenant.lake.clone("lake-new")
+    paths = ("in/new", "in/file", "in/marked-name", "out/new", "hidden/hidden-name")
+    clone.batch.put(dict.fromkeys(paths, b"new"))
+
+
 def empty_volume(cell):
     cell.tenant.cluster.volume("lake-new", create=True)
 

@@ -1,14 +1,18 @@
-"""The `Storage` service of the gRPC gateway."""
+"""The services of the gRPC gateway."""
 
 from google.protobuf.message_factory import GetMessageClass
 
+from holdfast_proto import review_pb2
 from holdfast_proto import storage_pb2 as pb
 from tests.security.matrix import given
 from tests.security.matrix.caller import Failed
 from tests.security.matrix.framework import Protocol, Row
 from tests.security.matrix.tenant import BLOCK
 
-_METHODS = pb.DESCRIPTOR.services_by_name["Storage"].methods_by_name
+_METHODS = {
+    **pb.DESCRIPTOR.services_by_name["Storage"].methods_by_name,
+    **review_pb2.DESCRIPTOR.services_by_name["Review"].methods_by_name,
+}
 _NEW, _CHANGE, _MANAGE = "create in/new", "write in/plain", "manage volume"
 _UPLOAD = "create in/upload"
 _ROWS = {}
@@ -21,7 +25,8 @@ def _send(cell, name, fields):
     known = {it: defaults[it] for it in method.input_type.fields_by_name if it in defaults}
     request = GetMessageClass(method.input_type)(**known | fields)
     metadata = [("authorization", f"Bearer {key.token}"), ("holdfast-tenant", key.tenant)]
-    bodies = cell.caller.rpc("grpc", f"/holdfast.v1.Storage/{name}", [request], metadata)
+    path = f"/{method.containing_service.full_name}/{name}"
+    bodies = cell.caller.rpc("grpc", path, [request], metadata)
     replies = list(map(GetMessageClass(method.output_type).FromString, bodies))
     for result in getattr(replies and replies[0], "results", ()):
         if result.error.code:
@@ -112,6 +117,23 @@ _ROWS["MatchBlocks"] = Row(
     "any space",
     shows="marked-block",
     reaches="read space",
+)
+_row(
+    "Diff",
+    "any volume=lake-new; list in/ or list out/",
+    "Diff",
+    shows="marked-name hidden-name",
+    given=given.changed_clone,
+    volume="lake-new",
+)
+_row(
+    "Merge",
+    "any volume=lake-new; list in/new; read in/new; create in/new",
+    "MergeVolume",
+    "in/new",
+    given=given.changed_clone,
+    volume="lake-new",
+    paths=["in/new"],
 )
 
 GRPC = Protocol("grpc", list(_METHODS), _ROWS)

@@ -67,3 +67,5 @@ def _operation(method, kind, path="", **fields):
 
 
 write, read = partial(_operation, "Write"), partial(_operation, "Read")
+write_outside = partial(write, volume=0)
+"""For operations on slices and topics, in which clients name no volume."""

@@ -22,7 +22,9 @@ from tests.security.matrix.native_calls import (
     send,
     volume_id,
     write,
+    write_outside,
 )
+from tests.security.matrix.native_review_rows import REVIEW_ROWS
 from tests.security.matrix.tenant import BLOCK, ISSUER, membership
 
 _FOR_TENANTS = ("Tenancy", "Namespace", "Streams", "Triggers", "Sites", "TenantAudit", "Roles")
@@ -108,7 +110,7 @@ _NEW, _CHANGE = "create in/new", "write in/plain"
 _LEASE = "read in/sub/; list in/sub/"
 _WRITES = {
     "ALLOCATE": Row(write("ALLOCATE", "in/new", shapes=_SHAPES), _NEW),
-    "RENEW": Row(write("RENEW"), given=_slice),  # The id of a slice is the permission.
+    "RENEW": Row(write_outside("RENEW"), given=_slice),  # The id of a slice is the permission.
     "PUT": _file("PUT", _NEW, "in/new", inline=b"new"),
     "PUT: replace": _file("PUT", _CHANGE, inline=b"new"),
     "CREATE": _file("CREATE", _NEW, "in/new"),
@@ -163,24 +165,30 @@ _WRITES = {
         write("RESUME_LEASE", "in/sub/", lease=7), "read in/sub/; write in/sub/", fails="expired"
     ),
     "RELEASE_LEASE": Row(write("RELEASE_LEASE", lease=7), "any volume"),
-    "ALLOCATE_RECORDS": Row(write("ALLOCATE_RECORDS", "lake", shapes=_SHAPES), "write topic"),
+    "ALLOCATE_RECORDS": Row(
+        write_outside("ALLOCATE_RECORDS", "lake", shapes=_SHAPES), "write topic"
+    ),
     "APPEND_RECORDS": Row(
-        write("APPEND_RECORDS", "lake", inline=_BATCH, batches=SUMMARY.pack(*summarize(0, _BATCH))),
+        write_outside(
+            "APPEND_RECORDS", "lake", inline=_BATCH, batches=SUMMARY.pack(*summarize(0, _BATCH))
+        ),
         "write topic",
         "AppendRecords lake",
         "topics",
     ),
-    "NEW_PRODUCER": Row(write("NEW_PRODUCER")),
+    "NEW_PRODUCER": Row(write_outside("NEW_PRODUCER")),
     "COMMIT_OFFSET": Row(
-        write("COMMIT_OFFSET", "lake", group="group", offset=1), "read topic", changes="topics"
+        write_outside("COMMIT_OFFSET", "lake", group="group", offset=1),
+        "read topic",
+        changes="topics",
     ),
     "STORE_MEMBERSHIP": Row(
-        write("STORE_MEMBERSHIP", group="stored", inline=membership("new")),
+        write_outside("STORE_MEMBERSHIP", group="stored", inline=membership("new")),
         "read topic",
         changes="membership",
     ),
     "STORE_MEMBERSHIP: delete": Row(
-        write("STORE_MEMBERSHIP", group="stored"),
+        write_outside("STORE_MEMBERSHIP", group="stored"),
         "read topic=*",
         changes="membership",
         given=_membership,
@@ -302,7 +310,11 @@ def _sharing(volume, is_changed):
 
 
 def _share(name, volume, is_changed):
-    return _act(name, "tenant", _sharing(volume, is_changed), _linked, name=volume, site="there")
+    def prepare(cell):
+        _linked(cell)
+        cell.tenant.is_spent = True
+
+    return _act(name, "tenant", _sharing(volume, is_changed), prepare, name=volume, site="there")
 
 
 def _derive(cell):
@@ -467,6 +479,7 @@ NATIVE = Protocol(
         **{f"Read.{name}": row for name, row in _READS.items()},
         **_CALLS,
         **_SITES,
+        **REVIEW_ROWS,
     },
     audited_as="native",
 )

@@ -33,6 +33,8 @@ class Tenant:
     def __init__(self, deployment, name):
         self.name, self._deployment = name, deployment
         self.is_usable = True
+        self.is_spent = False
+        """Whether a row has changed something that `restore` cannot take back."""
         """False once a row has failed, and may have left anything behind."""
         self.cluster, secret = deployment.create_tenant(name)
         self.own = Key("own", name, name, secret)

@@ -40,8 +40,8 @@ def init(
     r"""Write a CA, certificates, the secret, each host's files and an operator's context.
 
     The file has the sections \[metanode] and \[datanode], and optionally \[gateway.NAME]. Each
-    lists its hosts, and may have any setting of that daemon; a data node needs arena_mib. See
-    docs/operations/deploy.md. No host is contacted.
+    lists its hosts, and may have any setting of that daemon; a data node needs arena_mib. A section
+    \[export.NAME] schedules an export. See docs/operations/deploy.md. No host is contacted.
 
     Run it again after you change the file. It keeps the CA and the secret, and renews certificates
     that expire within 90 days.

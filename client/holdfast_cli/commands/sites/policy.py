@@ -40,6 +40,9 @@ def set_policy(
     replica: Annotated[
         list[str] | None, _selectors("--replica", "Where a replica must be kept")
     ] = None,
+    no_export: Annotated[
+        bool, typer.Option("--no-export", help="Forbid copies to other object stores.")
+    ] = False,
     wait: Annotated[float, time_option("How long to wait for purges.", 0)] = 60,
 ) -> None:
     """Replace a residency policy, and wait until other sites have purged what it forbids.
@@ -57,6 +60,7 @@ def set_policy(
             cache=cache or (),
             read=read or (),
             replicas=replica or (),
+            no_export=no_export,
         )
         say(f"the policy of {_subject(tenant, volume)} is in force")
         end_s = time.monotonic() + wait
@@ -114,12 +118,13 @@ def list_policies(
         (
             *(policy.tenant, policy.volume or "(all)"),
             *(" ".join(getattr(rule, field)) or "-" for field in _FIELDS),
+            "forbidden" if rule.no_export else "-",
             f"purging at {', '.join(policy.purging)}" if policy.purging else "in force",
         )
         for policy in policies
         for rule in policy.rules
     ]
-    table(("tenant", "volume", *_FIELDS, "state"), rows)
+    table(("tenant", "volume", *_FIELDS, "exports", "state"), rows)
     for policy in policies:
         for problem in policy.problems:
             inform(f"{_subject(policy.tenant, policy.volume)}: {problem}")
@@ -157,7 +162,11 @@ def _described(policy: pb.PolicyStatus) -> dict[str, object]:
     return {
         "tenant": policy.tenant,
         "volume": policy.volume or None,
-        "rules": [{name: list(getattr(rule, name)) for name in _FIELDS} for rule in policy.rules],
+        "rules": [
+            {name: list(getattr(rule, name)) for name in _FIELDS}
+            | ({"no_export": True} if rule.no_export else {})
+            for rule in policy.rules
+        ],
         "purging": list(policy.purging),
         "diverged": list(policy.diverged),
         "problems": list(policy.problems),

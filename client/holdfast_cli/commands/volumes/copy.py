@@ -1,32 +1,47 @@
-"""`holdfast cp`, `mv` and `sync`: transfer files between this machine and volumes."""
+"""`holdfast cp`, `mv` and `sync`: transfer files between this machine, volumes and buckets."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from typing import Annotated
 
 import typer
 
-from holdfast.errors import InvalidArgument, NotADirectory
+from holdfast.buckets import is_bucket_url
+from holdfast.errors import InvalidArgument, IsADirectory, NotADirectory, NotFound
 from holdfast_cli.commands.volumes.files import cat
 from holdfast_cli.connection import connection_of
+from holdfast_cli.files import bucket_sync
 from holdfast_cli.files import sync as trees
 from holdfast_cli.files.aliases import Aliases
 from holdfast_cli.files.copying import Destination, copy_source, copy_standard_input, move_source
 from holdfast_cli.files.exclusions import Exclusions
-from holdfast_cli.files.locations import Location, check_one_is_url
-from holdfast_cli.files.store import Item, Store
+from holdfast_cli.files.locations import Location, Locations, check_one_is_url
+from holdfast_cli.files.store import Item, Store, is_url
 from holdfast_cli.files.transfer import Copy, Failures, Transfer
 from holdfast_cli.options import Recursive
-from holdfast_cli.output.console import counted, human_bytes, inform, say
+from holdfast_cli.output.console import counted, human_bytes, inform, say, until_pipe_closes
 
 Sources = Annotated[
     list[str], typer.Argument(help="Local paths or holdfast:// URLs.", metavar="SOURCE...")
 ]
 Target = Annotated[
     str, typer.Argument(help="A local path or a holdfast:// URL.", metavar="DESTINATION")
+]
+_ANY_URL = "holdfast://, s3://, gs:// or az://"
+AnySources = Annotated[
+    list[str], typer.Argument(help=f"Local paths, or {_ANY_URL} URLs.", metavar="SOURCE...")
+]
+AnyTarget = Annotated[
+    str, typer.Argument(help=f"A local path, or a {_ANY_URL} URL.", metavar="DESTINATION")
+]
+IgnoreChecksum = Annotated[
+    bool,
+    typer.Option("--ignore-checksum", help="For a bucket whose ETags only look like MD5 digests."),
 ]
 Force = Annotated[bool, typer.Option("--force", "-f", help="Overwrite files that exist.")]
 Jobs = Annotated[
@@ -45,8 +60,8 @@ _JOBS = 16
 
 def cp(
     context: typer.Context,
-    sources: Sources,
-    destination: Target,
+    sources: AnySources,
+    destination: AnyTarget,
     recursive: Recursive = False,
     force: Force = False,
     jobs: Jobs = _JOBS,
@@ -55,33 +70,40 @@ def cp(
         typer.Option("--dereference", "-L", help="Copy the files that symbolic links point to."),
     ] = False,
     exclude: Exclude = None,
+    ignore_checksum: IgnoreChecksum = False,
 ) -> None:
-    """Copy files to, from or between volumes.
+    """Copy files to, from or between volumes and buckets.
 
     A destination that is a directory, or ends with "/", receives the sources under their names. A
     source that ends with "/" stands for its content, and "-" for standard input or output. Modes,
     times, empty directories and symbolic links are kept. With --dereference, a link to a file
-    becomes a copy of that file, as a model from the Hugging Face cache needs.
+    becomes a copy of that file, as a model from the Hugging Face cache needs. A copy from or to a
+    bucket skips what an earlier run has copied.
 
     Examples: [bold]holdfast cp -r images holdfast://datasets/[/],
     [bold]holdfast cp holdfast://datasets@monday/labels.csv .[/]
     """
     exclusions = Exclusions.parse(exclude or ())
     if destination == "-":
-        cat(context, [it for it in sources if not exclusions.matches(it.rpartition("/")[2])])
+        wanted = [it for it in sources if not exclusions.matches(it.rpartition("/")[2])]
+        if any(map(is_bucket_url, wanted)):
+            _print_files(context, wanted, ignore_checksum)
+        else:
+            cat(context, wanted)
         return
     for text in sources:
         check_one_is_url(text, destination)
     failures = Failures()
-    with connection_of(context).cluster() as cluster:
-        target = Destination(Location.parse(cluster, destination), len(sources), exclusions)
+    with _locations(context, [*sources, destination], ignore_checksum) as locations:
+        target = Destination(locations.parse(destination), len(sources), exclusions)
         with Transfer(failures, jobs, overwrite=force) as transfer:
             for text in sources:
                 with failures.catching("standard input" if text == "-" else text):
                     if text == "-":
                         copy_standard_input(transfer, target)
                     else:
-                        source = Location.parse(cluster, text)
+                        source = locations.parse(text)
+                        source.check_may_go_to(target.location)
                         copy_source(
                             transfer, source, target, recursive=recursive, follow=dereference
                         )
@@ -105,23 +127,25 @@ def mv(
     """
     if "-" in (*sources, destination):
         raise InvalidArgument("standard input and output cannot be moved: use `holdfast cp`")
+    if any(map(is_bucket_url, (*sources, destination))):
+        raise InvalidArgument("`mv` takes only local paths and holdfast:// URLs: use `holdfast cp`")
     for text in sources:
         check_one_is_url(text, destination)
     failures = Failures()
     with connection_of(context).cluster() as cluster:
-        end = Location.parse(cluster, destination, durable=True)
+        end = Location.parse(lambda: cluster, destination, durable=True)
         target = Destination(end, len(sources), Exclusions())
         with Transfer(failures, jobs, overwrite=force, move=True) as transfer:
             for text in sources:
                 with failures.catching(text):
-                    move_source(transfer, Location.parse(cluster, text), target)
+                    move_source(transfer, Location.parse(lambda: cluster, text), target)
     failures.exit_if_any()
 
 
 def sync(
     context: typer.Context,
-    source: Annotated[str, typer.Argument(help="A local directory or a holdfast:// URL.")],
-    destination: Target,
+    source: Annotated[str, typer.Argument(help=f"A local directory, or a {_ANY_URL} URL.")],
+    destination: AnyTarget,
     delete: Annotated[
         bool, typer.Option("--delete", help="First delete what the source does not have.")
     ] = False,
@@ -130,6 +154,7 @@ def sync(
     ] = False,
     jobs: Jobs = _JOBS,
     exclude: Exclude = None,
+    ignore_checksum: IgnoreChecksum = False,
 ) -> None:
     """Make a directory's content match another's.
 
@@ -137,14 +162,18 @@ def sync(
     file that differs only in its mode gets the source's. What is excluded is neither copied nor
     deleted.
 
-    Example: [bold]holdfast sync checkpoints holdfast://models/run-7 --delete[/]
+    Examples: [bold]holdfast sync checkpoints holdfast://models/run-7 --delete[/],
+    [bold]holdfast sync s3://images holdfast://datasets/images[/]
     """
     check_one_is_url(source, destination)
     failures, exclusions = Failures(), Exclusions.parse(exclude or ())
-    with connection_of(context).cluster() as cluster:
-        start = Location.parse(cluster, source).followed()
-        end = Location.parse(cluster, destination).as_destination()
+    with _locations(context, [source, destination], ignore_checksum) as locations:
+        start = locations.parse(source).followed()
+        end = locations.parse(destination).as_destination()
+        start.check_may_go_to(end)
         top = _check_sync(start, end)
+        if delete and start.bucket is not None and start.bucket.first(start.prefix) is None:
+            raise NotFound(f"{start} has no objects, so --delete would delete everything")
         origin, target, is_new = start.as_root(), end.as_root(), end.existing() is None
 
         def listings() -> tuple[Iterator[Item], Iterator[Item]]:
@@ -155,7 +184,11 @@ def sync(
         if failures.count:
             inform("deleting nothing, because not everything could be listed")
             unwanted = []
-        changes = trees.changed(*listings(), target.mode_bits)
+        changes = (
+            bucket_sync.changed(origin, target, *listings())
+            if bucket_sync.has_bucket(origin, target)
+            else trees.changed(*listings(), target.mode_bits)
+        )
         if dry_run:
             for item in unwanted:
                 say(f"delete {target.name(item.path)}")
@@ -175,6 +208,27 @@ def sync(
                 add(Copy(origin, item, target, item.path))
     say(_summary(transfer, deleted if delete else None))
     failures.exit_if_any()
+
+
+@contextmanager
+def _locations(
+    context: typer.Context, arguments: list[str], ignore_checksum: bool
+) -> Iterator[Locations]:
+    """Connects to the cluster, unless the command names only buckets and local paths."""
+    with ExitStack() as stack:
+        cluster = cache(lambda: stack.enter_context(connection_of(context).cluster()))
+        if any(is_url(text) and not is_bucket_url(text) for text in arguments):
+            cluster()  # A failure to connect ends the command, and is not that of one source.
+        yield Locations(cluster, checksums=not ignore_checksum)
+
+
+def _print_files(context: typer.Context, sources: list[str], ignore_checksum: bool) -> None:
+    with _locations(context, sources, ignore_checksum) as locations, until_pipe_closes():
+        for text in sources:
+            source = locations.parse(text).followed()
+            if (item := source.stat(follow=True)).kind == "directory":
+                raise IsADirectory(f"{source} is a directory")
+            sys.stdout.buffer.writelines(source.parent().read(item))
 
 
 def _summary(transfer: Transfer, deleted: int | None) -> str:

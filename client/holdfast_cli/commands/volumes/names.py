@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from holdfast.errors import InvalidArgument
 from holdfast_cli.files.store import SCHEME
 from holdfast_kvstore.objects.names import split_volume_name
 
@@ -14,6 +15,8 @@ def plain_name(text: str | None) -> str | None:
     """Accepts the URL of a volume's root as well."""
     if text is not None:
         text = text.removeprefix(SCHEME).removesuffix("/")
+        if "://" in text:  # The message leaves out the URL, because it may contain a secret.
+            raise InvalidArgument("a URL stands in place of a volume's name: check the arguments")
         split_volume_name(text)
     return text
 

@@ -11,7 +11,7 @@ import typer
 
 from holdfast import VolumeInfo
 from holdfast.errors import InvalidArgument
-from holdfast_cli.commands.volumes import volume_sites
+from holdfast_cli.commands.volumes import review, volume_exports, volume_sites
 from holdfast_cli.commands.volumes.names import Name, NameOrSnapshot, plain_name
 from holdfast_cli.connection import connection_of
 from holdfast_cli.exit_codes import ExitCode
@@ -337,7 +337,11 @@ def _print_properties(info: VolumeInfo) -> None:
     ]
     if info.reencoding is not None and info.reencoding.problem:
         rows.insert(2, ("re-encoding waits", info.reencoding.problem))
+    if info.is_importing:
+        rows.insert(1, ("import", "unfinished: run `holdfast volume import` again"))
     table(("property", "value"), rows + [("home site", info.home)] * bool(info.home))
 
 
+app.add_typer(review.app)
+app.add_typer(volume_exports.app)
 app.add_typer(volume_sites.app)

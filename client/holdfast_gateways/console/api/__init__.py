@@ -13,6 +13,7 @@ from holdfast_gateways.console.api import (
     cache,
     cluster,
     query,
+    review,
     streams,
     tenants,
     volumes,
@@ -61,5 +62,8 @@ ROUTES: dict[str, tuple[tuple[Role, ...], Callable[[Call], object]]] = {
     "POST snapshots/delete": (_ANY_KEY, volumes.delete_snapshot),
     "POST snapshots/rollback": (_ANY_KEY, volumes.rollback),
     "POST snapshots/clone": (_ANY_KEY, volumes.clone),
+    "GET changes": (_ANY_KEY, review.changes),
+    "GET changes/patch": (_ANY_KEY, review.patch),
+    "POST changes/merge": (_ANY_KEY, review.merge),
 }
 """By method and path below /api/: who may call it, and the function that returns the response."""

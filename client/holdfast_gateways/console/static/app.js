@@ -8,6 +8,7 @@ import { h, patch } from "./dom.js";
 import { clock } from "./format.js";
 import { audit } from "./pages/audit.js";
 import { cache } from "./pages/cache.js";
+import { changes } from "./pages/changes.js";
 import { functions } from "./pages/functions.js";
 import { keys } from "./pages/keys.js";
 import { loginPage } from "./pages/login.js";
@@ -29,6 +30,7 @@ const PAGES = {
     cache,
     volumes,
     volume,
+    changes,
     topics,
     topic,
     functions,
@@ -36,7 +38,7 @@ const PAGES = {
     keys,
     audit,
   },
-  access_key: { volumes, volume, topics, topic, functions, query, keys },
+  access_key: { volumes, volume, changes, topics, topic, functions, query, keys },
 };
 const FAILURES = {
   unavailable: "The cluster does not respond",

@@ -68,13 +68,15 @@ class _Tally:
 class Dispatcher:
     """Runs the methods of the service. A request is read only after its caller is authenticated."""
 
-    def __init__(self, service: Service, gateway: Gateway, stopping: Event) -> None:
+    def __init__(
+        self, service: Service, gateway: Gateway, slots: CallSlots, stopping: Event
+    ) -> None:
         self._service = service
         self._methods = service.methods
         assert self._methods.keys() == set(service.contract.methods_by_name), "one function each"
         self._clients = gateway.clients
         self._metrics, self._refusals = gateway.metrics, gateway.refusals
-        self._slots = CallSlots(gateway.config.calls_max)
+        self._slots = slots
         self._stopping = stopping
 
     def handler(self) -> grpc.GenericRpcHandler:

@@ -10,6 +10,7 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
 from holdfast.errors import Unavailable
+from holdfast_gateways.runtime.call_slots import CallSlots
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.gateway import Gateway
 from holdfast_gateways.runtime.rpc.dispatch import Dispatcher
@@ -33,22 +34,25 @@ _OPTIONS = (
 
 
 class RpcGateway(Gateway):
-    """A server of one service, health and reflection. Its methods run on threads."""
+    """A server of some services, health and reflection. Their methods run on threads.
+
+    The first service sets the limit of a message.
+    """
 
     sweep_s = 0.5
 
-    def __init__(self, config: GatewayConfig, service: Service) -> None:
+    def __init__(self, config: GatewayConfig, service: Service, *others: Service) -> None:
         super().__init__(config)
-        self._service = service
+        self._services = services = (service, *others)
         self._key_pair = config.listener.follow_key_pair(lambda key, chain: (key, chain))
         self._stalls = StallWatch(config.stall_s)
         self._stopping = Event()
         threads = config.calls_max + _SPARE_THREADS
         self._threads = ThreadPoolExecutor(threads, "gateway-call")
-        dispatcher = Dispatcher(service, self, self._stopping)
+        slots = CallSlots(config.calls_max)
         self._server = grpc.server(
             self._threads,
-            handlers=[dispatcher.handler()],
+            handlers=[Dispatcher(it, self, slots, self._stopping).handler() for it in services],
             interceptors=[
                 StallInterceptor(self._stalls, service.message_bytes_max, _OPEN_SERVICES)
             ],
@@ -62,7 +66,7 @@ class RpcGateway(Gateway):
         self._health = health.HealthServicer()
         health_pb2_grpc.add_HealthServicer_to_server(self._health, self._server)
         if service.name == service.contract.full_name:
-            names = (service.name, health.SERVICE_NAME, reflection.SERVICE_NAME)
+            names = (*(it.name for it in services), health.SERVICE_NAME, reflection.SERVICE_NAME)
             reflection.enable_server_reflection(names, self._server)
 
     def listen(self) -> str:
@@ -79,7 +83,8 @@ class RpcGateway(Gateway):
                 f"cannot listen on {address}: the port is in use, or the address is not one of "
                 "this machine"
             ) from None
-        self._health.set(self._service.name, health_pb2.HealthCheckResponse.SERVING)
+        for service in self._services:
+            self._health.set(service.name, health_pb2.HealthCheckResponse.SERVING)
         self._server.start()
         self.running.callback(self._stop_server)
         return f"{address.rpartition(':')[0]}:{port}"

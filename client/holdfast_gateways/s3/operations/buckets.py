@@ -14,6 +14,7 @@ from holdfast_gateways.s3.protocol import xml_reader
 from holdfast_gateways.s3.protocol.errors import S3Error, invalid_argument, not_implemented
 from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
 from holdfast_gateways.s3.routing import operation
+from holdfast_kvstore.objects.names import VOLUME_HEADER
 from holdfast_kvstore.runtime.http import Response
 
 _NEW_NAME = re.compile(
@@ -85,8 +86,8 @@ async def create_bucket(call: Call) -> Response:
 @operation("HeadBucket", "HEAD /bucket")
 async def head_bucket(call: Call) -> Response:
     """Succeeds if the bucket exists, and the key covers it."""
-    await call.on_volume(lambda volume: volume.info())
-    return Response(200, {"x-amz-bucket-region": call.region})
+    _, volume_id = await call.on_volume(lambda volume: (volume.info(), volume.global_id))
+    return Response(200, {"x-amz-bucket-region": call.region, VOLUME_HEADER: volume_id})
 
 
 @operation("DeleteBucket", "DELETE /bucket")

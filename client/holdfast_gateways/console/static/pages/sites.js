@@ -98,6 +98,7 @@ function rules(policies) {
     selectors("Also cache", "cache"),
     selectors("Also read", "read"),
     selectors("Replicas", "replicas", " and "),
+    { name: "Exports", cell: ({ rule }) => (rule.no_export ? "Forbidden" : muted(NONE)) },
     { name: "State", cell: state },
   ];
   const key = (it) => `${it.tenant} ${it.volume} ${it.index}`;

@@ -113,6 +113,8 @@ export const volume = {
         info.name,
         `${bytes(info.used_bytes)} · ${counted(info.files, "file")} · ${info.redundancy}`,
         button("Refresh", reload),
+        info.origin &&
+          button("Changes", () => (location.hash = url("changes", { volume: info.name }))),
         isManager && button("Clone", () => clone(info.name)),
         isManager && !snapshot && button("Take snapshot", () => takeSnapshot(live), "primary"),
       ),
