@@ -84,6 +84,20 @@ def prove_single_copies(stage: Stage, cluster: holdfast.Cluster) -> None:
             check(is_single and volumes[page] == 2, f"{page} is in 2 volumes, and on flash once")
 
 
+def review_and_merge(cluster: holdfast.Cluster) -> None:
+    """Shows what the agent has changed, and takes exactly that into the original volume."""
+    step("7. A diff shows the agent's work, and a merge takes it back")
+    clone = cluster.volume("agent-1")
+    diff = clone.diff()
+    changes = list(diff)
+    say(b"".join(map(diff.patch, changes)).decode(errors="replace").rstrip(), soft_wrap=True)
+    added = [("added", "answers/"), ("added", ANSWER)]
+    check([(it.kind, it.path) for it in changes] == added, "it added a directory and a file")
+    clone.merge(reviewed=diff.state)
+    check(cluster.volume("docs").get(ANSWER) == clone.get(ANSWER), "the original has the answer")
+    check(not list(clone.diff()), "nothing is left to merge")
+
+
 def main(stage: Stage, cluster: holdfast.Cluster, model: Embedder) -> None:
     """The whole loop."""
     ingest(stage, cluster)
@@ -114,6 +128,7 @@ def main(stage: Stage, cluster: holdfast.Cluster, model: Embedder) -> None:
     check([(row["volume"], row["path"]) for row in touched] == expected, "it touched two files")
 
     prove_single_copies(stage, cluster)
+    review_and_merge(cluster)
 
 
 if __name__ == "__main__":

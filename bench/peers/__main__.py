@@ -13,14 +13,14 @@ from rich.console import Console
 from bench.figure import Figure
 from bench.pairs import PAIRS
 from bench.peers import sites, slow_link
-from bench.peers.gateways import agents, clones, mount, s3, work_tree
+from bench.peers.gateways import agents, clones, exports, import_bucket, mount, s3, work_tree
 from bench.peers.kv import comparison as kv
 from bench.peers.servers import enter_private_namespaces
 from bench.peers.sql import busy_table, tpch
 from bench.peers.streams import kafka
 from bench.peers.vectors import million, puts
 from bench.peers.vectors import search as vectors
-from bench.peers.volumes import clients, creates, growth, large_files, scale
+from bench.peers.volumes import clients, creates, diffs, growth, large_files, scale
 from bench.peers.weights import comparison as weights
 from bench.report import machine, print_table, update_json
 
@@ -30,12 +30,15 @@ PARTS: dict[str, Callable[[int], list[Figure]]] = {
     "many-clients": clients.measure,
     "large-files": large_files.measure,
     "many-files": scale.measure,
+    "diffs": diffs.measure,
     "growth": growth.measure,
     "s3": s3.measure,
     "mount": mount.measure,
     "work-tree": work_tree.measure,
     "clones": clones.measure,
     "agents": agents.measure,
+    "exports": exports.measure,
+    "import-bucket": import_bucket.measure,
     "weights": weights.measure,
     "sites": sites.measure,
     "slow-link": slow_link.measure,

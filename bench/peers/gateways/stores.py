@@ -50,14 +50,17 @@ class Holdfast(MountableStore):
     def start_mount(self, directory: Path, *options: str) -> subprocess.Popen[bytes]:
         source = f"holdfast://{self.mounted_volume}"
         command = (sys.executable, "-m", "holdfast_cli", "mount", source, directory)
-        environment = {
+        return self.spawn(
+            "mount", (*command, "--foreground", *options), directory.is_mount, self.environment()
+        )
+
+    def environment(self) -> dict[str, str]:
+        """Returns the variables that connect a command to the running cluster."""
+        return {
             "HOLDFAST_ADDRESS": self._local.address,
             "HOLDFAST_TENANT": self._local.tenant,
             "HOLDFAST_KEY": f"file:{self._local.directory / 'tenant.key'}",
         }
-        return self.spawn(
-            "mount", (*command, "--foreground", *options), directory.is_mount, environment
-        )
 
     def connect(self) -> holdfast.Cluster:
         """Returns a client of the running cluster."""
