@@ -11,7 +11,8 @@ from tests.security.matrix.caller import Failed
 from tests.security.matrix.framework import NO_KEY, Protocol, Row
 from tests.support.kafka import group_requests
 from tests.support.kafka.any_request import BY_NAME, ask
-from tests.support.kafka.clients import Wire
+from tests.support.kafka.clients import WAIT_S, Wire
+from tests.support.metanode.member_processes import wait_until
 
 _CODES = {
     "topic_authorization_failed": "permission_denied",
@@ -54,6 +55,18 @@ def _checked(response):
     return response
 
 
+def _ask_until_served(wire, name, version, values):
+    """A gateway that has just started has no lease for its groups yet, and clients ask again."""
+    replies = []
+
+    def is_served():
+        replies.append(ask(wire, name, version, **values))
+        return "coordinator_not_available" not in _errors(replies[-1])
+
+    wait_until("the gateway coordinates groups", is_served, WAIT_S)
+    return replies[-1]
+
+
 def _send(cell, name, values):
     api = BY_NAME[name]
     version = values.get("version", _VERSIONS.get(name, api.versions[-1]))
@@ -62,7 +75,7 @@ def _send(cell, name, values):
             if not api.is_open or name == "SaslAuthenticate":
                 reply = _checked(wire.log_in(cell.key.id, cell.key.secret))
             if name != "SaslAuthenticate":
-                reply = ask(wire, name, version, **values)
+                reply = _ask_until_served(wire, name, version, values)
             return _checked(reply)
     except ConnectionResetError:
         raise Failed("closed", "the gateway has closed the connection") from None
