@@ -52,6 +52,8 @@ class ClusterClock:
     def __init__(self, machine: MachineClock, path: Path, pause_ms: int) -> None:
         self.machine = machine
         self.monotonic_ms = machine.monotonic_ms
+        self.has_history = False
+        """Whether the member has a log, whose time is unknown until it is replayed."""
         self._path = path
         self._pause_ms = pause_ms
         self._readings: dict[str, _Reading] = {}
@@ -199,9 +201,10 @@ class ClusterClock:
     def _move_to(self, offset_ms: int, noise_ms: int = _NOISE_MS) -> None:
         now_ms, old_ms = self.machine.boot_ms(), self._offset_ms
         if old_ms is None or abs(offset_ms - old_ms) > noise_ms:
+            may_have_jumped = old_ms is None and self.has_history and not self._state_ms
             if old_ms is None:
                 old_ms = self._state_ms - now_ms if self._state_ms else offset_ms
-            if offset_ms - old_ms > JUMP_MS:
+            if may_have_jumped or offset_ms - old_ms > JUMP_MS:
                 self._deletes_from_ms = now_ms + self._pause_ms
             if abs(offset_ms - old_ms) > JUMP_MS:
                 _LOG.info("the cluster's time has jumped", seconds=(offset_ms - old_ms) // 1000)

@@ -169,6 +169,7 @@ class Metanode:
         recovered = recover(self._log, self._machine, self._store, initial_voters)
         record = member_folder.load_record(config.member.data)
         guard = LogGuard(config.member.id, recovered, self._machine, self._clock, record)
+        self._clock.has_history = not guard.is_empty
         guard.is_asking = not guard.is_empty and bool(configured_peers(config))
         self._network = PeerNetwork(
             config.member.id, self._peer_addresses, self._channels, self._cluster_id, self._report,

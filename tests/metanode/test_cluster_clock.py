@@ -219,3 +219,14 @@ def test_a_pause_between_reading_the_two_clocks_does_not_move_the_time(tmp_path)
     member.machine.unix_ms = unix_ms_after_a_pause
     member.run(1)
     assert member.error_ms == 0
+
+
+@pytest.mark.parametrize("has_history", [False, True])
+def test_deleting_pauses_if_the_time_is_set_before_a_log_is_replayed(tmp_path, has_history):
+    machine = Machine()
+    clock = ClusterClock(machine, tmp_path / "clock.json", PAUSE_MS)
+    clock.has_history = has_history
+    clock.review(1)
+    assert (clock.is_set, clock.may_delete) == (True, not has_history)
+    machine.true_ms += PAUSE_MS
+    assert clock.may_delete

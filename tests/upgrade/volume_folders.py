@@ -36,8 +36,10 @@ RECORDS = [content(f"record {number}", 3_000) for number in range(5)]
 
 
 def layout(form):
+    """The archives' records and uploads have expired by today's date. They must outlast the grace
+    period after the start, as in any cluster that was off for long."""
     sizes = {"data_nodes": 4, "arena_mib": 64, "flash_mib": 128}
-    return holdfast.LocalLayout(**sizes, encryption=form == "encrypted")
+    return holdfast.LocalLayout(**sizes, encryption=form == "encrypted", gc_grace_s=3600)
 
 
 def write(cluster):

@@ -31,6 +31,7 @@ class ClockWatch:
         self._channels = channels
         with member.machine.view() as view:
             is_upgrade = view.bootstrapped() and view.cluster().level < levels.RECOVERY
+            member.clock.note_state(view.counters().now_ms)  # A jump from it pauses deleting.
         if is_upgrade and not member.clock.is_set:
             # The other members may be of a release that cannot tell its time.
             member.clock.follow(member.clock.machine.unix_ms())
