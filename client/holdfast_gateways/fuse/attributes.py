@@ -16,6 +16,7 @@ from holdfast_gateways.fuse.mount_points import FLUSH_XATTR
 from holdfast_gateways.fuse.mounted import AGE_S_MAX, MountedVolume
 from holdfast_gateways.fuse.protocol import (
     NAME_BYTES_MAX,
+    ROOT,
     EntryReply,
     Stat,
     failure,
@@ -66,12 +67,13 @@ class Attributes:
     def _stat(self, node: Node) -> Stat:
         mount, file = self._mount, self._files.find(node)
         entry = file.attributes() if file else node.entry
+        mode, uid, gid = mount.ownership.shown(entry, is_root=node.number == ROOT)
         return (
             node.number,
-            entry.mode,
+            mode,
             entry.links,
-            mount.users(entry.uid),
-            mount.groups(entry.gid),
+            uid,
+            gid,
             entry.device,
             entry.size,
             -(-(entry.size - entry.hole_bytes) // 512),
@@ -132,14 +134,13 @@ class Attributes:
         clears_set_ids: bool,
     ) -> EntryReply:
         """The changes to a file that is being written wait for its next commit."""
-        file = self._files.find(node)
+        file, ids = self._files.find(node), self._mount.ownership.changed(mode, uid, gid)
         if clears_set_ids and mode is None:
             old = (file.attributes() if file else node.entry).mode
             mode = None if without_set_ids(old) == old else without_set_ids(old)
         given = {
             "mode": None if mode is None else mode & 0o7777,
-            "uid": None if uid is None else self._mount.users(uid),
-            "gid": None if gid is None else self._mount.groups(gid),
+            **ids,
             "atime_ns": atime_ns,
             "mtime_ns": mtime_ns,
         }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import tempfile
+from typing import IO
 
 from holdfast import FileStat, PinnedFile
 from holdfast_gateways.fuse.overlay import Overlay
@@ -14,35 +15,46 @@ class StoredContent:
     """One version of a file in the cluster."""
 
     def __init__(self, pinned: PinnedFile[FileStat], cache: ReadCache) -> None:
-        self._pinned = pinned
+        self.pinned = pinned
         self._cache = cache
         self.size = pinned.info.size
         self.stored_bytes = self.size - pinned.info.hole_bytes
 
     def read(self, start: int, end: int) -> memoryview | bytes:
         """Returns a range, which is cut short at the end."""
-        return self._cache.read(self._pinned, start, end)
+        return self._cache.read(self.pinned, start, end)
 
     def ranges(self) -> list[tuple[int, int]]:
         """Returns the ranges that are not holes."""
-        return self._pinned.stored_ranges()
+        return self.pinned.stored_ranges()
 
     def close(self) -> None:
         """Reads that are running may finish, because unused data is kept for a grace period."""
-        self._cache.drop(self._pinned)
-        self._pinned.close()
+        self._cache.drop(self.pinned)
+        self.pinned.close()
 
 
 class LocalContent:
     """A temporary file that takes over from an unlinked one, which the cluster no longer has."""
 
-    def __init__(self, source: StoredContent) -> None:
-        self._file = tempfile.TemporaryFile()  # noqa: SIM115
-        self._file.truncate(source.size)
-        self.size = self.stored_bytes = source.size
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file = file
+        self.size = self.stored_bytes = os.fstat(file.fileno()).st_size
+
+    @classmethod
+    def copy_of(cls, source: StoredContent) -> LocalContent:
+        """Returns a new temporary file with the same bytes."""
+        file = tempfile.TemporaryFile()  # noqa: SIM115
+        file.truncate(source.size)
+        content = cls(file)
         for start, end in source.ranges():
             for at in range(start, end, BLOCK_BYTES):
-                self._write(at, source.read(at, min(end, at + BLOCK_BYTES)))
+                content._write(at, source.read(at, min(end, at + BLOCK_BYTES)))
+        return content
+
+    def fileno(self) -> int:
+        """Returns the descriptor of the temporary file."""
+        return self._file.fileno()
 
     def read(self, start: int, end: int) -> bytes:
         """Returns a range, which is cut short at the end."""

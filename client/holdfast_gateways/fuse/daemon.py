@@ -9,8 +9,7 @@ import select
 import signal
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
-from pathlib import Path
+from functools import partial
 from threading import Thread
 
 import structlog
@@ -18,20 +17,26 @@ import structlog
 from holdfast import FileRef, FileStat, Volume
 from holdfast.errors import (
     FailedPrecondition,
+    HoldfastError,
     NotFound,
     PermissionDenied,
     QuotaExceeded,
     StorageFull,
 )
 from holdfast_gateways.fuse import mount_points, protocol
+from holdfast_gateways.fuse.config import MountConfig
+from holdfast_gateways.fuse.connection import Connection, start_reading
 from holdfast_gateways.fuse.file_system import FileSystem
+from holdfast_gateways.fuse.handover import channel
+from holdfast_gateways.fuse.handover.predecessor import hand_over
+from holdfast_gateways.fuse.handover.successor import take_over
 from holdfast_gateways.fuse.memory import Budget, evict_inodes
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.requests import READERS
-from holdfast_gateways.runtime.metrics import GatewayMetrics, MetricsEndpoint
-from holdfast_kvstore.objects.limits import MOUNT_MEMORY_BYTES
+from holdfast_gateways.runtime.metrics import GatewayMetrics
 from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_native import FuseSession
+from holdfast_proto import handover_pb2 as pb
 
 _LOG = structlog.get_logger("mount")
 _REQUEST_BYTES = 1 << 20
@@ -42,76 +47,116 @@ _TICK_S = 0.25
 _YOUNG_OBJECTS_MAX = 20_000
 """Most of what a mount allocates stays in its caches, so frequent collections find little."""
 _NO_INODE = 2**63
-
-
-@dataclass(frozen=True, slots=True)
-class MountConfig:
-    """What to mount, and how."""
-
-    prefix: str
-    """The directory of the volume that becomes the root: empty, or with a final "/"."""
-    mount_point: Path
-    read_only: bool
-    allow_other: bool
-    lock_lease_s: float
-    metrics: MetricsEndpoint
-    write_back: bool = False
-    memory_bytes: int = MOUNT_MEMORY_BYTES
-    name_cache_s: float = 0.0
+_HANDOVER_FORMAT = 1
 
 
 def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None]) -> None:
-    """Mounts, and serves until the file system is unmounted or the process gets a signal.
+    """Mounts, and serves until it is unmounted, is handed over, or gets a signal.
 
-    `on_ready` is told whether the mount is read-only.
+    `on_ready` is told whether the mount is read-only. The process must exit when this returns.
     """
     configure_logging()
+    mount, terms = _open(volume, config)
+    metrics = GatewayMetrics("mount", config.metrics)
+    file_system = FileSystem(mount, config.lock_lease_s, metrics if config.metrics.listen else None)
+    signals, wake = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+    source = f"holdfast://{volume.name}/{config.prefix}".removesuffix("/")
+
+    def start(target: str | tuple[int, int], capabilities: int) -> FuseSession:
+        session = FuseSession(
+            target,
+            file_system.dispatch,
+            source=f"{source}#{config.label}" if config.label else source,
+            subtype=mount_points.SUBTYPE,
+            read_only=terms.read_only,
+            allow_other=config.allow_other,
+            threads=READERS,
+            capabilities=capabilities,
+            write_bytes_max=_REQUEST_BYTES,
+            background_requests_max=_BACKGROUND_REQUESTS_MAX,
+        )
+        mount.kernel.start(session)
+        start_reading(session, lambda: os.write(wake, b"\0"))
+        return session
+
+    if config.replaces and (mounted := mount_points.find(config.mount_point)):
+        config.metrics.check()
+        address = channel.address_of(mounted.device, config.handover_socket)
+        connection = take_over(
+            address, terms, mounted, file_system, start, partial(_catch_signals, wake)
+        )
+        try:
+            metrics.start()
+        except HoldfastError as error:  # Programs depend on this process by now.
+            _LOG.error("cannot serve metrics", error=str(error))
+    else:
+        metrics.start()
+        _catch_signals(wake)
+        connection = _mount(config, start)
+    is_handed_over = False
+    try:
+        _repeat("key", file_system.check_key)
+        session, names_max = connection.session, mount.budget.names_max
+        _repeat("eviction", lambda: evict_inodes(mount.tree, session, names_max))
+        gc.freeze()
+        gc.set_threshold(_YOUNG_OBJECTS_MAX)
+        on_ready(terms.read_only)
+        _LOG.info("mounted", source=source, at=str(config.mount_point), pid=os.getpid())
+        is_handed_over = _run(connection, file_system, terms, signals, metrics)
+    finally:
+        if not is_handed_over:
+            connection.unmount()
+            file_system.close()
+        _LOG.info("handed over" if is_handed_over else "unmounted", source=source)
+
+
+def _run(
+    connection: Connection,
+    file_system: FileSystem,
+    terms: pb.Terms,
+    signals: int,
+    metrics: GatewayMetrics,
+) -> bool:
+    """Returns True when a successor has taken over, or False when a byte arrives on `signals`."""
+    events, listener = select.poll(), connection.listener
+    events.register(signals, select.POLLIN)
+    if listener is not None:
+        listener.setblocking(False)
+        events.register(listener, select.POLLIN)
+    while signals not in (ready := dict(events.poll(_TICK_S * 1000))):
+        if ready and listener is not None:
+            with contextlib.suppress(OSError), listener.accept()[0] as peer:
+                if hand_over(peer, terms, connection, file_system):
+                    metrics.stop()
+                    return True
+        file_system.tick()
+    return False
+
+
+def _open(volume: Volume, config: MountConfig) -> tuple[MountedVolume, pb.Terms]:
     position, root = volume.info().position, _root(volume, config.prefix)
     read_only = config.read_only or volume.is_snapshot or not _may_write(volume, config.prefix)
     if root.is_implicit and not read_only:
         with contextlib.suppress(StorageFull, QuotaExceeded, PermissionDenied):
-            volume.mkdir(
-                config.prefix, exist_ok=True
-            )  # so that it stays when its last object is deleted
+            # It then stays when its last object is deleted.
+            volume.mkdir(config.prefix, exist_ok=True)
     mount = MountedVolume(
         volume,
         root,
         position,
         write_back=config.write_back and not read_only,
+        ownership=config.ownership,
         budget=Budget(config.memory_bytes),
         name_cache_s=config.name_cache_s,
     )
-    metrics = GatewayMetrics("mount", config.metrics)
-    metrics.start()
-    file_system = FileSystem(mount, config.lock_lease_s, metrics if config.metrics.listen else None)
-    readable, writable = _wake_on_signals()
-    source = f"holdfast://{volume.name}/{config.prefix}".removesuffix("/")
-    session = _mount(file_system, source, config, read_only)
-
-    def run() -> None:
-        try:
-            session.run()
-        finally:
-            os.write(writable, b"\0")
-
-    try:
-        mount.kernel.start(session)
-        _repeat("key", file_system.check_key)
-        _repeat("eviction", lambda: evict_inodes(mount.tree, session, mount.budget.names_max))
-        Thread(target=run, name="fuse", daemon=True).start()
-        mount_points.load_root_attributes(config.mount_point)
-        mount_points.set_read_ahead(config.mount_point, _READ_AHEAD_BYTES)
-        gc.freeze()
-        gc.set_threshold(_YOUNG_OBJECTS_MAX)
-        on_ready(read_only)
-        _LOG.info("mounted", source=source, at=str(config.mount_point), pid=os.getpid())
-        while not select.select([readable], [], [], _TICK_S)[0]:
-            file_system.tick()
-    finally:
-        with contextlib.suppress(OSError):
-            session.unmount()
-        file_system.close()
-        _LOG.info("unmounted", source=source)
+    return mount, pb.Terms(
+        format=_HANDOVER_FORMAT,
+        volume=f"{volume.global_id} {volume.name}",
+        directory=config.prefix,
+        read_only=read_only,
+        allow_other=config.allow_other,
+        write_back=mount.write_back,
+    )
 
 
 def _repeat(name: str, work: Callable[[], None]) -> None:
@@ -147,34 +192,28 @@ def _may_write(volume: Volume, prefix: str) -> bool:
     return True
 
 
-def _wake_on_signals() -> tuple[int, int]:
-    """Returns a pipe that gets a byte for each signal, whichever thread it is delivered to."""
-    readable, writable = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
-    signal.set_wakeup_fd(writable)
+def _catch_signals(pipe: int) -> None:
+    """Has each signal write a byte to a pipe, whichever thread it is delivered to."""
+    signal.set_wakeup_fd(pipe)
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         if number == signal.SIGTERM or signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, lambda *_: None)
-    return readable, writable
 
 
-def _mount(
-    file_system: FileSystem, source: str, config: MountConfig, read_only: bool
-) -> FuseSession:
-    mount_points.hold(config.mount_point)
+def _mount(config: MountConfig, start: Callable[[str, int], FuseSession]) -> Connection:
+    covered, listener = mount_points.hold(config.mount_point), None
     try:
-        return FuseSession(
-            str(config.mount_point),
-            file_system.dispatch,
-            source=source,
-            subtype=mount_points.SUBTYPE,
-            read_only=read_only,
-            allow_other=config.allow_other,
-            threads=READERS,
-            capabilities=protocol.CAPABILITIES,
-            write_bytes_max=_REQUEST_BYTES,
-            background_requests_max=_BACKGROUND_REQUESTS_MAX,
-        )
+        session = start(str(config.mount_point), protocol.CAPABILITIES)
     except OSError as error:
         raise FailedPrecondition(
             f"cannot mount at {config.mount_point}: {str(error).strip()}"
         ) from error
+    if (mounted := mount_points.find(config.mount_point)) is None:
+        raise FailedPrecondition(f"{config.mount_point} was unmounted while the mount started")
+    try:
+        listener = channel.listen(channel.address_of(mounted.device, config.handover_socket))
+    except OSError as error:
+        _LOG.warning("no other process can take this mount over", error=str(error))
+    mount_points.load_root_attributes(config.mount_point)
+    mount_points.set_read_ahead(config.mount_point, _READ_AHEAD_BYTES)
+    return Connection(session, mounted, protocol.CAPABILITIES, covered, listener)

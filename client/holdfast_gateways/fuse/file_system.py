@@ -14,6 +14,7 @@ import structlog
 from holdfast.errors import HoldfastError, PermissionDenied, Unauthenticated, Unavailable
 from holdfast_gateways.fuse.attributes import Attributes
 from holdfast_gateways.fuse.files import Files
+from holdfast_gateways.fuse.handover.inodes import restore_tree, save_tree
 from holdfast_gateways.fuse.listings import Listings
 from holdfast_gateways.fuse.locks import Locks
 from holdfast_gateways.fuse.mounted import MountedVolume
@@ -24,6 +25,7 @@ from holdfast_gateways.fuse.requests import Open, Requests
 from holdfast_gateways.fuse.tree import Node
 from holdfast_gateways.runtime.metrics import GatewayMetrics
 from holdfast_native import FuseRequest
+from holdfast_proto import handover_pb2 as pb
 
 _LOG = structlog.get_logger("mount")
 _LOGGED = (errno.EIO, errno.EACCES, errno.EDQUOT, errno.ENOSPC)
@@ -149,6 +151,45 @@ class FileSystem:
             self._mount.losses.report_at_end()
         except OSError as error:
             raise Unavailable(f"changes are lost ({error.strerror}): the log names them") from None
+
+    def settle(self) -> None:
+        """Commits while requests go on, and takes no more leases until `resume`."""
+        self._files.settle_all()
+        self._mount.posix.close()
+
+    def pause(self) -> None:
+        """Has the threads stop at their next chance. See `Requests.pause`."""
+        self._requests.pause()
+        self._locks.pause()
+
+    def is_paused(self) -> bool:
+        """Returns whether all have stopped, and nothing rests on a lease."""
+        is_leased = self._mount.posix.quiet_since_s() < inf
+        return self._requests.is_paused() and self._locks.is_paused() and not is_leased
+
+    def resume(self) -> None:
+        """Ends `settle` and `pause`."""
+        self._mount.posix.reopen()
+        self._requests.resume()
+        self._locks.resume()
+
+    def save(self, state: pb.MountState, descriptors: list[int]) -> None:
+        """Commits, and describes a paused mount for a successor."""
+        self._files.save(state, descriptors)  # First, because a commit changes the rest.
+        save_tree(self._tree, state)
+        self._listings.save(state)
+        self._locks.save(state)
+        self._mount.losses.save(state)
+
+    def restore(self, state: pb.MountState, descriptors: list[int]) -> None:
+        """Takes over the state of a predecessor. Requests for locks wait until `resume`."""
+        restore_tree(self._tree, state)
+        self._mount.kernel.doubt_inherited()
+        self._files.restore(state, descriptors)
+        self._listings.restore(state)
+        self._locks.restore(state)
+        self._locks.pause()
+        self._mount.losses.restore(state)
 
     def _answer(self, request: FuseRequest, operation: str, serve: Callable[[], object]) -> None:
         began_s, number, value = monotonic(), 0, None

@@ -13,12 +13,15 @@ from time import monotonic
 
 from holdfast import FileStat, PinnedFile
 from holdfast_gateways.fuse import protocol
+from holdfast_gateways.fuse.content import LocalContent, StoredContent
+from holdfast_gateways.fuse.handover.inodes import restored_stat, saved_stat
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.open_file import OpenFile
 from holdfast_gateways.fuse.processes import CALLER, sees_results
 from holdfast_gateways.fuse.protocol import failure
 from holdfast_gateways.fuse.tree import Node
 from holdfast_native import FuseRequest
+from holdfast_proto import handover_pb2 as pb
 
 _COMMIT_BYTES = 16 << 20
 """A file's changes are committed in the background once they have this size."""
@@ -103,7 +106,7 @@ class Files:
             if file is None:
                 if pinned is None:
                     raise failure(errno.ESTALE)
-                file = self._files[node] = OpenFile(self._mount, node, pinned, since_s)
+                file = self._files[node] = OpenFile.opened(self._mount, node, pinned, since_s)
                 pinned = None
             self._mount.tree.count_handle(node, 1)
             is_writer = flags & (os.O_ACCMODE | os.O_TRUNC) != os.O_RDONLY
@@ -319,3 +322,51 @@ class Files:
             if sees_results(CALLER.get()):
                 self._mount.losses.note_seen(file.node.number)
             raise failure(file.errno)
+
+    # ------------------------------------------------------------------------ handing over
+
+    def settle_all(self) -> None:
+        """Leaves no change of any file in memory, unless it is made meanwhile."""
+        for file in list(self._files.values()):
+            file.settle()
+
+    def save(self, state: pb.MountState, descriptors: list[int]) -> None:
+        """Commits, and adds the files to the state for a successor. No request may be running."""
+        files = {}
+        for node, file in self._files.items():
+            files[file] = saved = state.files.add(node=node.number, is_new=file.is_new)
+            if isinstance(content := file.settle(), LocalContent):
+                saved.local = len(descriptors)
+                descriptors.append(content.fileno())
+            else:
+                saved.pinned = self._mount.posix.save_pinned(content.pinned)
+                saved.pinned_entry.CopyFrom(saved_stat(content.pinned.info))
+            saved.failures, saved.errno = file.failures, file.errno
+        for number, it in self._handles.items():
+            files[it.file].handles.add(
+                number=number,
+                is_writer=it.is_writer,
+                is_direct=it.is_direct,
+                generation=it.generation,
+                failures=it.failures,
+            )
+        state.next_file_handle = next(self._numbers)
+
+    def restore(self, state: pb.MountState, descriptors: list[int]) -> None:
+        """Takes over the files of a predecessor."""
+        mount = self._mount
+        for saved in state.files:
+            content: StoredContent | LocalContent
+            if saved.HasField("local"):
+                content = LocalContent(os.fdopen(descriptors[saved.local], "r+b"))
+            else:
+                pinned = mount.posix.restore_pinned(saved.pinned, restored_stat(saved.pinned_entry))
+                content = StoredContent(pinned, mount.blocks)
+            node = mount.tree.nodes[saved.node]
+            self._files[node] = file = OpenFile(mount, node, content)
+            file.is_new, file.failures, file.errno = saved.is_new, saved.failures, saved.errno
+            for it in saved.handles:
+                handle = _Handle(file, it.is_writer, it.is_direct, it.generation, it.failures)
+                self._handles[it.number] = handle
+                file.direct_handles += it.is_direct
+        self._numbers = itertools.count(state.next_file_handle)

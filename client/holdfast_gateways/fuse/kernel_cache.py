@@ -13,6 +13,7 @@ from collections import deque
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from dataclasses import dataclass
+from math import inf
 from threading import Lock
 from time import monotonic, sleep
 
@@ -138,6 +139,12 @@ class KernelCache:
         moved = self._tree.child(name)
         if not (is_trusted and self.grant(name[0], since_s)) and moved and self._expires(moved):
             self.expire_name(name)
+
+    def doubt_inherited(self) -> None:
+        """Takes all names in the tree to be outdated, because a predecessor has granted them."""
+        for node in self._tree.nodes.values():
+            if node.children:
+                self._grants[node] = _Grant(-inf, -inf, -inf)
 
     def forget(self, directory: Node) -> None:
         """Notes that the kernel has forgotten a directory."""

@@ -18,6 +18,7 @@ from holdfast_gateways.fuse.protocol import DIRECTORY_ENTRY_BYTES, EntryReply, f
 from holdfast_gateways.fuse.tree import Node
 from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_native import FuseRequest
+from holdfast_proto import handover_pb2 as pb
 
 _DOTS = 2
 """The offset behind "." and ".."."""
@@ -91,6 +92,27 @@ class Listings:
         """By the kernel's number: the offsets of the listings that it may have cached."""
         self._numbers = itertools.count(1)
         mount.on_lease_end = self._drop_cached
+
+    def save(self, state: pb.MountState) -> None:
+        """Adds the open directories to the state for a successor."""
+        saved = {
+            node: state.directories.add(node=node.number, first_offset=it.first, names=it.names)
+            for node, it in self._open.items()
+        }
+        for number, handle in self._handles.items():
+            saved[handle.directory].handles[number] = handle.is_cached
+        state.next_directory_handle = next(self._numbers)
+
+    def restore(self, state: pb.MountState) -> None:
+        """Takes over those of a predecessor."""
+        for saved in state.directories:
+            node, first = self._mount.tree.nodes[saved.node], saved.first_offset
+            by_name = {name: offset for offset, name in enumerate(saved.names, first)}
+            count_max = self._mount.budget.names_max // 2
+            self._open[node] = _Offsets(-inf, count_max, list(saved.names), first, by_name)
+            for number, is_cached in saved.handles.items():
+                self._handles[number] = _Handle(node, self._open[node], is_cached)
+        self._numbers = itertools.count(state.next_directory_handle)
 
     def opendir(self, _: FuseRequest, node: Node) -> tuple[int, int]:
         """Under a lease, the kernel answers from its cache if the directory is unchanged."""

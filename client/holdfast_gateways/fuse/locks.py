@@ -6,6 +6,7 @@ import errno
 import fcntl
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from threading import Event, Lock, Thread
 from typing import Literal
 
@@ -20,12 +21,14 @@ from holdfast_gateways.fuse.protocol import DEFERRED, failure
 from holdfast_gateways.fuse.tree import Node
 from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_native import FuseRequest
+from holdfast_proto import handover_pb2 as pb
 
 _LOG = structlog.get_logger("mount")
 _END = 1 << 63
 """Behind the last byte that the kernel can lock."""
 _WAITERS_MAX = 1024
 _MUTEXES = 256
+_PAUSED_S = 60.0
 _BACKOFF = Backoff(0.005, 0.25)
 Answer = Callable[[FuseRequest, str, Callable[[], object]], None]
 """Answers a request for the named operation with the outcome of a function."""
@@ -46,10 +49,14 @@ class _Holdings:
 
 @dataclass(slots=True)
 class _Waiter:
+    request: FuseRequest
     node: Node
     handle: int
+    wanted: FileLock
+    waits: bool
     wake: Event = field(default_factory=Event)
     is_interrupted: bool = False
+    is_paused: bool = False
 
 
 class Locks:
@@ -74,6 +81,7 @@ class Locks:
         self._held: dict[Node, _Holdings] = {}
         self._waiters: dict[int, _Waiter] = {}
         """By request."""
+        self._is_paused = False
         mount.resets.on_retired = self._retire
 
     # ------------------------------------------------------------------------ requests
@@ -103,7 +111,7 @@ class Locks:
     ) -> object:
         """Changes the locks of a process on a range."""
         wanted = FileLock(_mode(kind), owner, first, last + 1, False, pid)
-        return self._change(request, _Waiter(node, handle), wanted, kind == fcntl.F_UNLCK, wait)
+        return self._change(_Waiter(request, node, handle, wanted, wait), kind == fcntl.F_UNLCK)
 
     def flock(
         self,
@@ -117,7 +125,7 @@ class Locks:
     ) -> object:
         """Changes the lock of an open file description."""
         wanted = FileLock(_mode(kind), owner, 0, _END, True, pid)
-        return self._change(request, _Waiter(node, handle), wanted, kind == fcntl.F_UNLCK, wait)
+        return self._change(_Waiter(request, node, handle, wanted, wait), kind == fcntl.F_UNLCK)
 
     def interrupt(self, request_id: int) -> None:
         """Ends a wait for a lock, because its program got a signal."""
@@ -142,12 +150,60 @@ class Locks:
         if self._session is not None:
             self._session.close()
 
+    # ------------------------------------------------------------------------ handing over
+
+    def pause(self) -> None:
+        """Keeps the requests for locks waiting, until `resume`."""
+        self._is_paused = True
+        self._wake_all()
+
+    def resume(self) -> None:
+        """Lets the requests go on."""
+        self._is_paused = False
+        self._wake_all()
+
+    def is_paused(self) -> bool:
+        """Returns whether no request is being worked on any more."""
+        return all(it.is_paused and not it.is_interrupted for it in list(self._waiters.values()))
+
+    def save(self, state: pb.MountState) -> None:
+        """Adds the locks, and the paused requests, to the state for a successor."""
+        if self._session and (session := self._mount.posix.save_locks(self._session)) is not None:
+            state.lock_session = session
+        for node, held in self._held.items():
+            is_lost = held.session is not self._session or not state.HasField("lock_session")
+            saved = state.holdings.add(
+                node=node.number, is_lost=is_lost, is_returned=held.is_returned
+            )
+            for key, ranges in held.ranges.items():
+                owner = saved.owners.add(owner=key[0], is_flock=key[1], handle=held.handles[key])
+                owner.starts[:], owner.ends[:] = zip(*ranges, strict=True)
+        state.waiters.extend(map(_saved_waiter, self._waiters.values()))
+
+    def restore(self, state: pb.MountState) -> None:
+        """Takes over the locks of a predecessor. Its waiting requests arrive like new ones."""
+        mount = self._mount
+        restore = partial(mount.posix.restore_locks, path=mount.tree.prefix, lease_s=self._lease_s)
+        if state.HasField("lock_session"):
+            self._session = restore(state.lock_session)
+        for saved in state.holdings:
+            session = restore(None) if saved.is_lost or self._session is None else self._session
+            if (node := mount.tree.nodes.get(saved.node)) and (file := self._files.find(node)):
+                self._held[node] = held = _Holdings(session, is_returned=saved.is_returned)
+                file.fence = session
+                for it in saved.owners:
+                    held.ranges[it.owner, it.is_flock] = list(zip(it.starts, it.ends, strict=True))
+                    held.handles[it.owner, it.is_flock] = it.handle
+
+    def _wake_all(self) -> None:
+        for waiter in list(self._waiters.values()):
+            waiter.wake.set()
+
     # ------------------------------------------------------------------------ acquiring
 
-    def _change(
-        self, request: FuseRequest, waiter: _Waiter, wanted: FileLock, is_unlock: bool, wait: bool
-    ) -> object:
+    def _change(self, waiter: _Waiter, is_unlock: bool) -> object:
         """A thread of its own acquires, so that waiters never occupy the threads that serve."""
+        request, wanted = waiter.request, waiter.wanted
         if is_unlock:
             self._unlock(waiter.node, wanted)
             return None
@@ -155,30 +211,35 @@ class Locks:
             raise failure(errno.ENOLCK)
         self._waiters[request.id] = waiter
 
-        def acquire() -> None:
+        def serve() -> None:
+            operation = "flock" if wanted.is_flock else "setlk"
             try:
-                self._acquire(waiter, wanted, wait)
+                self._answer(request, operation, partial(self._acquire, waiter))
             finally:
                 del self._waiters[request.id]
 
-        operation = "flock" if wanted.is_flock else "setlk"
-        Thread(target=self._answer, args=(request, operation, acquire), daemon=True).start()
+        Thread(target=serve, daemon=True).start()
         return DEFERRED
 
-    def _acquire(self, waiter: _Waiter, wanted: FileLock, wait: bool) -> None:
-        node, pauses = waiter.node, _BACKOFF.pauses()
+    def _acquire(self, waiter: _Waiter) -> None:
+        node, wanted, pauses = waiter.node, waiter.wanted, _BACKOFF.pauses()
         file = self._file(node)
         file.commit()
         while True:
             waiter.wake.clear()
             if waiter.is_interrupted:
                 raise failure(errno.EINTR)
+            waiter.is_paused = False  # First, so that it never looks paused while it goes on.
+            if self._is_paused:
+                waiter.is_paused = True
+                waiter.wake.wait(_PAUSED_S)
+                continue
             with self._mutex(node, wanted):
                 session, conflict, entry = self._ask(node, wanted, test_only=False)
                 if conflict is None:
                     is_first = self._record(file, session, wanted, waiter.handle)
                     break
-            if not wait:
+            if not waiter.waits:
                 raise failure(errno.EAGAIN)
             if wanted.is_flock:  # as on Linux, so that two upgrades do not wait for each other
                 self._unlock(node, wanted)
@@ -312,6 +373,25 @@ class Locks:
         file = self._files.find(node)
         assert file is not None, "the kernel locks only open files"
         return file
+
+
+def _saved_waiter(waiter: _Waiter) -> pb.Waiter:
+    request, wanted = waiter.request, waiter.wanted
+    return pb.Waiter(
+        request=request.id,
+        uid=request.uid,
+        gid=request.gid,
+        thread=request.pid,
+        node=waiter.node.number,
+        handle=waiter.handle,
+        owner=wanted.owner,
+        start=wanted.start,
+        end=wanted.end,
+        pid=wanted.pid,
+        is_exclusive=wanted.mode == "exclusive",
+        is_flock=wanted.is_flock,
+        waits=waiter.waits,
+    )
 
 
 def _mode(kind: int) -> Literal["shared", "exclusive"]:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import MutableMapping
+
 from holdfast_gateways.fuse.protocol import failure
 from holdfast_kvstore.runtime.lru import LruCache
+from holdfast_proto import handover_pb2 as pb
 
 _FILES_MAX = 100_000
 _ANY = 0
@@ -62,3 +65,21 @@ class Losses:
         self._incomplete.pop(inode)
         self._unreported.pop(inode)
         self._unseen.pop(inode, None)
+
+    def save(self, state: pb.MountState) -> None:
+        """Adds the losses to the state for a successor."""
+        state.unseen.update(self._unseen)
+        for saved, losses in self._pairs(state):
+            saved.update({inode: losses.peek(inode) or 0 for inode in losses.keys()})  # noqa: SIM118
+
+    def restore(self, state: pb.MountState) -> None:
+        """Takes over those of a predecessor."""
+        self._unseen.update(state.unseen)
+        for saved, losses in self._pairs(state):
+            for inode, number in saved.items():
+                losses.put(inode, number)
+
+    def _pairs(
+        self, state: pb.MountState
+    ) -> list[tuple[MutableMapping[int, int], LruCache[int, int]]]:
+        return [(state.incomplete, self._incomplete), (state.unreported, self._unreported)]

@@ -100,19 +100,23 @@ def _helper() -> str | None:
     return shutil.which("fusermount3") or shutil.which("fusermount")
 
 
-def prepare(directory: Path) -> Path:
-    """Returns the real path of a directory that is ready for a mount.
+def prepare(directory: Path, *, may_be_served: bool = False) -> Path:
+    """Returns the real path of a directory that is ready for a mount, or that has a served one.
 
     A mount that a killed process has left there is removed.
     """
     if (missing := missing_requirement()) is not None:
         raise Unsupported("cannot mount, because {}: {}".format(*missing))
     while (mounted := find(directory)) is not None:
-        if _is_served(mounted):
+        if not _is_served(mounted):
+            detach(mounted)
+        elif may_be_served:
+            return mounted.path
+        else:
             raise FailedPrecondition(
-                f"{mounted.source} is already mounted at {directory}: run `holdfast umount` first"
+                f"{mounted.source} is already mounted at {directory}: run `holdfast umount` first, "
+                "or pass --replace"
             )
-        _unmount(mounted, _MNT_DETACH)
     path = Path(os.path.realpath(directory))
     if not path.exists():
         raise NotFound(f"the mount point {directory} does not exist: create the directory")
@@ -157,10 +161,20 @@ def _ask(mounted: Mounted, name: str, wait_s: float, problem: str) -> int:
     return outcomes.get()
 
 
-def hold(directory: Path) -> None:
-    """Locks the directory that is about to be covered, so that `unmount` can wait for the exit."""
+def hold(directory: Path) -> int | None:
+    """Locks the directory that is about to be covered, so that `unmount` can wait for the exit.
+
+    Returns the descriptor that has the lock.
+    """
     with contextlib.suppress(OSError):  # not every file system has locks
-        fcntl.flock(os.open(directory, os.O_RDONLY), fcntl.LOCK_SH | fcntl.LOCK_NB)
+        fcntl.flock(descriptor := os.open(directory, os.O_RDONLY), fcntl.LOCK_SH | fcntl.LOCK_NB)
+        return descriptor
+    return None
+
+
+def detach(mounted: Mounted) -> None:
+    """Takes a mount out of its directory. Open files go on if its process does."""
+    _unmount(mounted, _MNT_DETACH)
 
 
 def unmount(directory: Path, *, lazy: bool = False, force: bool = False, wait_s: float) -> bool:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from math import inf
 from time import monotonic
 
@@ -17,6 +15,7 @@ from holdfast_gateways.fuse.headroom import Headroom
 from holdfast_gateways.fuse.kernel_cache import LASTING_S, KernelCache
 from holdfast_gateways.fuse.losses import Losses
 from holdfast_gateways.fuse.memory import Budget
+from holdfast_gateways.fuse.ownership import Ownership
 from holdfast_gateways.fuse.pins import Pins
 from holdfast_gateways.fuse.protocol import number_of
 from holdfast_gateways.fuse.read_cache import ReadCache
@@ -29,20 +28,6 @@ AGE_S_MAX = 0.5
 _DEFERRED_SHARE = 0.5
 """Of the free space. The rest is a margin for what others write meanwhile."""
 _LOGGED_PATHS_MAX = 100
-
-
-@dataclass(frozen=True, slots=True)
-class IdMap:
-    """Exchanges the stored id 0, which objects have, with that of the user who mounts.
-
-    Every user therefore owns what was put as an object, or written through anyone's own mount.
-    """
-
-    own: int
-
-    def __call__(self, number: int) -> int:
-        """Translates in either direction."""
-        return 0 if number == self.own else number or self.own
 
 
 class MountedVolume:
@@ -59,6 +44,7 @@ class MountedVolume:
         position: int,
         *,
         write_back: bool,
+        ownership: Ownership,
         budget: Budget | None = None,
         name_cache_s: float = 0.0,
     ) -> None:
@@ -69,7 +55,7 @@ class MountedVolume:
         self.posix = CachedPosix(
             volume.posix, root.path, self, write_back=write_back, memory_bytes=budget.share_bytes
         )
-        self.users, self.groups = IdMap(os.geteuid()), IdMap(os.getegid())
+        self.ownership = ownership
         self.tree = Tree(root, position)
         self.kernel = KernelCache(self.tree, self.posix)
         self.blocks = ReadCache(budget.share_bytes)

@@ -18,7 +18,15 @@ from holdfast_gateways.fuse.attributes import Attributes
 from holdfast_gateways.fuse.files import Files
 from holdfast_gateways.fuse.kernel_cache import LASTING_S
 from holdfast_gateways.fuse.mounted import MountedVolume
-from holdfast_gateways.fuse.protocol import EntryReply, Stat, failure, is_stale, name_of, text_of
+from holdfast_gateways.fuse.protocol import (
+    ROOT,
+    EntryReply,
+    Stat,
+    failure,
+    is_stale,
+    name_of,
+    text_of,
+)
 from holdfast_gateways.fuse.tree import Name, Node
 from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_native import FuseRequest
@@ -156,8 +164,8 @@ class Names:
         entry = pinned.info
         wanted = _ACCESS.get(flags & os.O_ACCMODE, os.R_OK | os.W_OK)
         wanted |= os.W_OK if flags & os.O_TRUNC else 0
-        is_owner = self._mount.users(entry.uid) == request.uid
-        granted = entry.mode >> 6 if is_owner else entry.mode & entry.mode >> 3
+        mode, owner, _ = self._mount.ownership.shown(entry)
+        granted = mode >> 6 if owner == request.uid else mode & mode >> 3
         if stat.S_ISREG(entry.mode) and (not request.uid or granted & wanted == wanted):
             return pinned
         pinned.close()
@@ -178,7 +186,8 @@ class Names:
 
     def mkdir(self, request: FuseRequest, directory: Node, raw: bytes, mode: int) -> EntryReply:
         """Creates a directory."""
-        owned = self._owned(request, directory, mode | directory.entry.mode & stat.S_ISGID)
+        above = self._mount.ownership.shown(directory.entry, is_root=directory.number == ROOT)[0]
+        owned = self._owned(request, directory, mode | above & stat.S_ISGID)
         return self._add(directory, raw, lambda n: self._mount.posix.mkdir(n, **owned))
 
     def symlink(self, request: FuseRequest, directory: Node, raw: bytes, to: bytes) -> EntryReply:
@@ -216,9 +225,8 @@ class Names:
 
     def _owned(self, request: FuseRequest, directory: Node, mode: int) -> dict[str, Any]:
         """Returns the attributes of a new inode. The kernel has already applied the umask."""
-        inherits = directory.entry.mode & stat.S_ISGID
-        gid = directory.entry.gid if inherits else self._mount.groups(request.gid)
-        return {"mode": stat.S_IMODE(mode), "uid": self._mount.users(request.uid), "gid": gid}
+        ids = self._mount.ownership.of_new(request.uid, request.gid, directory.entry)
+        return {"mode": stat.S_IMODE(mode), **ids}
 
     # ------------------------------------------------------------------------ removing
 

@@ -54,15 +54,15 @@ class OpenFile:
     """
 
     def __init__(
-        self, mount: MountedVolume, node: Node, pinned: PinnedFile[FileStat], since_s: float
+        self, mount: MountedVolume, node: Node, content: StoredContent | LocalContent
     ) -> None:
         self._mount = mount
         self.node = node
         self._lock = Lock()
         self._commit_lock = Lock()
         """Held while the content is being replaced. Take it before `_lock`."""
-        self._content: StoredContent | LocalContent = StoredContent(pinned, mount.blocks)
-        self._as_of_s = since_s
+        self._content = content
+        self._as_of_s = -inf
         self._sending: _Changes | None = None
         self._pending = _Changes()
         self.is_new = False
@@ -74,8 +74,17 @@ class OpenFile:
         self.direct_handles = 0
         self.fence: LockSession | None = None
         """The session of this mount's locks on the file."""
-        if self._note(pinned.info, since_s, is_written=False):
+
+    @classmethod
+    def opened(
+        cls, mount: MountedVolume, node: Node, pinned: PinnedFile[FileStat], since_s: float
+    ) -> OpenFile:
+        """Returns the state of a file that a call has just opened, which began at `since_s`."""
+        file = cls(mount, node, StoredContent(pinned, mount.blocks))
+        file._as_of_s = since_s
+        if file._note(pinned.info, since_s, is_written=False):
             mount.kernel.drop_attributes(node)
+        return file
 
     # ------------------------------------------------------------------------ reading
 
@@ -317,7 +326,10 @@ class OpenFile:
         self._mount.kernel.drop_attributes(self.node)
 
     def close(self) -> None:
-        """Lets go of the content."""
+        """Lets go of the content, and of the changes of an unlinked file."""
+        if self.node.is_deleted:
+            with self._commit_lock:
+                self._pending = _Changes()
         self._content.close()
 
     # ------------------------------------------------------------------------ committing
@@ -331,6 +343,13 @@ class OpenFile:
             with self._commit_lock:
                 if not self.node.is_deleted and (changes := self._take()):
                     self._send(changes)
+
+    def settle(self) -> StoredContent | LocalContent:
+        """Commits, or moves the changes of an unlinked file to disk. Returns the content."""
+        with self._commit_lock:
+            if changes := self._take():
+                self._send(changes)
+            return self._content
 
     def write_back(self, executor: Executor, *, wait: bool) -> None:
         """Starts a commit. One that is running is waited for, or else nothing is started."""
@@ -442,7 +461,7 @@ class OpenFile:
 
     def _keep_locally(self, changes: _Changes) -> None:
         old = self._content
-        local = old if isinstance(old, LocalContent) else LocalContent(old)
+        local = old if isinstance(old, LocalContent) else LocalContent.copy_of(old)
         local.apply(changes.overlay)
         with self._lock:
             self.node.entry = _with_attributes(self.node.entry, changes)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
-from threading import Event, Lock
+from threading import Condition, Event, Lock
 from time import monotonic, sleep
 
 from holdfast_gateways.fuse.processes import is_killed
@@ -54,6 +54,10 @@ class Requests:
         self._overflow = ThreadPoolExecutor(_WAITING_MAX, "holdfast-request")
         self._open: dict[int, Open] = {}
         self._abandoned: dict[int, Open] = {}
+        self._overflowed: set[Future[None]] = set()
+        self._pausing = Condition()
+        self._is_paused = False
+        self._paused_readers = 0
 
     def serve(self, opened: Open, serve: Callable[[], None]) -> None:
         """Calls `serve`. One reader never does, so that the mount sees every request."""
@@ -63,7 +67,8 @@ class Requests:
             self._busy_readers += is_inline
             self._began_at_s = opened.began_at_s
         if not is_inline:
-            self._overflow.submit(serve)
+            self._overflowed.add(future := self._overflow.submit(serve))
+            future.add_done_callback(self._overflowed.discard)
             return
         calls = self._count_calls()
         try:
@@ -78,6 +83,28 @@ class Requests:
                 self._standby_readers += is_spare
         if is_spare:
             self._stand_by()
+        if self._is_paused:
+            self._wait_while_paused()
+
+    def pause(self) -> None:
+        """Keeps each reader from reading, once it has served one more request."""
+        self._is_paused = True
+
+    def resume(self) -> None:
+        """Lets the readers go on."""
+        with self._pausing:
+            self._is_paused, self._paused_readers = False, 0
+            self._pausing.notify_all()
+
+    def is_paused(self) -> bool:
+        """Returns whether no reader reads, and no request that was read is being served."""
+        return self._paused_readers == READERS and not self._overflowed
+
+    def _wait_while_paused(self) -> None:
+        with self._pausing:
+            if self._is_paused:
+                self._paused_readers += 1
+                self._pausing.wait()  # A handover has deadlines, and ends in `resume` or an exit.
 
     def _stand_by(self) -> None:
         """Keeps this thread from reading while another gets through the requests quickly.

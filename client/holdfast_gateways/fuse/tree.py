@@ -92,13 +92,13 @@ class Tree:
         """Of the change log. The nodes take account of every rollback and restore up to it."""
         self.doubted_at_s = -inf
         """Nothing that was learned before this time is trusted."""
-        self._aliases: dict[int, int] = {}
+        self.aliases: dict[int, int] = {}
         """The kernel's number for an inode that has returned while its old node was in use."""
         self._moves = 0
 
     def number_of(self, inode: int) -> int:
         """Returns the kernel's number for one of the volume's inodes."""
-        return ROOT if inode == self.root.entry.inode else self._aliases.get(inode, inode)
+        return ROOT if inode == self.root.entry.inode else self.aliases.get(inode, inode)
 
     def find(self, inode: int) -> Node | None:
         """Returns the node of one of the volume's inodes."""
@@ -146,11 +146,11 @@ class Tree:
     def reference(self, entry: FileStat, since_s: float, name: Name) -> Node:
         """Counts a lookup by the kernel, which has found `entry` under a name."""
         with self.lock:
-            number = self._aliases.get(entry.inode, entry.inode)
+            number = self.aliases.get(entry.inode, entry.inode)
             node = self.nodes.get(number)
             if node is not None and (node.is_retired or node.is_deleted) and since_s > node.as_of_s:
                 aliases = (entry.inode | each << _ALIAS_SHIFT for each in count(1))
-                number = self._aliases[entry.inode] = next(
+                number = self.aliases[entry.inode] = next(
                     each for each in aliases if each not in self.nodes
                 )
                 node.is_retired, node = True, None

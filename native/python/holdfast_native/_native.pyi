@@ -1424,7 +1424,7 @@ class FuseSession:
 
     def __new__(
         cls,
-        mount_point: str,
+        mount_point: str | tuple[int, int],
         dispatch: Callable[[str, FuseRequest | None, tuple[Any, ...]], None],
         *,
         source: str,
@@ -1438,11 +1438,20 @@ class FuseSession:
     ) -> Self:
         """Mounts. `dispatch` gets an operation's name, the request (None for `forget` and
         `interrupt`) and the arguments that `binding/src/fuse/forwarder.rs` lists. `capabilities`
-        are `FUSE_INIT` flags, of which those that the kernel offers are used."""
+        are `FUSE_INIT` flags, of which those that the kernel offers are used.
+
+        For an existing mount, `mount_point` is a descriptor that delivers the requests,
+        `FUSE_INIT` first, and one of the device. The session then owns both."""
+    @property
+    def device(self) -> int:
+        """The descriptor of `/dev/fuse`."""
+    @property
+    def kernel_offer(self) -> tuple[int, int]:
+        """The minor version and the flags of `FUSE_INIT`."""
     def run(self) -> None:
         """Serves requests on `threads` threads until the file system is unmounted."""
     def unmount(self) -> None:
-        """Detaches the mount. `run` returns once its last open file is closed."""
+        """Detaches the mount if it made it. `run` returns once its last open file is closed."""
     def expire_entry(self, parent: int, name: bytes) -> None:
         """Makes the kernel look a name up again. It waits for the directory's running requests.
         Before Linux 6.2, it fails with ENOTSUP."""

@@ -1,7 +1,7 @@
 """flock and fcntl locks between mounts."""
 
 # These tests are about the system calls themselves.
-# ruff: noqa: PTH123, PTH208
+# ruff: noqa: PTH208
 
 import errno
 import fcntl
@@ -16,7 +16,7 @@ from itertools import cycle
 import pytest
 
 from holdfast.local_cluster.waiting import wait_for
-from tests.support.fuse.mounts import WAIT_S, errno_of, python
+from tests.support.fuse.mounts import WAIT_S, errno_of, is_in_kernel, python
 
 TRY = fcntl.LOCK_EX | fcntl.LOCK_NB
 WAITER = """
@@ -38,11 +38,6 @@ def files(shared):
     (shared.a / "f").write_text("old")
     with (shared.a / "f").open("r+b", 0) as first, (shared.b / "f").open("r+b", 0) as second:
         yield first, second
-
-
-def is_in_kernel(process):
-    with open(f"/proc/{process.pid}/wchan") as wchan:
-        return "request_wait_answer" in wchan.read()
 
 
 def test_byte_ranges_conflict_only_where_they_overlap(files):

@@ -5,6 +5,7 @@ import os
 import subprocess
 import sys
 import threading
+from pathlib import Path
 
 from holdfast import NotFound
 from holdfast.local_cluster.waiting import wait_for
@@ -47,15 +48,37 @@ class Mount:
         self.path = path
         path.mkdir(exist_ok=True)
         self._log = path.with_suffix(".log")
-        arguments = ["mount", f"holdfast://{source}", path, "--foreground", "--deadline", "60"]
+        self._arguments = ["mount", f"holdfast://{source}", path, "-f", "--deadline", "60"]
+        self._arguments += options
+        self._environment = environment(cluster, key)
         self._log.unlink(missing_ok=True)
-        self.process = start_command(
-            [*arguments, *options],
+        self.process = self.start()
+        _running.add(self)
+
+    def start(self, *options):
+        """Starts a process for this mount, with further options."""
+        return start_command(
+            [*self._arguments, *options],
             self._log,
-            environment=environment(cluster, key),
+            environment=self._environment,
             modules=["holdfast_gateways.fuse.daemon"],
         )
-        _running.add(self)
+
+    def replace(self, *options):
+        """Returns once a new process serves the mount, and the old one has ended."""
+        count, successor = self.log().count('"mounted"'), self.start("--replace", *options)
+
+        def has_taken_over():
+            assert successor.poll() is None, self.log()
+            return self.log().count('"mounted"') > count
+
+        try:
+            wait_for("the handover", has_taken_over, WAIT_S)
+        except BaseException:
+            successor.kill()
+            raise
+        old, self.process = self.process, successor
+        assert old.wait(WAIT_S) == 0, self.log()
 
     def log(self):
         return self._log.read_text()
@@ -110,6 +133,11 @@ def python(program, *arguments):
             yield run
         finally:
             run.kill()
+
+
+def is_in_kernel(process):
+    """Returns whether a process waits for a mount's reply."""
+    return "request_wait_answer" in Path(f"/proc/{process.pid}/wchan").read_text()
 
 
 def errno_of(call, *arguments):

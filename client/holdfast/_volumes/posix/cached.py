@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -9,6 +10,7 @@ from math import inf
 from typing import TypeVar
 
 from holdfast._volumes.data.pinned import PinnedFile
+from holdfast._volumes.leases import now_s
 from holdfast._volumes.posix import editing
 from holdfast._volumes.posix.cache import Cache
 from holdfast._volumes.posix.cached_reads import CachedReads
@@ -32,6 +34,7 @@ from holdfast.errors import HoldfastError, OutcomeUnknown
 from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.namespace.tree import DIRECTORY
 from holdfast_kvstore.objects.names import encode_literal
+from holdfast_proto import handover_pb2 as handover
 from holdfast_proto import namespace_pb2 as ns
 
 T = TypeVar("T")
@@ -147,6 +150,38 @@ class CachedPosix(Posix):
         if (lease := self._holder.lease) is not None:
             lease.release(self._timeout_s)
 
+    def reopen(self) -> None:
+        """Takes leases again, after `close`."""
+        self._holder.is_closed = bool(self._writer.volume.snapshot)
+
+    # ------------------------------------------------------------------------ handing over
+
+    def save_pinned(self, pinned: PinnedFile[FileStat]) -> bytes:
+        """Returns what another process on this machine needs to read the same version."""
+        layout = pinned._layout
+        renewed_at_s = layout.lease.renewed_at_s if layout.lease else now_s()
+        saved = handover.PinnedContent(entry=layout.entry, renewed_at_s=renewed_at_s)
+        return saved.SerializeToString()
+
+    def restore_pinned(self, saved: bytes, info: FileStat) -> PinnedFile[FileStat]:
+        """Pins the version that `save_pinned` has described, and that has the state `info`."""
+        content = handover.PinnedContent.FromString(saved)
+        layout = self._reader.layout_of(content.entry, content.renewed_at_s)
+        return PinnedFile(self._reader, layout, info)
+
+    def save_locks(self, session: LockSession) -> bytes | None:
+        """Returns what another process needs to go on with a session, or None if that is lost."""
+        saved = session._save()
+        return None if saved is None else saved.SerializeToString()
+
+    def restore_locks(self, saved: bytes | None, path: str, lease_s: float) -> LockSession:
+        """Goes on with the session of `save_locks`. Both sides need the same `write_back`."""
+        if saved is not None:
+            return self._lock_session(path, lease_s, handover.LockSession.FromString(saved))
+        unknown = handover.LockSession(id=secrets.token_bytes(16))
+        with LockSession(self._namespace.write, self._id, path, lease_s, unknown) as lost:
+            return lost
+
     # ------------------------------------------------------------------------ reading
 
     def lacks(self, directory: int, name: str) -> bool:
@@ -175,18 +210,21 @@ class CachedPosix(Posix):
 
     def lock_session(self, path: str = "", lease_s: float = 15.0) -> LockSession:
         """See `Posix.lock_session`. With `write_back`, one session at a time locks in memory."""
-        if not self._write_back:
-            return super().lock_session(path, lease_s)
         encode_literal(path)
+        return self._lock_session(path, lease_s, None)
+
+    def _lock_session(
+        self, path: str, lease_s: float, saved: handover.LockSession | None
+    ) -> LockSession:
         with self._changed:
-            if self._locks is None or self._locks.is_closed:
+            if self._write_back and (self._locks is None or self._locks.is_closed):
                 usual = self._write_lock, self._id, path, lease_s
                 self._locks = DelegatedLocks(
-                    *usual, self._namespace, self._holder, self._reads.cached_stat
+                    *usual, self._namespace, self._holder, self._reads.cached_stat, saved
                 )
                 self._holder.locks = self._locks
                 return self._locks
-        return LockSession(self._namespace.write, self._id, path, lease_s)
+        return LockSession(self._namespace.write, self._id, path, lease_s, saved)
 
     def _apply(self, operation: _Kind) -> FileStat:
         may_defer = self._write_back and not _IS_UNDEFERRED.get()

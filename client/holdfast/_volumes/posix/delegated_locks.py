@@ -15,6 +15,7 @@ from holdfast._volumes.posix.values import AnyFile, FileRef, FileStat
 from holdfast.errors import Expired, HoldfastError, NotFound
 from holdfast_kvstore.namespace.locks import check_counts, check_lock, conflicts, replaced
 from holdfast_kvstore.reasons import Reason
+from holdfast_proto import handover_pb2 as handover
 from holdfast_proto import namespace_pb2 as ns
 
 _Table = dict[int, list[ns.FileLock]]
@@ -29,7 +30,7 @@ class DelegatedLocks(LockSession):
     returned. If it lapses first, they are lost. The cluster has a session only while it is needed.
 
     Args:
-        write: As for `LockSession`, like `volume`, `path` and `lease_s`.
+        write: As for `LockSession`, like `volume`, `path`, `lease_s` and `saved`.
         namespace: Of the volume.
         holder: Of the delegation.
         cached_stat: Returns a file's state if the cache has it under a lease.
@@ -44,6 +45,7 @@ class DelegatedLocks(LockSession):
         namespace: Namespace,
         holder: LeaseHolder,
         cached_stat: Callable[[AnyFile], FileStat | None],
+        saved: handover.LockSession | None = None,
     ) -> None:
         self._namespace, self._holder, self._cached_stat = namespace, holder, cached_stat
         self._mutex = RLock()
@@ -55,7 +57,7 @@ class DelegatedLocks(LockSession):
         self._lease: SubtreeLease | None = None
         """The delegation under which the two tables came to differ."""
         self._is_lost = self._was_used = False
-        super().__init__(write, volume, path, lease_s)
+        super().__init__(write, volume, path, lease_s, saved)
 
     @property
     def is_closed(self) -> bool:
@@ -81,6 +83,20 @@ class DelegatedLocks(LockSession):
 
     def _start(self) -> None:
         """Leaves the session to the first lock that must be stored."""
+
+    def _save(self) -> handover.LockSession | None:
+        with self._mutex:
+            self.store_all()
+            if self._is_lost or (saved := super()._save()) is None:
+                return None
+            for inode, locks in self._stored.items():
+                saved.files.add(inode=inode, locks=locks)
+            return saved
+
+    def _restore(self, saved: handover.LockSession) -> None:
+        self._held = {file.inode: list(file.locks) for file in saved.files}
+        self._stored = self._held.copy()
+        super()._restore(saved)
 
     def _lock(
         self, file: AnyFile, wanted: ns.FileLock

@@ -10,6 +10,7 @@ from typing import Literal, NamedTuple, Self
 
 from holdfast._volumes.posix.values import AnyFile, FileRef, FileStat, address, stat_of
 from holdfast.errors import HoldfastError, OutcomeUnknown
+from holdfast_proto import handover_pb2 as handover
 from holdfast_proto import namespace_pb2 as ns
 
 _LOG = logging.getLogger("holdfast")
@@ -41,7 +42,12 @@ class LockSession:
     """
 
     def __init__(
-        self, write: Callable[[_Kind], ns.OperationResult], volume: int, path: str, lease_s: float
+        self,
+        write: Callable[[_Kind], ns.OperationResult],
+        volume: int,
+        path: str,
+        lease_s: float,
+        saved: handover.LockSession | None = None,
     ) -> None:
         self._write = write
         self._volume = volume
@@ -49,7 +55,10 @@ class LockSession:
         self._lease_ms = int(lease_s * 1000)
         self._id = b""
         self._closed = Event()
-        self._start()
+        if saved is None:
+            self._start()
+        else:
+            self._restore(saved)
 
     def lock(
         self, file: AnyFile, lock: FileLock, *, test_only: bool = False
@@ -86,8 +95,19 @@ class LockSession:
     def _open(self) -> None:
         opening = _Kind(kind=_Kind.OPEN_SESSION, volume=self._volume, path=self._path)
         opening.lease_ms = self._lease_ms
-        self._id = self._write(opening).session
+        self._keep(self._write(opening).session)
+
+    def _keep(self, session: bytes) -> None:
+        self._id = session
         Thread(target=self._renew, name="holdfast-locks", daemon=True).start()
+
+    def _save(self) -> handover.LockSession | None:
+        """Returns None if the locks are known to be lost."""
+        return None if self._closed.is_set() else handover.LockSession(id=self._id)
+
+    def _restore(self, saved: handover.LockSession) -> None:
+        if saved.id:
+            self._keep(saved.id)
 
     def _lock(
         self, file: AnyFile, wanted: ns.FileLock

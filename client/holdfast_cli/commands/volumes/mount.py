@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import sys
 import tempfile
-from dataclasses import replace
+from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated
 
@@ -14,13 +15,15 @@ import typer
 from holdfast import Cluster, Timeouts
 from holdfast.errors import InvalidArgument, NotFound
 from holdfast_cli.background import Detached
-from holdfast_cli.connection import connection_of
+from holdfast_cli.connection import ConnectionOptions, connection_of
 from holdfast_cli.files.links import followed
 from holdfast_cli.files.name_guard import NameGuard
 from holdfast_cli.files.store import parse_url
 from holdfast_cli.options import MetricsListen, MetricsToken, home_expanded
 from holdfast_cli.output.console import inform
 from holdfast_gateways.fuse import mount_points
+from holdfast_gateways.fuse.config import MountConfig
+from holdfast_gateways.fuse.ownership import Ownership
 from holdfast_gateways.runtime.metrics import MetricsEndpoint
 from holdfast_kvstore.objects.limits import MOUNT_MEMORY_BYTES, MOUNT_MEMORY_BYTES_MIN
 from holdfast_kvstore.settings.option_parsers import size_option, time_option
@@ -62,6 +65,31 @@ Log = Annotated[
         callback=home_expanded,
     ),
 ]
+Replace = Annotated[
+    bool,
+    typer.Option(
+        "--replace",
+        help="Take over from the process that serves this mount. Open files and locks go on.",
+    ),
+]
+_ID_MAX = 2**32 - 2
+Uid = Annotated[
+    int | None, typer.Option(min=0, max=_ID_MAX, help="Present all files with this owner.")
+]
+Gid = Annotated[
+    int | None, typer.Option(min=0, max=_ID_MAX, help="Present all files with this group.")
+]
+SharedGid = Annotated[
+    int | None,
+    typer.Option(
+        min=0,
+        max=_ID_MAX,
+        help="As --gid, and let that group read and write the files of other groups.",
+    ),
+]
+# The CSI driver sets these two.
+HandoverSocket = Annotated[Path | None, typer.Option(hidden=True)]
+Label = Annotated[str, typer.Option(hidden=True)]
 
 
 def mount(
@@ -86,6 +114,12 @@ def mount(
     metrics_token: MetricsToken = None,
     memory: Memory = MOUNT_MEMORY_BYTES,
     name_cache: NameCache = 0.0,
+    replace: Replace = False,
+    uid: Uid = None,
+    gid: Gid = None,
+    shared_gid: SharedGid = None,
+    handover_socket: HandoverSocket = None,
+    label: Label = "",
 ) -> None:
     """Mount a volume as a directory.
 
@@ -93,21 +127,28 @@ def mount(
 
     Example: [bold]holdfast mount holdfast://datasets/images images[/]
     """
-    from holdfast_gateways.fuse.daemon import MountConfig, serve  # Only this command needs it.
-
     name, path = parse_url(url)
-    prefix = path.removesuffix("/") + "/" if path else ""
     if max(timeout, lock_lease, name_cache) > _SECONDS_MAX:
         raise InvalidArgument("--timeout, --lock-lease and --name-cache can be at most 10m")
     if foreground and log is not None:
         raise InvalidArgument("with --foreground the log goes to standard error: omit --log")
-    metrics = MetricsEndpoint(metrics_listen, metrics_token)
-    point = mount_points.prepare(directory)
     config = MountConfig(
-        prefix, point, read_only, allow_other, lock_lease, metrics, write_back, memory, name_cache
+        prefix=path.removesuffix("/") + "/" if path else "",
+        metrics=MetricsEndpoint(metrics_listen, metrics_token),
+        mount_point=mount_points.prepare(directory, may_be_served=replace),
+        read_only=read_only,
+        allow_other=allow_other,
+        lock_lease_s=lock_lease,
+        write_back=write_back,
+        memory_bytes=memory,
+        name_cache_s=name_cache,
+        ownership=Ownership(uid, gid, shared_gid),
+        replaces=replace,
+        handover_socket=handover_socket,
+        label=label,
     )
     log_path = None if foreground else _prepared_log(log)
-    _check_not_covered(point, log_path)
+    _check_not_covered(config.mount_point, log_path)
     detached = None if foreground else Detached()
 
     def on_ready(is_read_only: bool) -> None:
@@ -116,15 +157,27 @@ def mount(
             inform(f"mounted {url}{how} at {directory}; the log is {log_path}")
             detached.leave_terminal(log_path)
 
+    _serve(connection_of(context), name, config, create, timeout, on_ready)
+
+
+def _serve(
+    connection: ConnectionOptions,
+    name: str,
+    config: MountConfig,
+    create: bool,
+    timeout_s: float,
+    on_ready: Callable[[bool], None],
+) -> None:
+    from holdfast_gateways.fuse.daemon import serve  # Only this command needs it.
+
     # A wrong address or key is reported within --deadline. Only the mount itself is patient.
-    connection = connection_of(context)
-    patient = Timeouts(metadata_s=timeout, file_s=timeout)
+    patient = Timeouts(metadata_s=timeout_s, file_s=timeout_s)
     with connection.cluster(protocol="mount") as cluster:
-        config = replace(config, prefix=_open_source(cluster, name, prefix, create, read_only))
+        prefix = _open_source(cluster, name, config.prefix, create, config.read_only)
     with connection.cluster(timeouts=patient, protocol="mount") as cluster:
         volume = cluster.volume(name)
         os.chdir("/")  # or else this process would keep its working directory's mount busy
-        serve(volume, config, on_ready)
+        serve(volume, dataclasses.replace(config, prefix=prefix), on_ready)
         # Threads may still serve files that are open in a detached mount.
         sys.stderr.flush()
         os._exit(0)

@@ -5,6 +5,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::sync::{Arc, OnceLock};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use fuser::{
@@ -23,6 +24,8 @@ pub struct Forwarder {
     pub capabilities: InitFlags,
     pub write_bytes_max: u32,
     pub background_requests_max: u16,
+    /// Gets the minor version and the flags that the kernel offers.
+    pub offer: Arc<OnceLock<(u32, u64)>>,
 }
 
 impl Forwarder {
@@ -79,6 +82,8 @@ macro_rules! forwarded {
 
 impl Filesystem for Forwarder {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        self.offer
+            .get_or_init(|| (config.kernel_abi().1, config.capabilities().bits()));
         let refused = |what| io::Error::other(format!("FUSE refused the {what}"));
         config
             .add_capabilities(self.capabilities & config.capabilities())

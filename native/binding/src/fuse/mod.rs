@@ -4,11 +4,11 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::Write;
-use std::os::fd::AsFd;
+use std::io::{self, Write};
+use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use fuser::{
     Config, INodeNo, InitFlags, MountOption, Notifier, Session, SessionACL, SessionUnmounter,
@@ -26,14 +26,46 @@ const NOTIFY_PRUNE: u32 = 9;
 /// Of `fuse_out_header` and `fuse_notify_prune_out` together.
 const PRUNE_HEADER_BYTES: u32 = 32;
 
+/// Where a session gets its requests.
+#[derive(FromPyObject)]
+enum Target {
+    /// The descriptor to read, and that of the device of an existing mount.
+    Descriptors(RawFd, RawFd),
+    MountPoint(PathBuf),
+}
+
+impl Target {
+    fn connect(
+        self,
+        forwarder: Forwarder,
+        config: Config,
+    ) -> io::Result<(Session<Forwarder>, File)> {
+        match self {
+            Self::MountPoint(path) => {
+                let session = Session::new(forwarder, path, &config)?;
+                let device = File::from(session.as_fd().try_clone_to_owned()?);
+                Ok((session, device))
+            }
+            Self::Descriptors(channel, device) => {
+                // SAFETY: the caller gives both descriptors up.
+                let (channel, device) =
+                    unsafe { (OwnedFd::from_raw_fd(channel), File::from_raw_fd(device)) };
+                let session = Session::from_fd(forwarder, channel, config.acl, config)?;
+                Ok((session, device))
+            }
+        }
+    }
+}
+
 /// One mounted file system.
 #[pyclass(frozen, module = "holdfast_native")]
 pub struct FuseSession {
     session: Mutex<Option<Session<Forwarder>>>,
     unmounter: Mutex<SessionUnmounter>,
     notifier: Notifier,
-    /// For the notification that `fuser` lacks.
+    /// For the notification that `fuser` lacks, and for a successor.
     device: File,
+    offer: Arc<OnceLock<(u32, u64)>>,
 }
 
 #[pymethods]
@@ -46,7 +78,7 @@ impl FuseSession {
     #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
     fn new(
         py: Python<'_>,
-        mount_point: PathBuf,
+        mount_point: Target,
         dispatch: Py<PyAny>,
         source: String,
         subtype: String,
@@ -73,20 +105,32 @@ impl FuseSession {
             config.acl = SessionACL::All;
         }
         config.n_threads = Some(threads);
+        let offer = Arc::new(OnceLock::new());
         let forwarder = Forwarder {
             dispatch,
             capabilities: InitFlags::from_bits_truncate(capabilities),
             write_bytes_max,
             background_requests_max,
+            offer: Arc::clone(&offer),
         };
-        let mut session = py.detach(|| Session::new(forwarder, mount_point, &config))?;
-        let device = File::from(session.as_fd().try_clone_to_owned()?);
+        let (mut session, device) = py.detach(|| mount_point.connect(forwarder, config))?;
         Ok(Self {
             unmounter: Mutex::new(session.unmount_callable()),
             notifier: session.notifier(),
             device,
+            offer,
             session: Mutex::new(Some(session)),
         })
+    }
+
+    #[getter]
+    fn device(&self) -> RawFd {
+        self.device.as_raw_fd()
+    }
+
+    #[getter]
+    fn kernel_offer(&self) -> (u32, u64) {
+        self.offer.get().copied().unwrap_or_default()
     }
 
     fn run(&self, py: Python<'_>) -> PyResult<()> {

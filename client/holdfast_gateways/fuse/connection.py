@@ -1,0 +1,53 @@
+"""A mount's connection to the kernel, with all that a successor takes over beside the state."""
+
+from __future__ import annotations
+
+import contextlib
+import select
+import socket
+from collections.abc import Callable
+from dataclasses import dataclass
+from threading import Thread
+
+from holdfast.errors import HoldfastError
+from holdfast_gateways.fuse import mount_points
+from holdfast_native import FuseSession
+
+
+@dataclass(frozen=True, slots=True)
+class Connection:
+    """The session of a mount, whether this process has made it or has taken it over."""
+
+    session: FuseSession
+    mounted: mount_points.Mounted
+    requested_flags: int
+    """The capabilities that the mount's first process has asked the kernel for."""
+    covered_directory: int | None
+    """The descriptor from `mount_points.hold`."""
+    listener: socket.socket | None
+    """Where a successor connects."""
+
+    def unmount(self) -> None:
+        """Detaches the mount, unless somebody else has."""
+        with contextlib.suppress(OSError, HoldfastError):
+            self.session.unmount()
+            # In this order: once the connection has ended, a new mount can get its device number.
+            if mount_points.find(self.mounted.path) == self.mounted and not self._has_ended():
+                mount_points.detach(self.mounted)
+
+    def _has_ended(self) -> bool:
+        errors = select.poll()
+        errors.register(self.session.device, select.POLLERR)
+        return bool(errors.poll(0))
+
+
+def start_reading(session: FuseSession, on_end: Callable[[], object]) -> None:
+    """Serves the kernel's requests in the background, until the file system is unmounted."""
+
+    def run() -> None:
+        try:
+            session.run()
+        finally:
+            on_end()
+
+    Thread(target=run, name="fuse", daemon=True).start()

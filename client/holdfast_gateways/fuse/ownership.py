@@ -1,0 +1,72 @@
+"""Translates between the owners that a volume stores and those that programs see."""
+
+from __future__ import annotations
+
+import os
+import stat
+from dataclasses import dataclass, field
+
+from holdfast import FileStat
+
+_GROUP_FILE = stat.S_IRGRP | stat.S_IWGRP
+_GROUP_DIRECTORY = stat.S_IRWXG | stat.S_ISGID
+
+
+@dataclass(frozen=True, slots=True)
+class IdMap:
+    """Exchanges the stored id 0, which objects have, with that of the user who mounts.
+
+    Every user therefore owns what was put as an object, or written through anyone's own mount.
+    """
+
+    own: int
+
+    def __call__(self, number: int) -> int:
+        """Translates in either direction."""
+        return 0 if number == self.own else number or self.own
+
+
+@dataclass(frozen=True, slots=True)
+class Ownership:
+    """How a mount presents owners and groups. The kernel checks permissions against that."""
+
+    uid: int | None = None
+    """The owner of all files."""
+    gid: int | None = None
+    """The group of all files."""
+    shared_gid: int | None = None
+    """As `gid`, and the group may read and write the root, and each file that has another group.
+
+    That is what `chgrp -R` and `chmod -R g+rwX` would do, as the kubelet does for `fsGroup`. A file
+    gets the group for good when it is created, or when its mode is set, and its mode then counts.
+    """
+    users: IdMap = field(default_factory=lambda: IdMap(os.geteuid()))
+    groups: IdMap = field(default_factory=lambda: IdMap(os.getegid()))
+
+    def shown(self, entry: FileStat, *, is_root: bool = False) -> tuple[int, int, int]:
+        """Returns the mode, the owner and the group."""
+        uid = self.users(entry.uid) if self.uid is None else self.uid
+        gid = self.groups(entry.gid)
+        if self.shared_gid is None:
+            return entry.mode, uid, gid if self.gid is None else self.gid
+        if gid == self.shared_gid and not is_root:
+            return entry.mode, uid, gid
+        mode = entry.mode | (_GROUP_DIRECTORY if entry.is_dir else _GROUP_FILE)
+        return mode, uid, self.shared_gid
+
+    def of_new(self, uid: int, gid: int, directory: FileStat) -> dict[str, int]:
+        """Returns the stored ids of an inode that a user creates in a directory."""
+        if self.shared_gid is not None:
+            gid = self.groups(self.shared_gid)
+        else:
+            gid = directory.gid if directory.mode & stat.S_ISGID else self.groups(gid)
+        return {"uid": self.users(uid), "gid": gid}
+
+    def changed(self, mode: int | None, uid: int | None, gid: int | None) -> dict[str, int | None]:
+        """Returns the ids to store for a `chmod` or `chown`. None leaves one as it is."""
+        if gid is None and mode is not None:
+            gid = self.shared_gid
+        return {
+            "uid": None if uid is None else self.users(uid),
+            "gid": None if gid is None else self.groups(gid),
+        }
