@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 import grpc
 
 from holdfast import Cluster
+from holdfast.local_cluster.stop_signals import StopSignals
 from holdfast_gateways.csi.claims import Claims
 from holdfast_gateways.csi.mount_keys import MountKeys
 from holdfast_gateways.csi.mounter import Mounter
 from holdfast_gateways.csi.node import Node
 from holdfast_gateways.csi.server import Methods, capabilities, identity_methods, lock_socket, serve
 from holdfast_gateways.csi.snapshots import Snapshots
+from holdfast_gateways.csi.succession import Succession
 from holdfast_kvstore.runtime.jobs import Jobs
 from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_proto import csi_pb2 as pb
@@ -26,8 +29,8 @@ _CONTROLLER_FEATURES = {
     "CLONE_VOLUME": 7,
     "EXPAND_VOLUME": 9,
 }
-_GET_VOLUME_STATS = 2
-_REVOKE_INTERVAL_S, _STOP_S = 300.0, 5.0
+_NODE_FEATURES = {"GET_VOLUME_STATS": 2, "VOLUME_MOUNT_GROUP": 6}
+_REVOKE_INTERVAL_S, _RENEW_INTERVAL_S, _SCAN_INTERVAL_S, _STOP_S = 300.0, 1.0, 5.0, 5.0
 _RECONNECT = [("grpc.initial_reconnect_backoff_ms", 100), ("grpc.max_reconnect_backoff_ms", 500)]
 
 
@@ -57,27 +60,41 @@ def run_node(cluster: Cluster, driver: str, socket: Path, name: str, mounter: Pa
     with grpc.insecure_channel(f"unix:{mounter}", _RECONNECT) as channel:
         node = Node(cluster, keys, MounterStub(channel))
         methods: Methods = {
-            "NodeGetCapabilities": lambda _: capabilities(_GET_VOLUME_STATS),
+            "NodeGetCapabilities": lambda _: capabilities(*_NODE_FEATURES.values()),
             "NodeGetInfo": lambda _: pb.Reference(id=name),
             "NodePublishVolume": node.publish,
             "NodeUnpublishVolume": node.unpublish,
             "NodeGetVolumeStats": node.stats,
         }
         jobs.every("revoke-unused-keys", node.revoke_unused_keys, _REVOKE_INTERVAL_S)
+        jobs.every("renew-mounts", node.renew_due, _RENEW_INTERVAL_S)
         try:
             serve(socket, {"Identity": identity_methods(driver), "Node": methods})
         finally:
             jobs.stop(_STOP_S)
+            node.close()
 
 
-def run_mounter(connection: Sequence[str], socket: Path) -> None:
-    """Serves the node plugin. At a signal, its mounts commit their changes and end."""
+def run_mounter(connection: Sequence[str], socket: Path, handover_s: float = 0.0) -> None:
+    """Serves the node plugin. At a signal, a successor has `handover_s` to take the mounts over.
+
+    Those that are left then commit their changes, and end.
+    """
     configure_logging()
+    succession, jobs = Succession(socket, handover_s), Jobs()
+    succession.begin()
     mounter = Mounter(connection, socket)
     methods: Methods = {
         "Mount": mounter.mount,
         "Unmount": mounter.unmount,
         "ListMounts": mounter.list,
     }
-    serve(socket, {"Mounter": methods})
-    mounter.close()
+    jobs.every("note-nested-mounts", mounter.note_nested_mounts, _SCAN_INTERVAL_S)
+    with StopSignals().installed():  # A further signal must not end the mounts.
+        try:
+            linger = partial(succession.wait_for_successor, mounter.has_processes)
+            serve(socket, {"Mounter": methods}, linger)
+        finally:
+            jobs.stop(_STOP_S)
+        succession.hand_over(mounter.has_processes)
+        mounter.close()

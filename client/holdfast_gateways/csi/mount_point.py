@@ -16,8 +16,9 @@ from pathlib import Path
 
 from holdfast.errors import FailedPrecondition
 
-_GUARD = b"holdfast-guard"
-_MS_RDONLY, _MNT_DETACH = 1, 2
+GUARD = b"holdfast-guard"
+_MS_RDONLY, _MS_REMOUNT, _MS_BIND = 1, 32, 4096
+_MNT_DETACH, _UMOUNT_NOFOLLOW = 2, 8
 _LIBC = ctypes.CDLL(None, use_errno=True)
 
 MountTable = defaultdict[bytes, list[bytes]]
@@ -29,8 +30,19 @@ def mount_table() -> MountTable:
     table: MountTable = defaultdict(list)
     for line in Path("/proc/self/mounts").read_bytes().splitlines():
         source, path, _ = line.split(b" ", 2)
-        table[re.sub(rb"\\([0-7]{3})", lambda it: bytes([int(it[1], 8)]), path)].append(source)
+        table[unescaped(path)].append(source)
     return table
+
+
+def unescaped(field: bytes) -> bytes:
+    """Decodes a field of one of the kernel's mount tables."""
+    return re.sub(rb"\\([0-7]{3})", lambda it: bytes([int(it[1], 8)]), field)
+
+
+def detach(path: bytes) -> None:
+    """Removes the topmost mount at a path, even if it is in use. It follows no link."""
+    if _LIBC.umount2(path, _MNT_DETACH | _UMOUNT_NOFOLLOW):
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), os.fsdecode(path))
 
 
 class MountPoint:
@@ -43,13 +55,19 @@ class MountPoint:
         """Returns whether a volume is mounted here, whether or not its process still runs."""
         return any(source.startswith(b"holdfast://") for source in table[bytes(self.path)])
 
+    def has_guard(self, table: MountTable) -> bool:
+        """Returns whether it is still prepared for a pod. It is not after a reboot."""
+        return GUARD in table[bytes(self.path)]
+
     def create(self) -> bool:
         """Creates the directory and its guard. Returns False if both were there already."""
         if self._is_guarded():
             return False
         self.path.mkdir(exist_ok=True)
-        flags = ctypes.c_ulong(_MS_RDONLY)
-        self._check(_LIBC.mount(_GUARD, bytes(self.path), b"tmpfs", flags, b"size=4k,mode=0"))
+        # The file system is read-only, but not its mount. So a container's copy shows whether the
+        # pod has asked for "ro".
+        for flags in map(ctypes.c_ulong, (0, _MS_REMOUNT | _MS_RDONLY, _MS_REMOUNT | _MS_BIND)):
+            self._check(_LIBC.mount(GUARD, bytes(self.path), b"tmpfs", flags, b"size=4k,mode=0"))
         return True
 
     def unmount_volume(self) -> None:
@@ -59,19 +77,19 @@ class MountPoint:
     def detach_volume(self) -> bool:
         """Removes the mount of a process that has ended. Returns whether there was one."""
         if found := self.has_volume(mount_table()):
-            self._check(_LIBC.umount2(bytes(self.path), _MNT_DETACH))
+            detach(bytes(self.path))
         return found
 
     def remove(self) -> None:
         """Removes the guard and the directory. It never deletes a file."""
         if self._is_guarded():
-            self._check(_LIBC.umount2(bytes(self.path), _MNT_DETACH))
+            detach(bytes(self.path))
         with suppress(FileNotFoundError):
             self.path.rmdir()
 
     def _is_guarded(self) -> bool:
         sources = mount_table()[bytes(self.path)]
-        if set(sources) - {_GUARD} or self.path.is_symlink():
+        if set(sources) - {GUARD} or self.path.is_symlink():
             raise FailedPrecondition(f"{self.path} is a link, or has another program's mount")
         return bool(sources)
 

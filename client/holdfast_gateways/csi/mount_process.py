@@ -15,7 +15,9 @@ from threading import Event, Thread
 import structlog
 
 from holdfast.errors import FailedPrecondition, Unavailable
+from holdfast_gateways.csi.linux import opened
 from holdfast_gateways.csi.mount_point import MountPoint
+from holdfast_gateways.csi.records import Record
 from holdfast_proto import csi_pb2 as pb
 
 FLUSH_XATTR = "security.holdfast.flush"
@@ -27,12 +29,9 @@ _LINE_CHARACTERS_MAX, _ERROR_CHARACTERS_MAX, _ERROR_LINES_MAX = 1 << 20, 1000, 5
 
 
 class MountProcess:
-    """Its log becomes part of the mounter's.
+    """It takes over from a process that serves the same path. Its log joins the mounter's."""
 
-    It inherits `lock`, so that no second mounter starts while it runs, and takes it for dead.
-    """
-
-    def __init__(self, request: pb.MountRequest, connection: Sequence[str], lock: int) -> None:
+    def __init__(self, request: pb.MountRequest, connection: Sequence[str], record: Record) -> None:
         self.info = request.mount
         self.point = MountPoint(self.info.path)
         self.has_mounted = False
@@ -42,15 +41,19 @@ class MountProcess:
         self._errors: deque[str] = deque(maxlen=_ERROR_LINES_MAX)
         command = [*_HOLDFAST, "mount", f"holdfast://{self.info.volume_id}", str(self.point.path)]
         command += ["--foreground", "--allow-other", "--key=env:HOLDFAST_MOUNT_KEY"]
+        command += ["--replace", f"--handover-socket={record.handover_socket}"]
+        command += [f"--label={record.label}"]
+        command += [f"--shared-gid={self.info.fs_group}"] * self.info.HasField("fs_group")
         inherited = {name: it for name, it in os.environ.items() if not name.startswith("HOLDFAST")}
-        self.child = subprocess.Popen(
-            [*command, *connection, *self.info.arguments],
-            env=inherited | {"HOLDFAST_MOUNT_KEY": request.token},
-            stdin=subprocess.DEVNULL,
-            stderr=subprocess.PIPE,
-            errors="replace",
-            pass_fds=[lock],
-        )
+        with opened(record.lock()) as lock:
+            self.child = subprocess.Popen(
+                [*command, *connection, *self.info.arguments],
+                env=inherited | {"HOLDFAST_MOUNT_KEY": request.token},
+                stdin=subprocess.DEVNULL,
+                stderr=subprocess.PIPE,
+                errors="replace",
+                pass_fds=[lock],
+            )
         self._relay = Thread(target=self._relay_log, daemon=True)
         self._relay.start()
 

@@ -9,118 +9,187 @@ from pathlib import Path
 from threading import Lock
 
 import grpc
+import structlog
 
 from holdfast.errors import AlreadyExists, Busy, NotFound, Unavailable
+from holdfast_gateways.csi import containers
 from holdfast_gateways.csi.mount_point import MountPoint, MountTable, mount_table
 from holdfast_gateways.csi.mount_process import MountProcess
-from holdfast_gateways.csi.names import digest
-from holdfast_gateways.csi.server import InFlight, StatusError, lock_socket
+from holdfast_gateways.csi.records import Record, read_records
+from holdfast_gateways.csi.server import InFlight, StatusError
 from holdfast_proto import csi_pb2 as pb
 
+CLOSE_S = 610.0
+"""Longer than the longest `timeout` of a mount."""
+_LOG = structlog.get_logger("csi")
 _MOUNTS_MAX = 1024
 _EXIT_S = 15.0
-_CLOSE_S = 610.0
-"""Longer than the longest `timeout` of a mount."""
 
 
 class Mounter:
-    """`connection` has the options with which mounts reach the cluster, except for their keys."""
+    """`connection` has the options with which mounts reach the cluster, except for their keys.
+
+    The caller has the lock of `socket`. The node plugin renews the mounts that `list` calls due.
+    """
 
     def __init__(self, connection: Sequence[str], socket: Path) -> None:
         self._connection = connection
         self._socket = socket
-        self._socket_lock = lock_socket(socket)
         self._in_flight = InFlight()
         self._starting = Lock()
         """A listing waits for a process that is being started, because its key is in use."""
         self._processes: dict[str, MountProcess] = {}
+        self._recorded: dict[str, pb.MountInfo] = {}
+        """By path: each mount that has worked, and that the kubelet has not asked to remove."""
+        table = mount_table()
+        for info in read_records(socket):
+            if MountPoint(info.path).has_guard(table):
+                self._recorded[info.path] = info
+            else:
+                self._record(info.path).delete()
 
     def mount(self, request: pb.MountRequest) -> pb.Empty:
-        """Starts a mount, and returns once it works."""
-        path, point = request.mount.path, MountPoint(request.mount.path)
+        """Starts a mount, and returns once it works. It then reports an earlier failure, once."""
+        path = request.mount.path
         with self._in_flight.exclusive(path):
-            if (earlier := self._processes.get(path)) and _is_ready(earlier, mount_table()):
+            if request.is_renewal and path not in self._recorded:
+                raise NotFound(f"the mount at {path} has been removed")
+            earlier = self._processes.get(path)
+            is_mounted = earlier is not None and _is_ready(earlier, mount_table())
+            if not is_mounted:
+                self._mount(request)
+            if not request.is_renewal:
+                _report(path, self._record(path).take_loss())
+            if is_mounted:
                 raise AlreadyExists(f"a volume is already mounted at {path}")
-            self._end_process(path)
-            is_new = point.create()
-            try:
-                self._start_process(request).wait_until_mounted()
-            except (OSError, Unavailable):
-                self._processes.pop(path, None)
-                point.detach_volume()
-                if is_new:  # Otherwise a pod is running, which needs the guard.
-                    point.remove()
-                raise
         return pb.Empty()
+
+    def _mount(self, request: pb.MountRequest) -> None:
+        path, point = request.mount.path, MountPoint(request.mount.path)
+        record = self._record(path)
+        is_inherited = path not in self._processes and record.is_served()
+        if is_inherited and not point.has_volume(mount_table()):
+            raise Unavailable(f"the mount at {path} is still committing: see `holdfast status`")
+        if not is_inherited and (failure := self._end_process(path)):
+            _LOG.warning("a mount has failed", at=path, reason=failure)
+            record.loss_mark.write_text(failure)
+        is_new = not is_inherited and point.create()
+        try:
+            self._start_process(request, record).wait_until_mounted()
+        except (OSError, Unavailable, Busy):
+            self._processes.pop(path, None)
+            if not is_inherited:
+                point.detach_volume()
+            if is_new:  # Otherwise a pod is running, which needs the guard.
+                point.remove()
+                record.delete()
+            raise
+        self._recorded[path] = request.mount
+        if not is_new:
+            is_nesting = record.nesting_mark.exists()
+            containers.renew_copies(point, record.label, has_nested_mounts=is_nesting)
+        record.write(request.mount)
 
     def unmount(self, request: pb.PublishedVolume) -> pb.Empty:
         """Returns once the changes are durable, and the process and the directory are gone."""
-        with self._in_flight.exclusive(request.path):
-            if process := self._processes.get(request.path):
+        path, record = request.path, self._record(request.path)
+        with self._in_flight.exclusive(path):
+            if process := self._processes.get(path):
                 if process.info.volume_id != request.volume_id:
-                    raise NotFound(f"{request.path} has a mount of another volume")
+                    raise NotFound(f"{path} has a mount of another volume")
                 if _is_ready(process, mount_table()):
                     process.unmount()
-            self._end_process(request.path)
-            MountPoint(request.path).remove()
+            elif record.is_served():
+                raise Unavailable(f"the mount at {path} has not been handed over yet")
+            self._recorded.pop(path, None)
+            failure = self._end_process(path)
+            record.delete()
+            _report(path, record.take_loss() or failure)
+            MountPoint(path).remove()
         return pb.Empty()
 
     def list(self, _: pb.Empty) -> pb.MountList:
         """Returns the mounts whose process runs, also those that are starting or ending."""
         with self._starting:
-            processes = self._processes.copy()
+            processes, recorded = self._processes.copy(), self._recorded.copy()
         listed, table = pb.MountList(), mount_table()
-        for process in processes.values():
-            if process.child.poll() is None:
-                listed.mounts.append(process.info)
-                listed.mounts[-1].is_ready = _is_ready(process, table)
+        running = {path: it for path, it in processes.items() if it.child.poll() is None}
+
+        def add(info: pb.MountInfo, is_ready: bool) -> None:
+            listed.mounts.append(info)
+            listed.mounts[-1].is_ready = is_ready
+            listed.mounts[-1].has_loss = self._record(info.path).loss_mark.exists()
+
+        for process in running.values():
+            add(process.info, _is_ready(process, table))
+        for path, info in recorded.items():
+            own = running.get(path)
+            if own is None:
+                listed.due.append(info)
+            if (own is None or own.info != info) and self._record(path).is_served():
+                add(info, MountPoint(path).has_volume(table))
         return listed
+
+    def note_nested_mounts(self) -> None:
+        """Call it regularly: the kernel detaches the mounts inside one that has died."""
+        records = [self._record(path) for path in self._recorded.copy()]
+        labels = containers.labels_with_nested_mounts() if records else set()
+        for record in records:
+            if record.label in labels:
+                record.nesting_mark.touch()
+
+    def has_processes(self) -> bool:
+        """Returns whether one of its own mount processes runs."""
+        return any(it.child.poll() is None for it in self._processes.copy().values())
 
     def close(self) -> None:
         """Has every mount commit and end, before the container's exit would kill it."""
-        end_s = time.monotonic() + _CLOSE_S
-        for path, process in self._processes.items():
+        end_s, marked = time.monotonic() + CLOSE_S, set()
+        left = {path: it for path, it in self._processes.items() if it.child.poll() != 0}
+        for path, process in left.items():
+            # A stopped mount unmounts first, and leaves no other sign for the next mounter.
             with suppress(OSError):  # A full disk must not keep a mount from committing.
-                self._loss_mark(path).touch()
+                self._record(path).loss_mark.touch(exist_ok=False)
+                marked.add(path)
             process.child.terminate()
         failed = []
-        for path, process in self._processes.items():
+        for path, process in left.items():
             if process.wait_for_exit(max(0.0, end_s - time.monotonic())):
                 failed.append(path)
-            else:
-                with suppress(OSError):
-                    self._loss_mark(path).unlink()
+            elif path in marked:
+                self._record(path).take_loss()
         if failed:
             raise Unavailable(f"these mounts may have lost changes: {', '.join(failed)}")
 
-    def _loss_mark(self, path: str) -> Path:
-        """A file for the next mounter: a stopped mount unmounts first, and leaves no other sign."""
-        return Path(f"{self._socket}.lost-{digest(path, 32)}")
+    def _record(self, path: str) -> Record:
+        return Record(self._socket, path)
 
-    def _start_process(self, request: pb.MountRequest) -> MountProcess:
+    def _start_process(self, request: pb.MountRequest, record: Record) -> MountProcess:
         with self._starting:
             if len(self._processes) >= _MOUNTS_MAX:
                 raise Busy(f"this node has {_MOUNTS_MAX} mounts, which is the limit")
-            process = MountProcess(request, self._connection, self._socket_lock)
+            process = MountProcess(request, self._connection, record)
             self._processes[request.mount.path] = process
         return process
 
-    def _end_process(self, path: str) -> None:
-        """Clears away a mount that no longer serves. If it had failed, this raises, once."""
+    def _end_process(self, path: str) -> str:
+        """Clears away a mount that no longer serves. Returns why it has failed, if it has."""
         failure = ""
         if process := self._processes.get(path):
             process.child.terminate()  # Another container may still have a copy of its mount.
             failure = process.wait_for_exit(_EXIT_S)
             del self._processes[path]
-        if (mark := self._loss_mark(path)).exists():
-            mark.unlink()
-            failure = "its mounter was stopped, and it did not finish committing"
-        if MountPoint(path).detach_volume() or failure:
-            raise StatusError(
-                grpc.StatusCode.DATA_LOSS,
-                f"the mount at {path} has failed ({failure or 'its process is gone'}), so changes "
-                "that were not synced may be lost. The next attempt of this call will proceed",
-            )
+        is_dead = MountPoint(path).detach_volume()
+        return failure or ("its process is gone" if is_dead else "")
+
+
+def _report(path: str, failure: str) -> None:
+    if failure:
+        raise StatusError(
+            grpc.StatusCode.DATA_LOSS,
+            f"the mount at {path} has failed ({failure}), so changes that were not synced may be "
+            "lost. The next attempt of this call will proceed",
+        )
 
 
 def _is_ready(process: MountProcess, table: MountTable) -> bool:

@@ -13,9 +13,11 @@ import grpc
 from holdfast import Cluster
 from holdfast.errors import AlreadyExists, Busy, HoldfastError, InvalidArgument, NotFound
 from holdfast_gateways.csi.mount_keys import MountKeys, revoke
+from holdfast_gateways.csi.renewals import Renewals
 from holdfast_gateways.csi.requests import (
     READ_ONLY,
     check_names,
+    fs_group_of,
     mount_arguments,
     open_volume,
     require,
@@ -29,6 +31,8 @@ _CHANGE_S, _LIST_S = 110.0, 20.0
 """Deadlines of calls to the mounter. The kubelet waits for two minutes."""
 _STARTS_MAX, _TURN_S = 8, 60.0
 """A start takes seconds of a core, so too many at once would all miss their deadline."""
+_RENEWAL_S = 30.0
+"""How long a call of the kubelet waits for the renewal of its mount."""
 _UNLIMITED_BYTES, _UNLIMITED_FILES = 1 << 50, 1 << 32
 
 
@@ -41,6 +45,7 @@ class Node:
         self._mounter = mounter
         self._in_flight = InFlight()
         self._starts = Semaphore(_STARTS_MAX)
+        self._renewals = Renewals(self._renew, _STARTS_MAX)
 
     def publish(self, request: pb.PublishRequest) -> pb.Empty:
         """Mounts a volume, or replaces its dead mount.
@@ -52,31 +57,65 @@ class Node:
         check_names("volume attribute", request.volume_context)
         read_only = request.readonly or "@" in volume_id
         arguments = mount_arguments(request.volume_capability, read_only=read_only)
-        with self._in_flight.exclusive(path):
-            if (mount := self._mounts().get(path)) and mount.is_ready:
-                if (mount.volume_id, list(mount.arguments)) != (volume_id, arguments):
-                    raise AlreadyExists(f"{path} has a mount of another volume or other options")
-                return pb.Empty()
-            open_volume(self._cluster, volume_id)
-            if not self._starts.acquire(timeout=_TURN_S):
-                raise Busy("this node is starting other mounts: the kubelet will try again")
-            try:
-                key = self._keys.create(volume_id, path, read_only=READ_ONLY in arguments)
-                mount = pb.MountInfo(
-                    volume_id=volume_id, path=path, arguments=arguments, key_id=key.id
-                )
-                _call(self._mounter.Mount, pb.MountRequest(mount=mount, token=key.token), _CHANGE_S)
-            finally:
-                self._starts.release()
-                with suppress(HoldfastError, StatusError):  # The periodic job tries again.
-                    self.revoke_unused_keys(path)
+        wanted = pb.MountInfo(
+            volume_id=volume_id,
+            path=path,
+            arguments=arguments,
+            fs_group=fs_group_of(request.volume_capability),
+        )
+        if not self._is_published(wanted):
+            with self._in_flight.exclusive(path, _RENEWAL_S):
+                if not self._is_published(wanted):
+                    self._mount(wanted, is_renewal=False)
         return pb.Empty()
+
+    def _is_published(self, wanted: pb.MountInfo) -> bool:
+        """The group is not compared, because an earlier release has mounted without it."""
+        for mount in self._list().mounts:
+            if mount.path == wanted.path and mount.is_ready:
+                if (mount.volume_id, mount.arguments) != (wanted.volume_id, wanted.arguments):
+                    raise AlreadyExists(
+                        f"{mount.path} has a mount of another volume or other options"
+                    )
+                return not mount.has_loss
+        return False
+
+    def _mount(self, mount: pb.MountInfo, *, is_renewal: bool) -> None:
+        open_volume(self._cluster, mount.volume_id)
+        if not self._starts.acquire(timeout=_TURN_S):
+            raise Busy("this node is starting other mounts: the kubelet will try again")
+        try:
+            read_only = READ_ONLY in mount.arguments
+            key = self._keys.create(mount.volume_id, mount.path, read_only=read_only)
+            request = pb.MountRequest(mount=mount, token=key.token, is_renewal=is_renewal)
+            request.mount.key_id = key.id
+            _call(self._mounter.Mount, request, _CHANGE_S)
+        finally:
+            self._starts.release()
+            with suppress(HoldfastError, StatusError):  # The periodic job tries again.
+                self.revoke_unused_keys(mount.path)
+
+    def renew_due(self) -> None:
+        """Has the mounter replace the mounts that have died, and take over its predecessor's.
+
+        Each needs a new key, which only this process can issue.
+        """
+        with suppress(StatusError):  # The mounter is not running.
+            self._renewals.start(self._list().due)
+
+    def _renew(self, mount: pb.MountInfo) -> None:
+        with self._in_flight.exclusive(mount.path):
+            self._mount(mount, is_renewal=True)
+
+    def close(self) -> None:
+        """Starts no further renewal."""
+        self._renewals.close()
 
     def unpublish(self, request: pb.PublishedVolume) -> pb.Empty:
         """Unmounts. The key is revoked only after the mount has committed its changes."""
         require(volume_id=request.volume_id)
         request.path = _checked_path(request.path)
-        with self._in_flight.exclusive(request.path):
+        with self._in_flight.exclusive(request.path, _RENEWAL_S):
             _call(self._mounter.Unmount, request, _CHANGE_S)
             # An error would keep the pod from ending. The periodic job tries again.
             with suppress(HoldfastError, StatusError):
@@ -86,7 +125,7 @@ class Node:
     def stats(self, request: pb.PublishedVolume) -> pb.VolumeStats:
         """Returns the usage. It asks the cluster, because a call on a mount has no deadline."""
         require(volume_id=request.volume_id, volume_path=request.path)
-        mount = self._mounts().get(os.path.normpath(request.path))
+        mount = {it.path: it for it in self._list().mounts}.get(os.path.normpath(request.path))
         if mount is None or mount.volume_id != request.volume_id:
             raise NotFound(f"volume {request.volume_id!r} has no working mount at {request.path}")
         info, stats = self._cluster.volume(mount.volume_id).info(), pb.VolumeStats()
@@ -104,12 +143,12 @@ class Node:
         # The order matters: a listed key whose call has ended is known to the mounter by then.
         keys = self._keys.list()
         pending = {self._keys.description(it) for it in self._in_flight.names() - {own_path}}
-        used = {mount.key_id for mount in self._mounts().values()}
+        used = {mount.key_id for mount in self._list().mounts}
         unused = (it for it in keys if it.id not in used and it.description not in pending)
         revoke(self._cluster, unused)
 
-    def _mounts(self) -> dict[str, pb.MountInfo]:
-        return {it.path: it for it in _call(self._mounter.ListMounts, pb.Empty(), _LIST_S).mounts}
+    def _list(self) -> pb.MountList:
+        return _call(self._mounter.ListMounts, pb.Empty(), _LIST_S)
 
 
 def _call(method: Callable[..., Response], request: object, deadline_s: float) -> Response:

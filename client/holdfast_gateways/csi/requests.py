@@ -17,6 +17,8 @@ _IMPLIED = ("rw", "noatime", "nodev", "nosuid")
 _DURATION = re.compile(r"(timeout|lock-lease|name-cache)=([1-9][0-9]{0,2})([sm])")
 _DURATION_S_MAX = 600
 _MEMORY = re.compile(r"memory=([1-9][0-9]{0,5})([MG])iB")
+_ID = re.compile(r"(uid|gid)=(0|[1-9][0-9]{0,9})")
+_ID_MAX = 2**32 - 2
 _READER_MODES = (pb.AccessMode.SINGLE_NODE_READER_ONLY, pb.AccessMode.MULTI_NODE_READER_ONLY)
 _ADDED_BY_KUBERNETES = ("csi.storage.k8s.io/", "storage.kubernetes.io/")
 
@@ -62,12 +64,23 @@ def mount_arguments(capability: pb.VolumeCapability, *, read_only: bool = False)
             arguments[found[1]] = f"--{found[1]}={seconds}s"
         elif size and int(size[1]) << (20 if size[2] == "M" else 30) >= MOUNT_MEMORY_BYTES_MIN:
             arguments["memory"] = f"--{option}"
+        elif (owner := _ID.fullmatch(option)) and int(owner[2]) <= _ID_MAX:
+            arguments[owner[1]] = f"--{option}"
         elif option in _SWITCHES:
             arguments[option] = _SWITCHES[option]
         elif option not in _IMPLIED:
             raise InvalidArgument(  # It omits the value, which might be a secret.
                 f"the mount option {shortened(option.partition('=')[0])} is not valid: use ro, "
-                "write-back, timeout=TIME, lock-lease=TIME, name-cache=TIME or memory=SIZE, with a "
-                "TIME from 1s to 10m and a SIZE from 256MiB"
+                "write-back, uid=NUMBER, gid=NUMBER, timeout=TIME, lock-lease=TIME, "
+                "name-cache=TIME or memory=SIZE, with a TIME from 1s to 10m and a SIZE from 256MiB"
             )
     return sorted(arguments.values())
+
+
+def fs_group_of(capability: pb.VolumeCapability) -> int | None:
+    """Returns the pod's `fsGroup`, if it has one. Raises InvalidArgument."""
+    if not (group := capability.mount.volume_mount_group):
+        return None
+    if not _ID.fullmatch(f"gid={group}") or int(group) > _ID_MAX:
+        raise InvalidArgument(f"volume_mount_group is {shortened(group)}, it must be a group's id")
+    return int(group)

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from threading import Lock
+from threading import Condition
 from typing import Any
 
 import grpc
@@ -44,14 +44,14 @@ class InFlight:
     """The volumes or paths that calls are working on. A retry can overtake its first attempt."""
 
     def __init__(self) -> None:
-        self._lock = Lock()
+        self._lock = Condition()
         self._names: set[str] = set()
 
     @contextmanager
-    def exclusive(self, name: str) -> Iterator[None]:
-        """Refuses other calls for `name` in this context. Kubernetes repeats them."""
+    def exclusive(self, name: str, wait_s: float = 0.0) -> Iterator[None]:
+        """Refuses a call while another works on `name`, after `wait_s`. Kubernetes repeats it."""
         with self._lock:
-            if name in self._names:
+            if not self._lock.wait_for(lambda: name not in self._names, wait_s):
                 raise StatusError(grpc.StatusCode.ABORTED, f"another call is working on {name}")
             self._names.add(name)
         try:
@@ -59,6 +59,7 @@ class InFlight:
         finally:
             with self._lock:
                 self._names.remove(name)
+                self._lock.notify_all()
 
     def names(self) -> set[str]:
         """Returns what is being worked on now."""
@@ -96,8 +97,10 @@ def lock_socket(socket: Path) -> int:
     return descriptor
 
 
-def serve(socket: Path, services: Mapping[str, Methods]) -> None:
-    """Serves until the process gets a signal. Only this user can connect."""
+def serve(
+    socket: Path, services: Mapping[str, Methods], linger: Callable[[], None] = lambda: None
+) -> None:
+    """Serves until the process gets a signal, and `linger` returns. Only this user can connect."""
     handlers = [_handler_of(name, methods) for name, methods in services.items()]
     signals = StopSignals()
     os.umask(0o077)
@@ -114,6 +117,7 @@ def serve(socket: Path, services: Mapping[str, Methods]) -> None:
         with suppress(KeyboardInterrupt), signals.interruptible():
             while True:  # A signal that reaches another thread does not end a sleep.
                 time.sleep(_SIGNAL_POLL_S)
+        linger()
         server.stop(_GRACE_S).wait(2 * _GRACE_S)
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from holdfast_gateways.csi.mount_point import MountPoint
-from tests.support.csi.driver import CONTAINER, Role
+from tests.support.csi.driver import CONTAINER, Role, children_of
 from tests.support.privileges import require_fuse, require_namespaces, require_root
 
 
@@ -36,7 +36,8 @@ def pods():
 
 @pytest.fixture(scope="module")
 def mounter(served, pods):
-    with Role("mounter", served, pods.parent) as role:
+    """It ends its mounts when it is stopped, as without the chart's `--handover`."""
+    with Role("mounter", served, pods.parent, "--handover=0s") as role:
         yield role
 
 
@@ -44,3 +45,22 @@ def mounter(served, pods):
 def node(served, pods, mounter):
     with Role("node", served, pods.parent) as role:
         yield role
+
+
+@pytest.fixture
+def volume(controller, library):
+    return library.volume(controller.claim())
+
+
+@pytest.fixture
+def keys(library, volume):
+    return lambda: {it.id: it for it in library.keys.list() if volume.name in it.volumes}
+
+
+@pytest.fixture
+def path(pods, node, mounter, volume, keys):
+    """A mount point. Unpublishing it must leave no directory, process or key."""
+    yield (path := pods / volume.name)
+    for _ in range(2):
+        node.unpublish(volume.name, path)
+    assert (path.exists(), children_of(mounter.pid), keys()) == (False, [], {})

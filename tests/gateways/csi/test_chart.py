@@ -31,11 +31,18 @@ def test_the_driver_is_off_by_default_and_its_values_are_checked():
     assert "kubletDir" in render(ENABLED | {"kubletDir": "/k"}).stderr
 
 
-def test_the_mounter_outlives_upgrades_and_lacks_the_key_of_the_tenant():
-    objects = filter(None, yaml.safe_load_all(render(ENABLED).stdout))
+def rendered_mounter(**values):
+    objects = filter(None, yaml.safe_load_all(render(ENABLED | {"mounter": values}).stdout))
     (mounter,) = (it["spec"] for it in objects if it["metadata"]["name"] == "holdfast-csi-mounter")
+    return mounter
+
+
+def test_a_mounter_is_replaced_only_with_a_handover_and_lacks_the_key_of_the_tenant():
+    for values in ({"rollingUpdate": False}, {"handoverSeconds": 0}):
+        assert rendered_mounter(**values)["updateStrategy"] == {"type": "OnDelete"}
+    mounter = rendered_mounter()
     pod = mounter["template"]["spec"]
-    assert mounter["updateStrategy"] == {"type": "OnDelete"}
+    assert mounter["updateStrategy"]["rollingUpdate"] == {"maxSurge": 1, "maxUnavailable": 0}
     assert pod["containers"][0]["image"] == f"holdfast:{VERSION}"
     secrets = [it["secret"]["items"] for it in pod["volumes"] if "secret" in it]
     assert secrets == [[{"key": "ca.pem", "path": "ca.pem"}]]

@@ -16,32 +16,9 @@ from holdfast.local_cluster.waiting import wait_for
 from holdfast_gateways.csi.mount_keys import MountKeys
 from holdfast_gateways.csi.mount_process import FLUSH_XATTR
 from holdfast_gateways.fuse import mount_points
-from tests.support.csi.driver import MIB, WAIT_S, Role, capability, children_of, refused
+from tests.support.csi.driver import MIB, WAIT_S, Role, capability, children_of, fails_with, refused
 
 pytestmark = [pytest.mark.process, pytest.mark.programs]
-
-
-@pytest.fixture
-def volume(controller, library):
-    return library.volume(controller.claim())
-
-
-@pytest.fixture
-def keys(library, volume):
-    return lambda: {it.id: it for it in library.keys.list() if volume.name in it.volumes}
-
-
-@pytest.fixture
-def path(pods, node, mounter, volume, keys):
-    """A mount point. Unpublishing it must leave no directory, process or key."""
-    yield (path := pods / volume.name)
-    for _ in range(2):
-        node.unpublish(volume.name, path)
-    assert (path.exists(), children_of(mounter.pid), keys()) == (False, [], {})
-
-
-def fails_with(number):
-    return pytest.raises(OSError, match=os.strerror(number))
 
 
 @contextmanager
@@ -95,6 +72,23 @@ def test_a_read_only_mount_has_one_hidden_key_that_only_reads(
     assert token[-16:] not in shown
     assert served.key not in shown
     assert mounter.socket.stat().st_mode & 0o077 == 0
+
+
+def test_a_pod_can_write_with_its_fs_group_or_as_the_given_owner(node, volume, path):
+    volume.set_attributes("", mode=0o755)
+    volume.put("object", b"put ")
+
+    def run(script, **ids):
+        subprocess.run(["sh", "-ec", script], cwd=path, check=True, timeout=WAIT_S, **ids)
+
+    node.publish(volume.name, path, volume_capability=capability(group="2000"))
+    # The kubelet makes a sub path like this.
+    (path / "cache").mkdir(), (path / "cache").chmod(path.stat().st_mode & 0o7777)
+    run("touch cache/file; printf 'group ' >>object", user=1000, group=1000, extra_groups=[2000])
+    node.unpublish(volume.name, path)
+    node.publish(volume.name, path, "uid=1001,gid=1001")
+    run("rm cache/file; printf owner >>object", user=1001, group=1001, extra_groups=[])
+    assert volume.get("object") == b"put group owner"
 
 
 def test_a_snapshot_of_an_existing_volume_can_be_mounted(node, library, pods):
@@ -156,8 +150,6 @@ def test_a_dead_mount_is_reported_once_and_replaced(node, mounter, volume, path,
     mounter.start()
     with refused("DATA_LOSS", "may be lost"):
         node.publish(volume.name, path)
-    with fails_with(errno.EROFS):
-        (path / "astray").touch()
     node.publish(volume.name, path)
     assert (path / "file").read_text() == "durable"
     (present,), (pid,) = keys(), children_of(mounter.pid)
@@ -175,10 +167,12 @@ def test_a_mounter_that_is_stopped_commits_open_files(node, mounter, volume, pat
     status = mounter.stop(signal.SIGTERM)
     with suppress(OSError):
         os.close(descriptor)
-    mounter.start()
-    assert (status, volume.get("open")) == (0, b"buffered")
     with fails_with(errno.EROFS):
         (path / "astray").touch()
+    mounter.start()
+    assert (status, volume.get("open")) == (0, b"buffered")
+    wait_for("the new mount", (path / "open").exists, WAIT_S)
+    node.publish(volume.name, path, "write-back")
 
 
 @pytest.mark.full
@@ -335,6 +329,10 @@ def test_a_refused_publish_leaves_nothing(node, volume, path, keys):
             node.publish(name, path)
     with refused("INVALID_ARGUMENT", "'create' is not valid"):
         node.publish(volume.name, path, "create")
+    with refused("INVALID_ARGUMENT", "'uid' is not valid"):
+        node.publish(volume.name, path, "uid=4294967295")
+    with refused("INVALID_ARGUMENT", "must be a group's id"):
+        node.publish(volume.name, path, volume_capability=capability(group="staff"))
     with refused("INVALID_ARGUMENT", "'prefix' is unknown"):
         node.publish(volume.name, path, volume_context={"prefix": "a/"})
     with refused("INVALID_ARGUMENT", "absolute"):

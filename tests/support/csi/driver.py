@@ -31,8 +31,9 @@ _METHODS = {
 }
 
 
-def capability(*options, mode="MULTI_NODE_MULTI_WRITER"):
-    return {"mount": {"mount_flags": options}, "access_mode": {"mode": mode}}
+def capability(*options, mode="MULTI_NODE_MULTI_WRITER", group=""):
+    mount = {"mount_flags": options, "volume_mount_group": group}
+    return {"mount": mount, "access_mode": {"mode": mode}}
 
 
 @contextmanager
@@ -41,6 +42,10 @@ def refused(status, words=""):
         yield
     assert raised.value.code().name == status, raised.value.details()
     assert words in raised.value.details()
+
+
+def fails_with(number):
+    return pytest.raises(OSError, match=os.strerror(number))
 
 
 def children_of(pid):
@@ -68,7 +73,7 @@ def _arguments(address, tenant):
 class Role:
     """One process. Its attributes are the methods of CSI, which take a request's fields."""
 
-    def __init__(self, name, cluster, folder):
+    def __init__(self, name, cluster, folder, *options):
         self.socket = folder / ("mounter.sock" if name == "mounter" else "csi.sock")
         self.log = folder / f"{name}.log"
         (folder / "key").write_text(cluster.key)
@@ -79,11 +84,12 @@ class Role:
             for it in _arguments(cluster.address, cluster.tenant)[name]
             if not it.startswith("--ca-cert")  # Metadata nodes on loopback have no TLS.
         ]
+        self.command += options
         self._wrapper = [] if name == "controller" else ["unshare", *CONTAINER]
 
-    def start(self):
+    def start(self, until="serving"):
         def starts():
-            return self.log.read_text().count('"event": "serving"')
+            return self.log.read_text().count(f'"event": "{until}')
 
         with self.log.open("a") as log:
             before = starts()
@@ -95,6 +101,9 @@ class Role:
     def stop(self, number=signal.SIGKILL):
         if self._child.poll() is None:
             os.kill(self.pid, number)
+        return self.wait()
+
+    def wait(self):
         return self._child.wait(WAIT_S)
 
     def __enter__(self):

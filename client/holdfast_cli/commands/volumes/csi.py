@@ -16,12 +16,21 @@ from holdfast_cli.connection import connection_of
 from holdfast_gateways.fuse.mount_points import missing_requirement
 from holdfast_kvstore.objects.access import split_token
 from holdfast_kvstore.security.secret import load_api_key
+from holdfast_kvstore.settings.option_parsers import time_option
 
 app = typer.Typer(help="Run a part of the CSI driver for Kubernetes.", no_args_is_help=True)
 _DRIVER = "csi.holdfast"
 
 Socket = Annotated[Path, typer.Option(help="The Unix socket to listen on.")]
 DriverName = Annotated[str, typer.Option(help="The name of the CSIDriver. Never change it.")]
+Handover = Annotated[
+    float,
+    time_option(
+        "How long a stopped mounter waits for the next one to take its mounts over, before it "
+        "ends them. With it, a mounter also waits for the one before it.",
+        0,
+    ),
+]
 
 
 @app.command("controller")
@@ -57,8 +66,8 @@ def node(
 
 
 @app.command("mounter")
-def mounter(context: typer.Context, socket: Socket) -> None:
-    """Run this node's mounts, which end when it stops. It needs root, and no key.
+def mounter(context: typer.Context, socket: Socket, handover: Handover = 0.0) -> None:
+    """Run this node's mounts. It needs root, and no key.
 
     Example: [bold]holdfast csi mounter --socket /csi/mounter.sock[/]
     """
@@ -70,7 +79,7 @@ def mounter(context: typer.Context, socket: Socket) -> None:
         raise Unsupported("cannot mount, because {}: {}".format(*missing))
     connection = connection_of(context)
     options = [f"--address={connection.required('address')}", f"--ca-cert={connection.ca_file}"]
-    run_mounter([*options, f"--deadline={connection.deadline_s}"], socket)
+    run_mounter([*options, f"--deadline={connection.deadline_s}"], socket, handover)
 
 
 def _connect(context: typer.Context, driver_name: str) -> AbstractContextManager[Cluster]:

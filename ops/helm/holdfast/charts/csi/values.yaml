@@ -54,7 +54,12 @@ node:
   tolerations: [{operator: Exists}]
 
 mounter:
-  # For all mounts of a node together. Reaching a memory limit would kill them all.
+  # Whether an upgrade replaces the mounters, one node at a time. Otherwise you delete their pods.
+  rollingUpdate: true
+  # How long a stopped mounter waits for the next one to take its mounts over.
+  handoverSeconds: 300
+  # For all mounts of a node together. Reaching a memory limit would kill them all. During a
+  # handover, the node needs room for these requests twice.
   resources:
     requests: {cpu: 500m, memory: 1Gi}
 

@@ -66,6 +66,23 @@ args:
   {{- end }}
 {{- end }}
 
+{{/*
+Takes the root context. It is empty if the mounters are left to the operator, or if one of release
+0.3.0 or earlier runs, whose mounts would end with it.
+*/}}
+{{- define "csi.mayReplaceMounters" -}}
+{{- $may := and .Values.mounter.rollingUpdate .Values.mounter.handoverSeconds }}
+{{- range (lookup "v1" "Pod" .Release.Namespace "").items }}
+{{- $labels := .metadata.labels | default dict }}
+{{- if and (eq (get $labels "app.kubernetes.io/instance") $.Release.Name) (eq (get $labels "app.kubernetes.io/component") "csi-mounter") }}
+{{- if not (regexMatch "--handover=[1-9]" (join " " (first .spec.containers).args)) }}
+{{- $may = false }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- if $may }}true{{ end }}
+{{- end }}
+
 {{/* Takes the root context and a sidecar's name. It too ends with the arguments. */}}
 {{- define "csi.sidecar" -}}
 {{- $sidecars := (first .).Values.sidecars -}}

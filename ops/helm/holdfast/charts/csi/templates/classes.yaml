@@ -4,9 +4,9 @@ kind: CSIDriver
 metadata: {name: {{ .Values.driverName | quote }}}
 spec:
   attachRequired: false
-  # The kubelet then repeats NodePublishVolume, which replaces a mount that has died.
+  # The kubelet then repeats NodePublishVolume, which tells it of a mount that has died.
   requiresRepublish: true
-  # Otherwise the kubelet would change every file of a clone before its pod could start.
+  # The driver applies fsGroup itself. The kubelet would change every file before a pod could start.
   fsGroupPolicy: None
   volumeLifecycleModes: [Persistent]
 {{- $class := .Values.storageClass }}

@@ -7,8 +7,9 @@ metadata:
   {{- include "csi.metadata" $role | nindent 2 }}
 spec:
   {{- include "csi.pods" $role | nindent 2 }}
-      # The kubelet's directories belong to root.
-      securityContext: {runAsUser: 0, runAsGroup: 0}
+      # The kubelet's directories belong to root. SELinux lets only a privileged type use them, and
+      # connect to the sockets of the kubelet and the mounter.
+      securityContext: {runAsUser: 0, runAsGroup: 0, seLinuxOptions: {type: spc_t}}
       containers:
         - {{ include "csi.container" $role | indent 10 | trim }}
             - --mounter=/csi/mounter.sock
@@ -34,17 +35,24 @@ kind: DaemonSet
 metadata:
   {{- include "csi.metadata" $role | nindent 2 }}
 spec:
-  # A node's mounts end with this pod, so neither an upgrade nor a probe may replace it.
+  {{- if include "csi.mayReplaceMounters" . }}
+  # The new pod takes the mounts over from the old one, so both run for a while.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}
+  {{- else }}
   updateStrategy: {type: OnDelete}
+  {{- end }}
+  minReadySeconds: 5
   {{- include "csi.pods" $role | nindent 2 }}
-      # A program that waits in a mount can be killed only if the mount sees its process.
+      # A program that waits in a mount can be killed only if the mount sees its process. The
+      # mounter also finds the containers of a dead mount this way.
       hostPID: true
-      # A mount tries to commit its changes for up to ten minutes.
-      terminationGracePeriodSeconds: 630
+      # A mount that is not handed over tries to commit its changes for up to ten minutes.
+      terminationGracePeriodSeconds: {{ add .Values.mounter.handoverSeconds 660 }}
       securityContext: {runAsUser: 0, runAsGroup: 0}
       containers:
         - {{ include "csi.container" $role | indent 10 | trim }}
             - --socket=/csi/mounter.sock
+            - --handover={{ int .Values.mounter.handoverSeconds }}s
           securityContext: {privileged: true, readOnlyRootFilesystem: true}
           volumeMounts:
             - {name: sockets, mountPath: /csi}

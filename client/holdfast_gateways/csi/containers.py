@@ -1,0 +1,150 @@
+"""Brings a new mount to where the kubelet and the containers have copies of a dead one.
+
+A container has its own mount namespace, which no later mount on the node reaches. The kubelet also
+binds each `subPath` to a directory of its own, and starts no container while that is dead.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import structlog
+
+from holdfast_gateways.csi import linux
+from holdfast_gateways.csi.linux import opened
+from holdfast_gateways.csi.mount_point import GUARD, MountPoint, detach, unescaped
+
+_LOG = structlog.get_logger("csi")
+_SELF = Path("/proc/self")
+_NS_GET_USERNS = 0xB701
+
+
+class _Mount(NamedTuple):
+    """A line of a `mountinfo` file."""
+
+    id: int
+    parent: int
+    device: bytes
+    root: bytes
+    """The path within the file system."""
+    point: bytes
+    options: list[str]
+    source: bytes
+    is_volume: bool
+    """Whether root has mounted it as one. Any user can give a mount the same source."""
+
+    @property
+    def label(self) -> str:
+        return os.fsdecode(self.source.partition(b"#")[2]) if self.is_volume else ""
+
+
+def labels_with_nested_mounts() -> set[str]:
+    """Returns the labels of the volumes inside which another namespace has a mount."""
+    return {label for _, mounts in _other_namespaces() for label in _nesting(mounts)}
+
+
+def renew_copies(point: MountPoint, label: str, *, has_nested_mounts: bool) -> None:
+    """Replaces the copies of earlier mounts at `point` with ones of the mount that is there now.
+
+    Mounts inside a dead one are out of reach. Without them, a container would write to the wrong
+    volume or to what it may only read. So a pod that has any keeps the dead mount.
+    """
+    own = _mounts(_SELF)
+    here = [it for it in own if it.point == bytes(point.path)]
+    live = {it.device for it in _topmost(here, own) if it.label == label}
+    # A container that has started while no volume was mounted has a copy of the guard.
+    guards = {it.device for it in here if it.source == GUARD}
+
+    def stale(mounts: list[_Mount]) -> list[_Mount]:
+        copies = [
+            it
+            for it in mounts
+            if it.label == label or it.device in guards or _is_sub_path(it, point)
+        ]
+        return [it for it in _topmost(copies, mounts) if it.device not in live]
+
+    if not live:
+        return
+    with opened(os.open(point.path, os.O_PATH)) as volume:
+        # `detach` propagates to the kubelet, which would remove only one of two stacked mounts.
+        for mount in stale(own):
+            with suppress(OSError):  # The kubelet may have removed it.
+                detach(mount.point)
+                _renew(volume, _SELF, mount, is_detached=True)
+        for process, mounts in _other_namespaces():
+            for mount in stale(mounts):
+                if has_nested_mounts or label in _nesting(mounts):
+                    _warn(mount, "it has other mounts inside this one")
+                else:
+                    _renew(volume, process, mount, is_detached=False)
+
+
+def _renew(volume: int, process: Path, mount: _Mount, *, is_detached: bool) -> None:
+    try:
+        with (
+            opened(linux.open_beneath(volume, mount.root)) as source,
+            opened(os.open(process / "ns/mnt", os.O_RDONLY)) as namespace,
+            opened(os.open(process / "root", os.O_PATH)) as root,
+            opened(linux.open_beneath(root, mount.point)) as target,
+        ):
+            # The container may have renamed a directory on the way since its table was read.
+            if is_detached or f"mnt_id:\t{mount.id}\n" in (_SELF / f"fdinfo/{target}").read_text():
+                linux.bind(source, target, namespace, mount.options)
+    except OSError as error:
+        _warn(mount, str(error))
+
+
+def _is_sub_path(mount: _Mount, point: MountPoint) -> bool:
+    """Finds the kubelet's copies of a mount of release 0.3.0, which has no label."""
+    pod, _, volume = bytes(point.path.parent).rpartition(b"/volumes/kubernetes.io~csi/")
+    return mount.is_volume and mount.point.startswith(b"%b/volume-subpaths/%b/" % (pod, volume))
+
+
+def _warn(mount: _Mount, reason: str) -> None:
+    at = os.fsdecode(mount.point)
+    _LOG.warning("a container lacks its volume until it restarts", at=at, reason=reason)
+
+
+def _topmost(some: list[_Mount], mounts: list[_Mount]) -> list[_Mount]:
+    covered = {(it.parent, it.point) for it in mounts}
+    return [it for it in some if (it.id, it.point) not in covered]
+
+
+def _nesting(mounts: list[_Mount]) -> set[str]:
+    volumes = {it.id: it for it in mounts if it.label}
+    inside = ((volumes.get(it.parent), it.point) for it in mounts)
+    return {volume.label for volume, point in inside if volume and point != volume.point}
+
+
+def _other_namespaces() -> Iterator[tuple[Path, list[_Mount]]]:
+    """Yields a process of each, and its mounts. Those of other user namespaces are left out,
+    because their processes could lift the restrictions of a mount that is added."""
+    seen, users = {(_SELF / "ns/mnt").stat().st_ino}, (_SELF / "ns/user").stat().st_ino
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError), opened(os.open(process / "ns/mnt", os.O_RDONLY)) as namespace:
+            if (number := os.fstat(namespace).st_ino) in seen:
+                continue
+            with opened(fcntl.ioctl(namespace, _NS_GET_USERNS)) as owner:
+                mounts = _mounts(process) if os.fstat(owner).st_ino == users else []
+            seen.add(number)
+            yield process, mounts
+
+
+def _mounts(process: Path) -> list[_Mount]:
+    """Returns nothing if the table has no volume and no guard, as most have."""
+    table = (process / "mountinfo").read_bytes()
+    return [_parsed(line) for line in table.splitlines()] if b" holdfast" in table else []
+
+
+def _parsed(line: bytes) -> _Mount:
+    head, _, tail = line.partition(b" - ")
+    number, parent, device, root, point, options = map(unescaped, head.split(b" ")[:6])
+    _, source, settings = map(unescaped, tail.split(b" ")[:3])
+    is_volume = source.startswith(b"holdfast://") and b"user_id=0" in settings.split(b",")
+    flags = options.decode().split(",")
+    return _Mount(int(number), int(parent), device, root, point, flags, source, is_volume)
