@@ -43,16 +43,25 @@ class _Mount(NamedTuple):
         return os.fsdecode(self.source.partition(b"#")[2]) if self.is_volume else ""
 
 
-def labels_with_nested_mounts() -> set[str]:
-    """Returns the labels of the volumes inside which another namespace has a mount."""
-    return {label for _, mounts in _other_namespaces() for label in _nesting(mounts)}
+def renewable_namespaces() -> dict[str, set[int]]:
+    """Returns, by label, the namespaces that have a copy of a mount and no other mount inside it.
+
+    Ask while the mount works: the kernel detaches the mounts inside a dead one. Without them, a
+    container would write to the wrong volume, or to what it may only read.
+    """
+    own = _mounts(_SELF)
+    present = {it.device: it.label for it in _topmost(own, own) if it.label}
+    found: dict[str, set[int]] = {label: set() for label in present.values()}
+    for namespace, _, mounts in _other_namespaces():
+        for label in {it.label for it in mounts if it.device in present} - _nesting(mounts):
+            found[label].add(namespace)
+    return found
 
 
-def renew_copies(point: MountPoint, label: str, *, has_nested_mounts: bool) -> None:
+def renew_copies(point: MountPoint, label: str, renewable: set[int]) -> None:
     """Replaces the copies of earlier mounts at `point` with ones of the mount that is there now.
 
-    Mounts inside a dead one are out of reach. Without them, a container would write to the wrong
-    volume or to what it may only read. So a pod that has any keeps the dead mount.
+    `renewable` is the last answer of `renewable_namespaces` for the earlier mount.
     """
     own = _mounts(_SELF)
     here = [it for it in own if it.point == bytes(point.path)]
@@ -76,12 +85,13 @@ def renew_copies(point: MountPoint, label: str, *, has_nested_mounts: bool) -> N
             with suppress(OSError):  # The kubelet may have removed it.
                 detach(mount.point)
                 _renew(volume, _SELF, mount, is_detached=True)
-        for process, mounts in _other_namespaces():
+        for namespace, process, mounts in _other_namespaces():
+            is_renewable = namespace in renewable and label not in _nesting(mounts)
             for mount in stale(mounts):
-                if has_nested_mounts or label in _nesting(mounts):
-                    _warn(mount, "it has other mounts inside this one")
-                else:
+                if is_renewable or mount.device in guards:
                     _renew(volume, process, mount, is_detached=False)
+                else:
+                    _warn(mount, "it has other mounts inside this one, or had only just started")
 
 
 def _renew(volume: int, process: Path, mount: _Mount, *, is_detached: bool) -> None:
@@ -121,9 +131,9 @@ def _nesting(mounts: list[_Mount]) -> set[str]:
     return {volume.label for volume, point in inside if volume and point != volume.point}
 
 
-def _other_namespaces() -> Iterator[tuple[Path, list[_Mount]]]:
-    """Yields a process of each, and its mounts. Those of other user namespaces are left out,
-    because their processes could lift the restrictions of a mount that is added."""
+def _other_namespaces() -> Iterator[tuple[int, Path, list[_Mount]]]:
+    """Yields the number of each, a process in it, and its mounts. Those of other user namespaces
+    are left out, because their processes could lift the restrictions of a mount that is added."""
     seen, users = {(_SELF / "ns/mnt").stat().st_ino}, (_SELF / "ns/user").stat().st_ino
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError), opened(os.open(process / "ns/mnt", os.O_RDONLY)) as namespace:
@@ -132,7 +142,7 @@ def _other_namespaces() -> Iterator[tuple[Path, list[_Mount]]]:
             with opened(fcntl.ioctl(namespace, _NS_GET_USERNS)) as owner:
                 mounts = _mounts(process) if os.fstat(owner).st_ino == users else []
             seen.add(number)
-            yield process, mounts
+            yield number, process, mounts
 
 
 def _mounts(process: Path) -> list[_Mount]:
@@ -146,5 +156,6 @@ def _parsed(line: bytes) -> _Mount:
     number, parent, device, root, point, options = map(unescaped, head.split(b" ")[:6])
     _, source, settings = map(unescaped, tail.split(b" ")[:3])
     is_volume = source.startswith(b"holdfast://") and b"user_id=0" in settings.split(b",")
+    root = root.removesuffix(b"//deleted")  # A lookup in a dead mount makes a name look deleted.
     flags = options.decode().split(",")
     return _Mount(int(number), int(parent), device, root, point, flags, source, is_volume)

@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
 
 import grpc
 
 from holdfast import Cluster
-from holdfast.local_cluster.stop_signals import StopSignals
 from holdfast_gateways.csi.claims import Claims
 from holdfast_gateways.csi.mount_keys import MountKeys
 from holdfast_gateways.csi.mounter import Mounter
 from holdfast_gateways.csi.node import Node
-from holdfast_gateways.csi.server import Methods, capabilities, identity_methods, lock_socket, serve
+from holdfast_gateways.csi.server import (
+    Methods,
+    capabilities,
+    identity_methods,
+    lock_socket,
+    serve,
+    serving,
+)
 from holdfast_gateways.csi.snapshots import Snapshots
 from holdfast_gateways.csi.succession import Succession
 from holdfast_kvstore.runtime.jobs import Jobs
@@ -30,7 +35,7 @@ _CONTROLLER_FEATURES = {
     "EXPAND_VOLUME": 9,
 }
 _NODE_FEATURES = {"GET_VOLUME_STATS": 2, "VOLUME_MOUNT_GROUP": 6}
-_REVOKE_INTERVAL_S, _RENEW_INTERVAL_S, _SCAN_INTERVAL_S, _STOP_S = 300.0, 1.0, 5.0, 5.0
+_REVOKE_INTERVAL_S, _RENEW_INTERVAL_S, _SCAN_INTERVAL_S, _STOP_S = 300.0, 1.0, 1.0, 5.0
 _RECONNECT = [("grpc.initial_reconnect_backoff_ms", 100), ("grpc.max_reconnect_backoff_ms", 500)]
 
 
@@ -75,26 +80,31 @@ def run_node(cluster: Cluster, driver: str, socket: Path, name: str, mounter: Pa
             node.close()
 
 
-def run_mounter(connection: Sequence[str], socket: Path, handover_s: float = 0.0) -> None:
+def run_mounter(
+    connection: Sequence[str], socket: Path, handover_s: float = 0.0, ready_file: Path | None = None
+) -> None:
     """Serves the node plugin. At a signal, a successor has `handover_s` to take the mounts over.
 
-    Those that are left then commit their changes, and end.
+    Those that are left then commit their changes, and end. See `Succession`.
     """
     configure_logging()
-    succession, jobs = Succession(socket, handover_s), Jobs()
-    succession.begin()
     mounter = Mounter(connection, socket)
+    succession = Succession(mounter, socket, handover_s, ready_file)
     methods: Methods = {
         "Mount": mounter.mount,
         "Unmount": mounter.unmount,
         "ListMounts": mounter.list,
     }
-    jobs.every("note-nested-mounts", mounter.note_nested_mounts, _SCAN_INTERVAL_S)
-    with StopSignals().installed():  # A further signal must not end the mounts.
+    succession.begin()
+    while True:
+        mounter.load()
+        jobs = Jobs()
+        jobs.every("scan-containers", mounter.scan_containers, _SCAN_INTERVAL_S)
         try:
-            linger = partial(succession.wait_for_successor, mounter.has_processes)
-            serve(socket, {"Mounter": methods}, linger)
+            with serving(socket, {"Mounter": methods}):
+                succession.wait_while_serving()
         finally:
             jobs.stop(_STOP_S)
-        succession.hand_over(mounter.has_processes)
-        mounter.close()
+        if not succession.stand_by():
+            break
+    mounter.close()

@@ -1,22 +1,26 @@
-"""The calls of Linux 5.12 that copy a mount into another namespace. Python has none of them."""
+"""Calls that Python lacks: shared locks that can be tested, and Linux 5.12's copies of mounts."""
 
 from __future__ import annotations
 
 import ctypes
+import fcntl
 import os
 import struct
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from pathlib import Path
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
 # These numbers are the same on x86-64 and aarch64.
 _OPEN_TREE, _MOVE_MOUNT, _OPENAT2, _MOUNT_SETATTR = 428, 429, 437, 442
 _CLONE_FS, _CLONE_NEWNS = 0x200, 0x20000
-_AT_EMPTY_PATH, _OPEN_TREE_CLONE, _MOVE_EMPTY_PATHS = 0x1000, 1, 0x44
+_AT_EMPTY_PATH, _OPEN_TREE_CLONE, _MOVE_EMPTY_PATHS, _MOVE_BENEATH = 0x1000, 1, 0x44, 0x200
 _RESOLVE_NO_SYMLINKS, _RESOLVE_BENEATH = 0x4, 0x8
-_MS_PRIVATE = 1 << 18
+_MS_PRIVATE, _MNT_DETACH = 1 << 18, 2
 _RESTRICTIONS = {"ro": 1, "nosuid": 2, "nodev": 4, "noexec": 8}
+_FLOCK = struct.Struct("hhqqi4x")
+"""`struct flock`: type, whence, start, length and process id."""
 
 
 @contextmanager
@@ -28,6 +32,21 @@ def opened(descriptor: int) -> Iterator[int]:
         os.close(descriptor)
 
 
+def hold(path: Path) -> int:
+    """Returns a descriptor with a shared lock on a file, which it creates if necessary."""
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+    fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, _FLOCK.pack(fcntl.F_RDLCK, 0, 0, 0, 0))
+    return descriptor
+
+
+def is_held(path: Path) -> bool:
+    """Returns whether any process has a descriptor from `hold`, or an inherited copy of one."""
+    with suppress(FileNotFoundError), path.open("rb") as file:
+        held = fcntl.fcntl(file, fcntl.F_OFD_GETLK, _FLOCK.pack(fcntl.F_WRLCK, 0, 0, 0, 0))
+        return bool(_FLOCK.unpack(held)[0] != fcntl.F_UNLCK)
+    return False
+
+
 def open_beneath(directory: int, path: bytes) -> int:
     """Returns an `O_PATH` descriptor for a path below a directory. It follows no symbolic link."""
     how = struct.pack("QQQ", os.O_PATH | os.O_CLOEXEC, 0, _RESOLVE_NO_SYMLINKS | _RESOLVE_BENEATH)
@@ -35,23 +54,31 @@ def open_beneath(directory: int, path: bytes) -> int:
 
 
 def bind(source: int, target: int, namespace: int, options: Iterable[str]) -> None:
-    """Mounts `source` on `target` in a mount namespace, with the restrictions among `options`.
+    """Mounts `source` at `target` in a mount namespace, with the restrictions among `options`.
 
-    What is later mounted inside the copy does not propagate back.
+    It takes the place of a mount at `target` atomically. Before Linux 6.5 it covers that instead,
+    which fails if its root looks deleted. What is later mounted inside does not propagate back.
     """
     flags = _OPEN_TREE_CLONE | _AT_EMPTY_PATH | os.O_CLOEXEC
     with opened(_system_call(_OPEN_TREE, source, b"", flags)) as copy:
         restrictions = sum(_RESTRICTIONS.get(option, 0) for option in options)
         attributes = struct.pack("QQQQ", restrictions, 0, _MS_PRIVATE, 0)
         _system_call(_MOUNT_SETATTR, copy, b"", _AT_EMPTY_PATH, attributes, len(attributes))
-
-        def attach() -> None:
-            _checked(_LIBC.unshare(_CLONE_FS))
-            _checked(_LIBC.setns(namespace, _CLONE_NEWNS))
-            _system_call(_MOVE_MOUNT, copy, b"", target, b"", _MOVE_EMPTY_PATHS)
-
         with ThreadPoolExecutor(1) as thread:  # It stays in that namespace, and so must end.
-            thread.submit(attach).result()
+            thread.submit(_attach, copy, target, namespace).result()
+
+
+def _attach(copy: int, target: int, namespace: int) -> None:
+    with opened(os.open("/proc/self/fd", os.O_PATH)) as descriptors:
+        _checked(_LIBC.unshare(_CLONE_FS))
+        _checked(_LIBC.setns(namespace, _CLONE_NEWNS))
+        os.fchdir(descriptors)
+    try:
+        _system_call(_MOVE_MOUNT, copy, b"", target, b"", _MOVE_EMPTY_PATHS | _MOVE_BENEATH)
+    except OSError:
+        _system_call(_MOVE_MOUNT, copy, b"", target, b"", _MOVE_EMPTY_PATHS)
+    else:
+        _checked(_LIBC.umount2(b"%d" % target, _MNT_DETACH))
 
 
 def _system_call(*arguments: int | bytes) -> int:

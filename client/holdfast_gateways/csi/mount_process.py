@@ -34,7 +34,7 @@ class MountProcess:
     def __init__(self, request: pb.MountRequest, connection: Sequence[str], record: Record) -> None:
         self.info = request.mount
         self.point = MountPoint(self.info.path)
-        self.has_mounted = False
+        self.has_mounted = self.took_over = False
         self._start_ended = Event()
         self._flushed: Future[int] | None = None
         self._loss = ""
@@ -124,6 +124,6 @@ class MountProcess:
                 event = fields.pop("event", "")
                 write(event, **fields | {"volume": self.info.volume_id, "at": self.info.path})
                 if event == "mounted":
-                    self.has_mounted = True
+                    self.has_mounted, self.took_over = True, bool(fields.get("took_over"))
                     self._start_ended.set()
         self._start_ended.set()

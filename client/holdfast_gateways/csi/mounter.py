@@ -19,17 +19,18 @@ from holdfast_gateways.csi.records import Record, read_records
 from holdfast_gateways.csi.server import InFlight, StatusError
 from holdfast_proto import csi_pb2 as pb
 
+_LOG = structlog.get_logger("csi")
 CLOSE_S = 610.0
 """Longer than the longest `timeout` of a mount."""
-_LOG = structlog.get_logger("csi")
 _MOUNTS_MAX = 1024
 _EXIT_S = 15.0
+_DIED_IN_HANDOVER = "its process ended before it had handed the mount over"
 
 
 class Mounter:
     """`connection` has the options with which mounts reach the cluster, except for their keys.
 
-    The caller has the lock of `socket`. The node plugin renews the mounts that `list` calls due.
+    It serves while the caller has the lock of `socket`. The node plugin renews the due mounts.
     """
 
     def __init__(self, connection: Sequence[str], socket: Path) -> None:
@@ -41,8 +42,12 @@ class Mounter:
         self._processes: dict[str, MountProcess] = {}
         self._recorded: dict[str, pb.MountInfo] = {}
         """By path: each mount that has worked, and that the kubelet has not asked to remove."""
-        table = mount_table()
-        for info in read_records(socket):
+
+    def load(self) -> None:
+        """Learns what other mounters have left. Call it after each acquisition of the lock."""
+        self.forget_ended()
+        self._recorded, table = {}, mount_table()
+        for info in read_records(self._socket):
             if MountPoint(info.path).has_guard(table):
                 self._recorded[info.path] = info
             else:
@@ -71,24 +76,30 @@ class Mounter:
         if is_inherited and not point.has_volume(mount_table()):
             raise Unavailable(f"the mount at {path} is still committing: see `holdfast status`")
         if not is_inherited and (failure := self._end_process(path)):
-            _LOG.warning("a mount has failed", at=path, reason=failure)
-            record.loss_mark.write_text(failure)
+            self._note_loss(path, failure)
         is_new = not is_inherited and point.create()
         try:
-            self._start_process(request, record).wait_until_mounted()
+            (process := self._start_process(request, record)).wait_until_mounted()
         except (OSError, Unavailable, Busy):
             self._processes.pop(path, None)
             if not is_inherited:
                 point.detach_volume()
+            elif not record.is_served():
+                self._note_loss(path, _DIED_IN_HANDOVER)
             if is_new:  # Otherwise a pod is running, which needs the guard.
                 point.remove()
                 record.delete()
             raise
         self._recorded[path] = request.mount
-        if not is_new:
-            is_nesting = record.nesting_mark.exists()
-            containers.renew_copies(point, record.label, has_nested_mounts=is_nesting)
+        if not (is_new or process.took_over):
+            containers.renew_copies(point, record.label, record.renewable())
+        if is_inherited and not process.took_over:
+            self._note_loss(path, _DIED_IN_HANDOVER)
         record.write(request.mount)
+
+    def _note_loss(self, path: str, reason: str) -> None:
+        _LOG.warning("a mount has failed", at=path, reason=reason)
+        self._record(path).loss_mark.write_text(reason)
 
     def unmount(self, request: pb.PublishedVolume) -> pb.Empty:
         """Returns once the changes are durable, and the process and the directory are gone."""
@@ -130,13 +141,21 @@ class Mounter:
                 add(info, MountPoint(path).has_volume(table))
         return listed
 
-    def note_nested_mounts(self) -> None:
-        """Call it regularly: the kernel detaches the mounts inside one that has died."""
-        records = [self._record(path) for path in self._recorded.copy()]
-        labels = containers.labels_with_nested_mounts() if records else set()
-        for record in records:
-            if record.label in labels:
-                record.nesting_mark.touch()
+    def scan_containers(self) -> None:
+        """Notes which containers can get a new mount if the present one dies. Call it regularly."""
+        found = containers.renewable_namespaces() if self._recorded else {}
+        for path in self._recorded.keys() - self._in_flight.names():
+            if (record := self._record(path)).label in found and record.is_served():
+                record.set_renewable(found[record.label])
+
+    def has_inherited_mounts(self) -> bool:
+        """Returns whether a process of another mounter still serves one."""
+        own = {path for path, it in self._processes.copy().items() if it.has_mounted}
+        return any(self._record(path).is_served() for path in self._recorded.keys() - own)
+
+    def forget_ended(self) -> None:
+        """Leaves the mounts whose process has ended to the mounter that has had the lock since."""
+        self._processes = {at: it for at, it in self._processes.items() if it.child.poll() is None}
 
     def has_processes(self) -> bool:
         """Returns whether one of its own mount processes runs."""
@@ -145,15 +164,14 @@ class Mounter:
     def close(self) -> None:
         """Has every mount commit and end, before the container's exit would kill it."""
         end_s, marked = time.monotonic() + CLOSE_S, set()
-        left = {path: it for path, it in self._processes.items() if it.child.poll() != 0}
-        for path, process in left.items():
+        for path, process in self._processes.items():
             # A stopped mount unmounts first, and leaves no other sign for the next mounter.
             with suppress(OSError):  # A full disk must not keep a mount from committing.
                 self._record(path).loss_mark.touch(exist_ok=False)
                 marked.add(path)
             process.child.terminate()
         failed = []
-        for path, process in left.items():
+        for path, process in self._processes.items():
             if process.wait_for_exit(max(0.0, end_s - time.monotonic())):
                 failed.append(path)
             elif path in marked:

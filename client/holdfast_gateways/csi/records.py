@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import fcntl
-import os
-import struct
 from contextlib import suppress
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
 
+from holdfast_gateways.csi.linux import hold, is_held
 from holdfast_gateways.csi.names import digest
 from holdfast_proto import csi_pb2 as pb
 
-_FLOCK = struct.Struct("hhqqi4x")
-"""Linux's `struct flock`: type, whence, start, length and process id."""
 _STOPPED = "its mounter was stopped, and it did not finish committing"
 
 
@@ -39,29 +35,34 @@ class Record:
         """Marks the mounts at this path, and their copies, in the kernel's tables."""
         self._file = _folder(socket) / f"{self.label}.mount"
         self.handover_socket = self._file.with_suffix(".sock")
-        self.nesting_mark = self._file.with_suffix(".nested")
-        """Exists if a container has had another mount inside this one."""
+        self._renewable = self._file.with_suffix(".renewable")
         self.loss_mark = Path(f"{socket}.lost-{digest(path, 32)}")
         """Exists until the kubelet is told of a failure. It has the reason, or is empty."""
 
     def lock(self) -> int:
         """Returns a descriptor for the mount's process. `is_served` holds while it is open."""
         self._file.parent.mkdir(0o700, exist_ok=True)
-        descriptor = os.open(self._file, os.O_RDWR | os.O_CREAT, 0o600)
-        fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, _FLOCK.pack(fcntl.F_RDLCK, 0, 0, 0, 0))
-        return descriptor
+        return hold(self._file)
 
     def is_served(self) -> bool:
         """Returns whether a process runs for this mount, whichever mounter has started it."""
-        with suppress(FileNotFoundError), self._file.open("rb") as file:
-            held = fcntl.fcntl(file, fcntl.F_OFD_GETLK, _FLOCK.pack(fcntl.F_WRLCK, 0, 0, 0, 0))
-            return bool(_FLOCK.unpack(held)[0] != fcntl.F_UNLCK)
-        return False
+        return is_held(self._file)
 
     def write(self, info: pb.MountInfo) -> None:
         """Overwrites the file in place, because a new one would lack the lock."""
         with self._file.open("r+b") as file:
             file.truncate(file.write(info.SerializeToString()))
+
+    def renewable(self) -> set[int]:
+        """Returns what `set_renewable` has stored."""
+        with suppress(FileNotFoundError, ValueError):
+            return set(map(int, self._renewable.read_text().split()))
+        return set()
+
+    def set_renewable(self, namespaces: set[int]) -> None:
+        """Stores the mount namespaces in which a new mount may take this one's place."""
+        if namespaces != self.renewable():
+            self._renewable.write_text(" ".join(map(str, namespaces)))
 
     def take_loss(self) -> str:
         """Returns the reason of a failure, once, or an empty text."""
@@ -73,5 +74,5 @@ class Record:
 
     def delete(self) -> None:
         """Deletes all but the mark of a loss."""
-        for file in (self._file, self.handover_socket, self.nesting_mark):
+        for file in (self._file, self.handover_socket, self._renewable):
             file.unlink(missing_ok=True)

@@ -60,3 +60,5 @@ class Renewals:
             self._renew(mount)
         except (HoldfastError, StatusError) as error:
             _LOG.warning("a mount could not be renewed", at=mount.path, error=str(error))
+        except Exception:
+            _LOG.exception("the renewal of a mount failed unexpectedly", at=mount.path)

@@ -97,14 +97,25 @@ def lock_socket(socket: Path) -> int:
     return descriptor
 
 
-def serve(
-    socket: Path, services: Mapping[str, Methods], linger: Callable[[], None] = lambda: None
-) -> None:
-    """Serves until the process gets a signal, and `linger` returns. Only this user can connect."""
-    handlers = [_handler_of(name, methods) for name, methods in services.items()]
+def serve(socket: Path, services: Mapping[str, Methods]) -> None:
+    """Serves until the process gets a signal."""
     signals = StopSignals()
+    with (
+        signals.installed(),
+        serving(socket, services),
+        suppress(KeyboardInterrupt),
+        signals.interruptible(),
+    ):
+        while True:  # A signal that reaches another thread does not end a sleep.
+            time.sleep(_SIGNAL_POLL_S)
+
+
+@contextmanager
+def serving(socket: Path, services: Mapping[str, Methods]) -> Iterator[None]:
+    """Serves in this context, at whose end all calls have ended. Only this user can connect."""
+    handlers = [_handler_of(name, methods) for name, methods in services.items()]
     os.umask(0o077)
-    with signals.installed(), ThreadPoolExecutor(_CALLS_MAX) as threads:
+    with ThreadPoolExecutor(_CALLS_MAX) as threads:
         server = grpc.server(threads, handlers, maximum_concurrent_rpcs=_CALLS_MAX)
         try:
             server.add_insecure_port(f"unix:{socket}")
@@ -114,11 +125,10 @@ def serve(
             ) from None
         server.start()
         _LOG.info("serving", socket=str(socket))
-        with suppress(KeyboardInterrupt), signals.interruptible():
-            while True:  # A signal that reaches another thread does not end a sleep.
-                time.sleep(_SIGNAL_POLL_S)
-        linger()
-        server.stop(_GRACE_S).wait(2 * _GRACE_S)
+        try:
+            yield
+        finally:
+            server.stop(_GRACE_S).wait(2 * _GRACE_S)
 
 
 def _handler_of(name: str, methods: Methods) -> grpc.GenericRpcHandler:

@@ -1,76 +1,99 @@
-"""How one mounter follows another on a node, while both run."""
+"""How one mounter follows another on a node, while both run.
+
+The one that serves has the lock of the socket. It gives that up as soon as a new one waits, and
+stands by with the mounts that it still has. So Kubernetes stops it only once the new one has taken
+them all, and it can serve again if the new one goes instead.
+"""
 
 from __future__ import annotations
 
+import math
 import os
+import signal
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import structlog
 
 from holdfast.errors import FailedPrecondition
-from holdfast_gateways.csi.mounter import CLOSE_S
+from holdfast_gateways.csi.linux import hold, is_held, opened
+from holdfast_gateways.csi.mounter import CLOSE_S, Mounter
 from holdfast_gateways.csi.server import lock_socket
 
 _LOG = structlog.get_logger("csi")
-_POLL_S = 0.05
+_POLL_S = 0.1
 
 
 class Succession:
-    """The mounter that serves has the lock of the socket, and the next one a second lock.
+    """After a signal, other mounters have `handover_s` for the mounts. With 0, none takes over.
 
-    With a `handover_s` of 0, neither waits for the other.
+    `ready_file` exists from when this one serves, and no earlier one has a mount left.
     """
 
-    def __init__(self, socket: Path, handover_s: float) -> None:
-        self._socket, self._queue = socket, Path(f"{socket}.next")
-        self._handover_s = handover_s
-        self._end_s = 0.0
-        self._has_successor = False
-        self._lock: int | None = None
+    def __init__(
+        self, mounter: Mounter, socket: Path, handover_s: float, ready_file: Path | None
+    ) -> None:
+        self._mounter, self._socket = mounter, socket
+        self._waiting, self._standing_by = Path(f"{socket}.next"), Path(f"{socket}.standby")
+        self._handover_s, self._ready_file = handover_s, ready_file
+        self._end_s = math.inf
+        """When the mounts must end, once there has been a signal."""
+        self._lock = -1
 
     def begin(self) -> None:
-        """Returns once no other mounter serves the socket. Raises FailedPrecondition."""
-        end_s, place = time.monotonic() + self._handover_s + CLOSE_S, None
-        while (lock := _try_lock(self._socket)) is None and self._handover_s:
-            if place is None and (place := _try_lock(self._queue)) is not None:
-                _LOG.info("waiting for the running mounter to be stopped")
-            if time.monotonic() > end_s:
-                break
-            time.sleep(_POLL_S)
-        if place is not None:
-            os.close(place)
-        self._lock = lock_socket(self._socket) if lock is None else lock
-
-    def wait_for_successor(self, has_mounts: Callable[[], bool]) -> None:
-        """After a signal: returns once there is a successor, no mount, or no time left."""
-
-        def is_over() -> bool:
-            if (free := _try_lock(self._queue)) is not None:
-                os.close(free)
-            self._has_successor = free is None
-            return self._has_successor or not has_mounts()
-
-        self._end_s = time.monotonic() + self._handover_s
+        """Returns with the lock, and takes the signals from then on. Raises FailedPrecondition."""
+        if self._ready_file is not None:
+            self._ready_file.unlink(missing_ok=True)
         if self._handover_s:
-            _LOG.info("waiting for a successor to take the mounts over")
-            _wait(is_over, self._end_s)
+            with opened(hold(self._waiting)):
+                end_s = time.monotonic() + CLOSE_S
+                while not self._try_lock() and time.monotonic() < end_s:
+                    time.sleep(_POLL_S)
+        if self._lock < 0:
+            self._lock = lock_socket(self._socket)
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+            if number != signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:
+                signal.signal(number, self._note_signal)
 
-    def hand_over(self, has_mounts: Callable[[], bool]) -> None:
-        """Gives a successor the socket, and the rest of the time to take the mounts over."""
-        if self._has_successor and self._lock is not None:
+    def wait_while_serving(self) -> None:
+        """Returns when another mounter is to serve, or when this one is to end."""
+        while not (self._has_successor() or self._is_over()):
+            if self._ready_file is not None and not self._mounter.has_inherited_mounts():
+                self._ready_file.touch()
+                self._ready_file = None
+            time.sleep(_POLL_S)
+
+    def stand_by(self) -> bool:
+        """Lets another mounter serve. Returns True with the lock, or False if this one must end."""
+        if self._is_over():
+            return False
+        _LOG.info("standing by, while another mounter takes the mounts over")
+        with opened(hold(self._standing_by)):
             os.close(self._lock)
-            _wait(lambda: not has_mounts(), self._end_s)
+            while self._end_s == math.inf:
+                time.sleep(_POLL_S)
+                if not is_held(self._waiting) and self._try_lock():
+                    return True
+        while not self._is_over():
+            time.sleep(_POLL_S)
+        self._mounter.forget_ended()
+        return False
 
+    def _has_successor(self) -> bool:
+        is_wanted = self._end_s < math.inf and is_held(self._standing_by)
+        return self._handover_s > 0 and (is_wanted or is_held(self._waiting))
 
-def _try_lock(socket: Path) -> int | None:
-    try:
-        return lock_socket(socket)
-    except FailedPrecondition:
-        return None
+    def _is_over(self) -> bool:
+        if self._end_s == math.inf:
+            return False
+        return time.monotonic() >= self._end_s or not self._mounter.has_processes()
 
+    def _try_lock(self) -> bool:
+        try:
+            self._lock = lock_socket(self._socket)
+        except FailedPrecondition:
+            return False
+        return True
 
-def _wait(is_done: Callable[[], bool], end_s: float) -> None:
-    while not is_done() and time.monotonic() < end_s:
-        time.sleep(_POLL_S)
+    def _note_signal(self, *_: object) -> None:
+        self._end_s = min(self._end_s, time.monotonic() + self._handover_s)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import contextlib
 import gc
 import os
+import resource
 import select
 import signal
 import time
 from collections.abc import Callable
-from functools import partial
 from threading import Thread
 
 import structlog
@@ -56,6 +56,8 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
     `on_ready` is told whether the mount is read-only. The process must exit when this returns.
     """
     configure_logging()
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)  # Each unlinked file may need one.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     mount, terms = _open(volume, config)
     metrics = GatewayMetrics("mount", config.metrics)
     file_system = FileSystem(mount, config.lock_lease_s, metrics if config.metrics.listen else None)
@@ -79,12 +81,11 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
         start_reading(session, lambda: os.write(wake, b"\0"))
         return session
 
-    if config.replaces and (mounted := mount_points.find(config.mount_point)):
+    if mounted := mount_points.find(config.mount_point) if config.replaces else None:
         config.metrics.check()
         address = channel.address_of(mounted.device, config.handover_socket)
-        connection = take_over(
-            address, terms, mounted, file_system, start, partial(_catch_signals, wake)
-        )
+        connection = take_over(address, terms, mounted, file_system, start, _ignore_signals)
+        _catch_signals(wake)
         try:
             metrics.start()
         except HoldfastError as error:  # Programs depend on this process by now.
@@ -101,7 +102,8 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
         gc.freeze()
         gc.set_threshold(_YOUNG_OBJECTS_MAX)
         on_ready(terms.read_only)
-        _LOG.info("mounted", source=source, at=str(config.mount_point), pid=os.getpid())
+        at = str(config.mount_point)
+        _LOG.info("mounted", source=source, at=at, pid=os.getpid(), took_over=bool(mounted))
         is_handed_over = _run(connection, file_system, terms, signals, metrics)
     finally:
         if not is_handed_over:
@@ -192,12 +194,17 @@ def _may_write(volume: Volume, prefix: str) -> bool:
     return True
 
 
-def _catch_signals(pipe: int) -> None:
-    """Has each signal write a byte to a pipe, whichever thread it is delivered to."""
-    signal.set_wakeup_fd(pipe)
+def _ignore_signals() -> None:
+    """It is too late to stop a handover, and whoever tries does not mean to end the mount."""
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         if number == signal.SIGTERM or signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, lambda *_: None)
+
+
+def _catch_signals(pipe: int) -> None:
+    """Has each signal write a byte to a pipe, whichever thread it is delivered to."""
+    signal.set_wakeup_fd(pipe)
+    _ignore_signals()
 
 
 def _mount(config: MountConfig, start: Callable[[str, int], FuseSession]) -> Connection:

@@ -345,10 +345,18 @@ class OpenFile:
                     self._send(changes)
 
     def settle(self) -> StoredContent | LocalContent:
-        """Commits, or moves the changes of an unlinked file to disk. Returns the content."""
+        """Commits, or moves the changes of an unlinked file to disk. Returns the content.
+
+        If the disk does not take them, this raises, and they stay in memory.
+        """
+        self.commit()
         with self._commit_lock:
-            if changes := self._take():
-                self._send(changes)
+            if self.node.is_deleted and self._pending.ctime_ns:
+                local = self._local_content()
+                with self._lock:
+                    local.apply(self._pending.overlay)
+                    self.node.entry = _with_attributes(self.node.entry, self._pending)
+                    self._pending = _Changes()
             return self._content
 
     def write_back(self, executor: Executor, *, wait: bool) -> None:
@@ -460,14 +468,16 @@ class OpenFile:
         return writes
 
     def _keep_locally(self, changes: _Changes) -> None:
-        old = self._content
-        local = old if isinstance(old, LocalContent) else LocalContent.copy_of(old)
-        local.apply(changes.overlay)
+        self._local_content().apply(changes.overlay)
         with self._lock:
-            self.node.entry = _with_attributes(self.node.entry, changes)
-            self._content, self._sending = local, None
-        if old is not local:
-            old.close()
+            self.node.entry, self._sending = _with_attributes(self.node.entry, changes), None
+
+    def _local_content(self) -> LocalContent:
+        if isinstance(content := self._content, StoredContent):
+            stored, content = content, LocalContent.copy_of(content)
+            self._content = content
+            stored.close()
+        return content
 
 
 def _with_attributes(entry: FileStat, changes: _Changes) -> FileStat:

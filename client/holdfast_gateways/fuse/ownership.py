@@ -37,8 +37,8 @@ class Ownership:
     shared_gid: int | None = None
     """As `gid`, and the group may read and write the root, and each file that has another group.
 
-    That is what `chgrp -R` and `chmod -R g+rwX` would do, as the kubelet does for `fsGroup`. A file
-    gets the group for good when it is created, or when its mode is set, and its mode then counts.
+    That is what `chgrp -R` and `chmod -R g+rw` would do, as the kubelet does for `fsGroup`. A file
+    gets the group for good when it is created, or its mode or group is set. Its mode then counts.
     """
     users: IdMap = field(default_factory=lambda: IdMap(os.geteuid()))
     groups: IdMap = field(default_factory=lambda: IdMap(os.getegid()))
@@ -64,7 +64,7 @@ class Ownership:
 
     def changed(self, mode: int | None, uid: int | None, gid: int | None) -> dict[str, int | None]:
         """Returns the ids to store for a `chmod` or `chown`. None leaves one as it is."""
-        if gid is None and mode is not None:
+        if self.shared_gid is not None and (mode, gid) != (None, None):
             gid = self.shared_gid
         return {
             "uid": None if uid is None else self.users(uid),

@@ -38,10 +38,24 @@ def container(*binds, unshare=()):
         yield Path("/proc", str(process.pid), "root", "mnt")
 
 
+def wait_for_scan(mounter, path, view):
+    """Returns once the mounter has seen a container, and all that started before it."""
+    namespace = (view.parents[1] / "ns/mnt").stat().st_ino
+    wait_for("the scan", lambda: namespace in Record(mounter.socket, str(path)).renewable(), WAIT_S)
+
+
 def kill_mount(mounter):
     (pid,) = children_of(mounter.pid)
     os.kill(pid, signal.SIGKILL)
     wait_for("the end of the mount", lambda: pid not in children_of(mounter.pid), WAIT_S)
+
+
+def kill_while_in_use(mounter, volume, file):
+    """Without a lease, each walk asks the mount. If that is dead, the kernel drops the names."""
+    (pid,) = children_of(mounter.pid)
+    volume.put("recall", b""), file.stat()
+    os.kill(pid, signal.SIGKILL)
+    wait_for("an error", lambda: errno_of(os.stat, file), WAIT_S)
 
 
 def wait_until_served(*directories):
@@ -59,9 +73,10 @@ def test_a_dead_mount_comes_back_in_running_containers(node, mounter, volume, pa
         stack.callback(detach, bytes(bound))
         pod = stack.enter_context(container(*binds))
         sandbox = stack.enter_context(container((path, "all", "rw"), unshare=["--map-root-user"]))
+        wait_for_scan(mounter, path, pod)
         for _ in range(2):
             descriptor = os.open(pod / "all/work/file", os.O_RDWR)
-            kill_mount(mounter)
+            kill_while_in_use(mounter, volume, pod / "all/work/file")
             wait_until_served(bound, *(pod / name for _, name, _ in binds))
             with refused("DATA_LOSS", "status -9"):
                 node.publish(volume.name, path)
@@ -82,6 +97,7 @@ def test_a_sub_path_that_has_become_a_link_is_not_followed(node, mounter, volume
     volume.put("work/file", b"own"), volume.put("other/file", b"not for this container")
     node.publish(volume.name, path)
     with container((path / "work", "sub", "rw"), (path / "other", "control", "rw")) as pod:
+        wait_for_scan(mounter, path, pod)
         volume.rename("work", "moved"), volume.symlink("other", "work")
         kill_mount(mounter)
         wait_until_served(pod / "control")
@@ -107,14 +123,17 @@ def test_a_container_that_has_started_without_its_volume_gets_it(node, mounter, 
 def test_a_container_with_a_mount_inside_its_volume_keeps_the_dead_one(node, mounter, volume, path):
     volume.put("hooks/file", b"only to be read")
     node.publish(volume.name, path)
-    with container((path, "all", "rw"), (path / "hooks", "all/hooks", "ro")) as pod:
-        wait_for("the scan", Record(mounter.socket, str(path)).nesting_mark.exists, WAIT_S)
-        kill_mount(mounter)
-        errno_of(os.listdir, pod / "all/hooks")  # This may detach the inner mount.
-        with refused("DATA_LOSS"):
-            node.publish(volume.name, path)
-        assert errno_of((pod / "all/hooks/file").unlink) == errno.ENOTCONN
-        assert "other mounts inside" in mounter.log.read_text()
+    binds = (path, "all", "rw"), (path / "hooks", "all/hooks", "ro")
+    with container(*binds) as old, container(binds[0]) as control:
+        wait_for_scan(mounter, path, control)
+        with container(*binds) as new:
+            kill_while_in_use(mounter, volume, new / "all/hooks/file")
+            wait_until_served(control / "all")
+            with refused("DATA_LOSS"):
+                node.publish(volume.name, path)
+            for pod in (old, new):
+                assert errno_of((pod / "all/hooks/file").unlink) == errno.ENOTCONN
+    assert "other mounts inside" in mounter.log.read_text()
 
 
 @pytest.mark.parametrize("is_surge", [True, False], ids=["upgrade", "deleted-pod"])
@@ -131,14 +150,12 @@ def test_the_next_mounter_takes_over_open_files_and_locks(served, pods, volume, 
             fcntl.flock(file, fcntl.LOCK_EX)
             file.write(b"before ")
             stack.callback(new.stop)
-            if is_surge:
-                new.start(until="waiting for the running mounter")
-            os.kill(old.pid, signal.SIGTERM)
             if not is_surge:
-                wait_for("the signal", lambda: "for a successor" in old.log.read_text(), WAIT_S)
+                os.kill(old.pid, signal.SIGTERM)
                 node.publish(volume.name, path, "write-back")
-                new.start()
-            assert old.wait() == 0
+            new.start()
+            wait_for("its readiness", (folder / "ready").exists, WAIT_S)
+            assert old.stop(signal.SIGTERM) == 0
             node.publish(volume.name, path, "write-back")
             file.write(b"after")
             node.publish(volume.name, second)
@@ -149,6 +166,40 @@ def test_the_next_mounter_takes_over_open_files_and_locks(served, pods, volume, 
         assert new.stop(signal.SIGTERM) == 0
     assert (volume.get("log"), keys()) == (b"before after", {})
     assert not list(folder.glob("mounter.sock.mounts/*"))
+
+
+@pytest.mark.full
+def test_a_mounter_that_cannot_take_over_is_never_ready_and_can_be_rolled_back(
+    served, pods, volume
+):
+    (folder := pods.parent / "rollback").mkdir()
+    path, broken = pods / volume.name, Role("mounter", served, folder, "--ca-cert=/absent.pem")
+    with Role("mounter", served, folder) as old, Role("node", served, folder) as node:
+        node.publish(volume.name, path)
+        with (path / "log").open("wb", 0) as file, broken:
+            wait_for("a failure", lambda: "absent.pem" in node.log.read_text(), WAIT_S)
+            assert not (folder / "ready").exists()
+            node.publish(volume.name, path)
+            assert broken.stop(signal.SIGTERM) == 0
+            file.write(b"all along")
+        node.unpublish(volume.name, path)
+        assert (volume.get("log"), children_of(old.pid)) == (b"all along", [])
+
+
+@pytest.mark.full
+def test_a_mounter_that_dies_in_a_handover_is_reported(served, pods, volume):
+    (folder := pods.parent / "dying").mkdir()
+    path, new = pods / volume.name, Role("mounter", served, folder)
+    with Role("mounter", served, folder) as old, Role("node", served, folder) as node:
+        node.publish(volume.name, path)
+        os.kill(*children_of(old.pid), signal.SIGSTOP)
+        with new:
+            wait_for("the next process", lambda: children_of(new.pid), WAIT_S)
+            old.stop(signal.SIGKILL)
+            wait_for("its readiness", (folder / "ready").exists, WAIT_S)
+            with refused("DATA_LOSS", "before it had handed"):
+                node.unpublish(volume.name, path)
+            node.unpublish(volume.name, path)
 
 
 @pytest.mark.full

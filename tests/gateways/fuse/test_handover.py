@@ -10,9 +10,12 @@ import json
 import mmap
 import os
 import random
+import resource
 import signal
 import socket
 import subprocess
+import sys
+import tempfile
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
@@ -23,6 +26,7 @@ from holdfast.errors import DeadlineExceeded
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_gateways.fuse import mount_points
 from holdfast_gateways.fuse.handover.channel import Channel, address_of
+from holdfast_gateways.fuse.handover.successor import probing
 from holdfast_proto import handover_pb2
 from tests.support.fuse.model import SLOTS, Side, content, draw, outcome, read_uncached
 from tests.support.fuse.mounts import (
@@ -146,7 +150,7 @@ def test_the_successor_renews_the_locks_and_knows_which_are_lost(
         (other / "f").open("r+b", 0) as rival,
     ):
         fcntl.flock(held, TRY)
-        mount.replace()
+        mount.replace("--lock-lease=60s")  # The running session keeps its own.
         with pytest.raises(DeadlineExceeded):  # This takes twice the lease.
             wait_for("the lock", lambda: errno_of(fcntl.flock, rival, TRY) != errno.EAGAIN, 6)
         mount.process.send_signal(signal.SIGSTOP)
@@ -220,7 +224,7 @@ def test_a_mount_goes_on_when_its_successor_is_refused_or_dies(
             assert reason in run_command(environment(flash_cluster), *arguments, status=1)
 
         file.write(b"BY")
-        with socket.socket(socket.AF_UNIX) as peer:
+        with socket.socket(socket.AF_UNIX) as peer, probing(point):
             peer.connect(address_of(mount_points.find(point).device, None))
             terms = handover_pb2.Terms(format=1, volume=f"{volume.global_id} {volume.name}")
             Channel(peer).send(terms.SerializeToString())
@@ -228,6 +232,34 @@ def test_a_mount_goes_on_when_its_successor_is_refused_or_dies(
         assert read_uncached(file.fileno(), 9, 0) == b"BYtes"
         mount.replace()
         assert read_uncached(file.fileno(), 9, 0) == b"BYtes"
+
+
+def test_unlinked_files_stay_in_memory_if_the_disk_refuses_them(flash_cluster, volume, tmp_path):
+    mount, data = Mount(flash_cluster, volume.name, tmp_path / "m"), os.urandom(3 << 20)
+    with mount as point, tempfile.TemporaryFile(dir=point, buffering=0) as file:
+        file.write(data)
+        limits = resource.prlimit(mount.process.pid, resource.RLIMIT_FSIZE)
+        resource.prlimit(mount.process.pid, resource.RLIMIT_FSIZE, (1 << 20, limits[1]))
+        assert mount.start("--replace").wait(WAIT_S) == 1
+        assert "$TMPDIR" in mount.log()
+        assert read_uncached(file.fileno(), 4 << 20, 0) == data
+        resource.prlimit(mount.process.pid, resource.RLIMIT_FSIZE, limits)
+        mount.replace()
+        assert read_uncached(file.fileno(), 4 << 20, 0) == data
+
+
+def test_a_background_successor_outlasts_its_terminal(flash_cluster, volume, tmp_path):
+    mount, log = Mount(flash_cluster, volume.name, tmp_path / "m"), tmp_path / "background.log"
+    with mount as point, (point / "f").open("wb", 0) as file:
+        command = [sys.executable, "-m", "holdfast", "mount", f"holdfast://{volume.name}", point]
+        readable, writable = os.pipe()
+        os.close(readable)
+        outputs = {"stdout": writable, "stderr": writable, "env": environment(flash_cluster)}
+        subprocess.run([*command, "--replace", "--log", log], timeout=WAIT_S, check=True, **outputs)
+        os.close(writable)
+        assert mount.process.wait(WAIT_S) == 0
+        file.write(b"served")
+    assert volume.get("f") == b"served"
 
 
 def test_the_successor_serves_the_metrics_and_unmounts_at_a_signal(flash_cluster, volume, tmp_path):

@@ -46,6 +46,7 @@ def test_a_shared_group_can_write_everywhere_except_where_it_sets_a_mode(
         assert not run_as(1001, [], point, "touch d/other")
 
         assert run_as(1000, [], point, "chmod 600 d/secret; chmod g-s d/own; umask 77; >d/own/key")
+        assert run_as(1000, [], point, "chgrp 1000 d/secret")
         assert described(point / "d/secret") == ("0o600", 1000, 2000)
         assert described(point / "d/own/key") == ("0o600", 1000, 2000)
         assert not run_as(1001, [2000], point, "cat d/secret")

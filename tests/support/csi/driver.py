@@ -75,11 +75,12 @@ class Role:
 
     def __init__(self, name, cluster, folder, *options):
         self.socket = folder / ("mounter.sock" if name == "mounter" else "csi.sock")
-        self.log = folder / f"{name}.log"
+        self.log = folder / f"{name}-{uuid.uuid4().hex[:8]}.log"
         (folder / "key").write_text(cluster.key)
         self.command = [sys.executable, "-m", "holdfast"] + [
             it.replace("=/csi/", f"={folder}/")
             .replace("/etc/holdfast/secrets", str(folder))
+            .replace("=/tmp/ready", f"={folder}/ready")
             .replace("$(NODE_NAME)", "gpu-1")
             for it in _arguments(cluster.address, cluster.tenant)[name]
             if not it.startswith("--ca-cert")  # Metadata nodes on loopback have no TLS.
@@ -87,9 +88,9 @@ class Role:
         self.command += options
         self._wrapper = [] if name == "controller" else ["unshare", *CONTAINER]
 
-    def start(self, until="serving"):
+    def start(self):
         def starts():
-            return self.log.read_text().count(f'"event": "{until}')
+            return self.log.read_text().count('"event": "serving"')
 
         with self.log.open("a") as log:
             before = starts()

@@ -178,7 +178,7 @@ class CachedPosix(Posix):
         """Goes on with the session of `save_locks`. Both sides need the same `write_back`."""
         if saved is not None:
             return self._lock_session(path, lease_s, handover.LockSession.FromString(saved))
-        unknown = handover.LockSession(id=secrets.token_bytes(16))
+        unknown = handover.LockSession(id=secrets.token_bytes(16), lease_ms=int(lease_s * 1000))
         with LockSession(self._namespace.write, self._id, path, lease_s, unknown) as lost:
             return lost
 

@@ -103,10 +103,13 @@ class LockSession:
 
     def _save(self) -> handover.LockSession | None:
         """Returns None if the locks are known to be lost."""
-        return None if self._closed.is_set() else handover.LockSession(id=self._id)
+        if self._closed.is_set():
+            return None
+        return handover.LockSession(id=self._id, lease_ms=self._lease_ms)
 
     def _restore(self, saved: handover.LockSession) -> None:
         if saved.id:
+            self._lease_ms = saved.lease_ms  # The next renewal must come within the running lease.
             self._keep(saved.id)
 
     def _lock(

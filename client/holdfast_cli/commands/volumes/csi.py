@@ -26,10 +26,13 @@ DriverName = Annotated[str, typer.Option(help="The name of the CSIDriver. Never 
 Handover = Annotated[
     float,
     time_option(
-        "How long a stopped mounter waits for the next one to take its mounts over, before it "
-        "ends them. With it, a mounter also waits for the one before it.",
+        "Take the mounts over from a running mounter, and let the next one do so. After a signal, "
+        "wait this long for that before the mounts end.",
         0,
     ),
+]
+ReadyFile = Annotated[
+    Path | None, typer.Option(help="A file to create once no earlier mounter has a mount left.")
 ]
 
 
@@ -66,7 +69,9 @@ def node(
 
 
 @app.command("mounter")
-def mounter(context: typer.Context, socket: Socket, handover: Handover = 0.0) -> None:
+def mounter(
+    context: typer.Context, socket: Socket, handover: Handover = 0.0, ready_file: ReadyFile = None
+) -> None:
     """Run this node's mounts. It needs root, and no key.
 
     Example: [bold]holdfast csi mounter --socket /csi/mounter.sock[/]
@@ -79,7 +84,7 @@ def mounter(context: typer.Context, socket: Socket, handover: Handover = 0.0) ->
         raise Unsupported("cannot mount, because {}: {}".format(*missing))
     connection = connection_of(context)
     options = [f"--address={connection.required('address')}", f"--ca-cert={connection.ca_file}"]
-    run_mounter([*options, f"--deadline={connection.deadline_s}"], socket, handover)
+    run_mounter([*options, f"--deadline={connection.deadline_s}"], socket, handover, ready_file)
 
 
 def _connect(context: typer.Context, driver_name: str) -> AbstractContextManager[Cluster]:

@@ -7,6 +7,7 @@ import os
 import sys
 import tempfile
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -154,8 +155,11 @@ def mount(
     def on_ready(is_read_only: bool) -> None:
         if detached is not None and log_path is not None:
             how = " read-only" if is_read_only else ""
-            inform(f"mounted {url}{how} at {directory}; the log is {log_path}")
-            detached.leave_terminal(log_path)
+            # Programs may be using the mount already, so it must outlast a closed terminal.
+            with suppress(OSError, SystemExit):
+                inform(f"mounted {url}{how} at {directory}; the log is {log_path}")
+            with suppress(BrokenPipeError):
+                detached.leave_terminal(log_path)
 
     _serve(connection_of(context), name, config, create, timeout, on_ready)
 

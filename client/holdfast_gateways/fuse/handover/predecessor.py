@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
 import socket
-import subprocess
-import sys
 import time
-from pathlib import Path
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import structlog
 from google.protobuf.message import DecodeError
@@ -21,7 +18,7 @@ from holdfast_proto import handover_pb2 as pb
 _LOG = structlog.get_logger("mount")
 _TERMS_S, _RESTORE_S = 5.0, 30.0
 """How long the successor may take for its first message, and for its second."""
-_PAUSE_S, _PAUSES_S, _BETWEEN_PAUSES_S, _POLL_S = 2.0, 30.0, 0.25, 0.002
+_PAUSE_S, _PAUSES_S, _TICK_S, _POLL_S = 2.0, 30.0, 0.25, 0.002
 _REFUSALS = {
     "format": "the two releases cannot pass a mount on to each other",
     "volume": "it is a mount of another volume or cluster",
@@ -30,16 +27,6 @@ _REFUSALS = {
     "allow_other": "--allow-other must stay as it is",
     "write_back": "--write-back must stay as it is",
 }
-_PROBE = """
-import errno, os, sys
-for _ in range(100_000):
-    try:
-        os.getxattr(sys.argv[1], "security.none")
-    except OSError as error:
-        if error.errno != errno.EOPNOTSUPP:
-            break
-"""
-"""Gives each waiting reader a request. A process that waited for itself could not be killed."""
 
 
 def hand_over(
@@ -84,10 +71,12 @@ def _offer(
     offer, descriptors = pb.Offer(), [connection.session.device, connection.listener.fileno()]
     state = offer.state
     try:
-        _pause(file_system, connection.mounted.path)
+        _pause(file_system)
         file_system.save(state, descriptors)
     except HoldfastError as error:
         return pb.Offer(refusal=error.message), []
+    except OSError as error:
+        return pb.Offer(refusal=f"it cannot move its unlinked files to $TMPDIR: {error}"), []
     state.kernel_minor, state.kernel_flags = connection.session.kernel_offer
     state.requested_flags = connection.requested_flags
     if connection.covered_directory is not None:
@@ -97,26 +86,24 @@ def _offer(
     return offer, descriptors
 
 
-def _pause(file_system: FileSystem, mount_point: Path) -> None:
+def _pause(file_system: FileSystem) -> None:
     """A running request can need one that nobody reads any more. Then the pause starts over."""
     end_s = time.monotonic() + _PAUSES_S
     while time.monotonic() < end_s:
-        file_system.settle()
-        probe = subprocess.Popen([sys.executable, "-I", "-S", "-c", _PROBE, mount_point])
-        try:
-            file_system.pause()
-            paused_until_s = time.monotonic() + _PAUSE_S
-            while time.monotonic() < paused_until_s:
-                if file_system.is_paused():
-                    return
-                time.sleep(_POLL_S)
-            file_system.resume()
-        finally:
-            probe.kill()
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                probe.wait(_BETWEEN_PAUSES_S)
+        with ThreadPoolExecutor(1) as thread:
+            settled = thread.submit(file_system.settle)
+            while wait([settled], _TICK_S).not_done:
+                file_system.tick()
+        settled.result()
+        file_system.pause()
+        paused_until_s = time.monotonic() + _PAUSE_S
+        while time.monotonic() < paused_until_s:
+            if file_system.is_paused():
+                return
+            time.sleep(_POLL_S)
+        file_system.resume()
         file_system.tick()
-        time.sleep(_BETWEEN_PAUSES_S)
+        time.sleep(_TICK_S)
     raise DeadlineExceeded(
         f"its requests did not end within {_PAUSES_S:g} s: see `holdfast status`, and try again"
     )

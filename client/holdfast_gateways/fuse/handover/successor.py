@@ -8,8 +8,12 @@ import os
 import select
 import socket
 import struct
+import subprocess
+import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from threading import Thread
 
 from holdfast.errors import FailedPrecondition
 from holdfast_gateways.fuse.connection import Connection
@@ -29,6 +33,14 @@ _HEADER = struct.Struct("IIQQIII4x")
 _INIT_IN, _LK_IN, _FORGET_IN = map(struct.Struct, ("IIIII44x", "QQQQIII4x", "Q"))
 _FORGET, _INIT, _SETLK, _SETLKW = 2, 26, 32, 33
 _MAJOR, _INIT_EXT = 7, 1 << 30
+_PROBE = """
+import os, select, sys
+while not select.select([0], [], [], 0.001)[0]:
+    try:
+        os.getxattr(sys.argv[1], "security.none")
+    except OSError:
+        pass
+"""
 
 Start = Callable[[tuple[int, int], int], FuseSession]
 """Starts a session on two descriptors and with the given capabilities. See `FuseSession`."""
@@ -51,7 +63,8 @@ def take_over(
         channel = Channel(peer)
         try:
             peer.settimeout(_OFFER_S)
-            state, descriptors = _ask(peer, address, terms)
+            with probing(mounted.path):
+                state, descriptors = _ask(peer, address, terms)
             file_system.restore(state, descriptors)
             replay = _Replay(state, descriptors[0], start)
             on_ready()
@@ -69,6 +82,21 @@ def take_over(
     covered = descriptors[state.covered_directory] if state.HasField("covered_directory") else None
     listener = socket.socket(fileno=descriptors[1])
     return Connection(replay.session, mounted, state.requested_flags, covered, listener)
+
+
+@contextlib.contextmanager
+def probing(mount_point: Path) -> Iterator[None]:
+    """Sends the mount requests, because each of its readers pauses only after one.
+
+    A child sends them, because a process that waits for its own reply cannot be killed.
+    """
+    command = [sys.executable, "-I", "-S", "-c", _PROBE, str(mount_point)]
+    probe = subprocess.Popen(command, stdin=subprocess.PIPE)
+    try:
+        yield
+    finally:
+        probe.kill()
+        Thread(target=probe.communicate, daemon=True).start()  # It may wait for a reply first.
 
 
 def _ask(peer: socket.socket, address: str, terms: pb.Terms) -> tuple[pb.MountState, list[int]]:

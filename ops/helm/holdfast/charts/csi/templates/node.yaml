@@ -41,7 +41,6 @@ spec:
   {{- else }}
   updateStrategy: {type: OnDelete}
   {{- end }}
-  minReadySeconds: 5
   {{- include "csi.pods" $role | nindent 2 }}
       # A program that waits in a mount can be killed only if the mount sees its process. The
       # mounter also finds the containers of a dead mount this way.
@@ -53,6 +52,9 @@ spec:
         - {{ include "csi.container" $role | indent 10 | trim }}
             - --socket=/csi/mounter.sock
             - --handover={{ int .Values.mounter.handoverSeconds }}s
+            - --ready-file=/tmp/ready
+          # An update goes on to the next node only once this pod has taken all mounts over.
+          readinessProbe: {exec: {command: [test, -e, /tmp/ready]}, periodSeconds: 5, timeoutSeconds: 10}
           securityContext: {privileged: true, readOnlyRootFilesystem: true}
           volumeMounts:
             - {name: sockets, mountPath: /csi}
