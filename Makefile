@@ -119,9 +119,17 @@ test-fifth: install build/compiler.stamp programs-test  ## a fifth of the long p
 	@echo "== to repeat this choice: make test-fifth FIFTH=$(FIFTH)"
 	@$(PYTHON) -m pytest -q $(parallel) --fifth $(FIFTH)
 
+# TESTS= options of pytest, as "-k mounts". Some tests take longer than faulthandler's timeout.
+.PHONY: test-kubernetes
+test-kubernetes: install build/release-b771c80f.stamp  ## the chart and the CSI driver under a real kubelet, as root (TESTS=)
+	@[ "$$(id -u)" = 0 ] || { echo "make test-kubernetes needs root, to run containers"; exit 1; }
+	@$(PYTHON) -m ops.programs containerd crun debootstrap etcd fsx helm host-local \
+		kube-apiserver@1.34 kubelet
+	@$(PYTHON) -m pytest -v --long -o faulthandler_timeout=0 tests/kubernetes $(TESTS)
+
 test-full: export HOLDFAST_FULL := 1
 test-full: programs-full  ## everything, with the long passes: tests, the demo, chaos, the whole rig, all engine cases
-	@$(MAKE) --keep-going test test-programs demo chaos rig rig-pyverbs test-engines test-aarch64
+	@$(MAKE) --keep-going test test-programs test-kubernetes demo chaos rig rig-pyverbs test-engines test-aarch64
 
 programs-test: build/venv.stamp
 	@$(PYTHON) -m ops.programs test || echo "the tests that need these programs will fail"

@@ -109,13 +109,14 @@ class UnpackedDebian:
     """A package of Debian that would start a service, and is therefore only unpacked."""
 
     package: str
+    folder: str = "usr/bin"
 
     def __str__(self) -> str:
         return f"the programs in Debian's package {self.package}"
 
     def locate(self, name: str) -> Path | None:
         """Returns the unpacked program, or any on PATH."""
-        unpacked = FOLDER.resolve() / self.package / "usr/bin" / name
+        unpacked = FOLDER.resolve() / self.package / self.folder / name
         return unpacked if unpacked.exists() else _on_path(name)
 
     def install(self) -> None:
@@ -309,8 +310,41 @@ class Npm:
         return FOLDER.resolve() / f"{self.package}-{self.version}"
 
 
+@dataclass(frozen=True)
+class Crate:
+    """A program of crates.io."""
+
+    package: str
+    version: str
+
+    def __str__(self) -> str:
+        return f"{self.package} {self.version} from crates.io"
+
+    def locate(self, name: str) -> Path | None:
+        """Returns the program."""
+        program = self._prefix() / "bin" / name
+        return program if program.exists() else None
+
+    def install(self) -> None:
+        """Compiles the program, with the Rust toolchain on PATH."""
+        wanted = ("--locked", "--quiet", f"{self.package}@{self.version}")
+        run(("cargo", "install", "--root", str(self._prefix()), *wanted), INSTALL_LIMIT_S)
+
+    def _prefix(self) -> Path:
+        return FOLDER.resolve() / f"{self.package}-{self.version}"
+
+
 Source = (
-    CondaForge | Debian | DebianSource | Extra | GoModules | Maven | Npm | UnpackedDebian | Wheel
+    CondaForge
+    | Crate
+    | Debian
+    | DebianSource
+    | Extra
+    | GoModules
+    | Maven
+    | Npm
+    | UnpackedDebian
+    | Wheel
 )
 
 _FRANZ_GO = (
@@ -343,8 +377,10 @@ PROGRAMS: dict[str, tuple[Group, Source]] = {
     "cargo": ("full", CondaForge("rust", "1.94.0", ("rust-std-aarch64-unknown-linux-gnu",))),
     "chromium": ("full", Debian("chromium")),
     "confluent-kafka-old": ("full", Wheel("confluent-kafka", "2.0.2")),
+    "containerd": ("full", UnpackedDebian("containerd")),
     "coreutils": ("test", CondaForge("coreutils", "9.11")),
     "cpython-source": ("full", DebianSource("python3.11")),
+    "crun": ("full", Debian("crun")),
     "csi-sanity": ("full", GoModules("csi-sanity-5.6.0", _CSI_SANITY)),
     "daft": ("full", Wheel("daft", "0.7.26")),
     "debootstrap": ("full", Debian("debootstrap")),
@@ -352,10 +388,12 @@ PROGRAMS: dict[str, tuple[Group, Source]] = {
     "etcd": ("test", CondaForge("etcd", "3.4.16")),
     "fio": ("peers", Debian("fio")),
     "franz-go": ("full", GoModules("franz-go-1.22.3", _FRANZ_GO)),
+    "fsx": ("full", Crate("fsx", "0.3.2")),
     "fusermount3": ("test", Debian("fuse3")),
     "garage": ("peers", CondaForge("garage", "2.2.0")),
     "git-source": ("full", DebianSource("git", _GIT_BUILD, ("gcc", "make", "zlib1g-dev"))),
     "helm": ("test", CondaForge("kubernetes-helm", "4.2.0")),
+    "host-local": ("full", UnpackedDebian("containernetworking-plugins", "usr/lib/cni")),
     "kafka-3-jars": ("full", Maven("kafka-3.9.1", ("org.apache.kafka:kafka_2.13:3.9.1",))),
     "kafka-applications": ("full", Maven("kafka-applications-4.4.0", _KAFKA_APPLICATIONS)),
     "kafka-clients": ("full", Maven("kafka-clients-4.4.0", _KAFKA_CLIENTS)),
@@ -368,6 +406,7 @@ PROGRAMS: dict[str, tuple[Group, Source]] = {
     "kcat": ("test", CondaForge("kafkacat", "1.7.1")),
     "kube-apiserver": ("test", CondaForge("kubernetes-server", "1.33.4", _KUBECTL)),
     "kube-apiserver@1.34": ("full", CondaForge("kubernetes-server", "1.34.3", _KUBECTL)),
+    "kubelet": ("full", CondaForge("kubernetes-node", "1.34.3")),
     "mc": ("full", CondaForge("minio-client", "2025.08.13.08.35.41")),
     "minio": ("test", CondaForge("minio-server", "2025.01.20.14.49.07")),
     "prometheus": ("test", CondaForge("prometheus", "2.34.0")),

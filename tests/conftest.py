@@ -17,6 +17,8 @@ pytest_plugins = [
     "tests.support.fixtures.spaces",
     "tests.support.fixtures.volumes",
 ]
+# These run only when their folder is named, as by `make test-kubernetes`.
+collect_ignore = ["kubernetes"]
 
 # No test multiplies large matrices, and numpy would start spinning threads in every process.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")

@@ -122,6 +122,23 @@ securityContext:
   {{- end }}
 {{- end }}
 
+{{/*
+Takes the values of a pod. Returns the last of its container's volume mounts: a temporary folder,
+because the root is read-only, and the extra ones. One of those can replace that folder.
+*/}}
+{{- define "holdfast.lastMounts" -}}
+{{- $paths := list }}
+{{- range .extraVolumeMounts }}{{ $paths = append $paths (clean (toString .mountPath)) }}{{ end }}
+{{- if not (has "/tmp" $paths) }}- {name: holdfast-tmp, mountPath: /tmp}{{ end }}
+{{ include "holdfast.items" .extraVolumeMounts }}
+{{- end }}
+
+{{/* Takes the values of a pod. Returns the volumes of those mounts. */}}
+{{- define "holdfast.lastVolumes" -}}
+- {name: holdfast-tmp, emptyDir: {}}
+{{ include "holdfast.items" .extraVolumes }}
+{{- end }}
+
 {{- define "holdfast.secretVolume" -}}
 name: secrets
 secret: {secretName: {{ include "holdfast.name" . }}, defaultMode: 288} # 0440

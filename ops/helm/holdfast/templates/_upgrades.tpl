@@ -140,6 +140,7 @@ Takes a component, its configuration file now and after the upgrade, and its ins
 {{- toYaml $pod }}
 volumes:
   - {name: run, emptyDir: {}}
+  {{- include "holdfast.lastVolumes" dict | trim | nindent 2 }}
   {{- if eq $script "preflight" }}
   - name: secrets
     secret: {secretName: {{ $root.Release.Name }}-operator, defaultMode: 288, optional: true}
@@ -162,6 +163,7 @@ containers:
     resources: {requests: {cpu: 50m, memory: 128Mi}, limits: {cpu: "1", memory: 1Gi}}
     volumeMounts:
       - {name: run, mountPath: /run/holdfast}
+      {{- include "holdfast.lastMounts" dict | trim | nindent 6 }}
       {{- if eq $script "preflight" }}
       - {name: secrets, mountPath: /etc/holdfast/secrets, readOnly: true}
       {{- end }}

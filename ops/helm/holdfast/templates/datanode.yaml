@@ -118,12 +118,12 @@ spec:
             - {name: secrets, mountPath: /etc/holdfast/secrets, readOnly: true}
             - {name: data, mountPath: /var/lib/holdfast}
             - {name: run, mountPath: /run/holdfast}
-            {{- include "holdfast.items" $values.extraVolumeMounts | nindent 12 }}
+            {{- include "holdfast.lastMounts" $values | nindent 12 }}
       volumes:
         - {name: config, configMap: {name: {{ $name }}}}
         - {name: run, emptyDir: {}}
         - {{ include "holdfast.secretVolume" $component | indent 10 | trim }}
-        {{- include "holdfast.items" $values.extraVolumes | nindent 8 }}
+        {{- include "holdfast.lastVolumes" $values | nindent 8 }}
   volumeClaimTemplates:
     - {{ include "holdfast.claim" (list $values.storageClassName $storage) | indent 6 | trim }}
 ---

@@ -54,12 +54,12 @@ spec:
               resources: {{ toJson $pods.resources }}
               volumeMounts:
                 - {name: secrets, mountPath: /etc/holdfast/secrets, readOnly: true}
-                {{- include "holdfast.items" $values.extraVolumeMounts | nindent 16 }}
+                {{- include "holdfast.lastMounts" $values | nindent 16 }}
           volumes:
             # Only the CA's certificate: an export must not have the cluster secret.
             - name: secrets
               secret:
                 secretName: {{ include "holdfast.name" (list $ "operator") }}
                 items: [{key: ca.pem, path: ca.pem}]
-            {{- include "holdfast.items" $values.extraVolumes | nindent 12 }}
+            {{- include "holdfast.lastVolumes" $values | nindent 12 }}
 {{- end }}

@@ -134,12 +134,12 @@ spec:
             {{- if eq $protocol "sql" }}
             - {name: spill, mountPath: /var/tmp}
             {{- end }}
-            {{- include "holdfast.items" $pods.extraVolumeMounts | nindent 12 }}
+            {{- include "holdfast.lastMounts" $pods | nindent 12 }}
       volumes:
         {{- if eq $protocol "sql" }}
         - {name: spill, emptyDir: {}}
         {{- end }}
         - {{ include "holdfast.secretVolume" $component | indent 10 | trim }}
-        {{- include "holdfast.items" $pods.extraVolumes | nindent 8 }}
+        {{- include "holdfast.lastVolumes" $pods | nindent 8 }}
 {{- end }}
 {{- end }}

@@ -120,7 +120,7 @@ spec:
             {{- if $issuer }}
             - {name: kubernetes, mountPath: /etc/holdfast/kubernetes, readOnly: true}
             {{- end }}
-            {{- include "holdfast.items" $values.extraVolumeMounts | nindent 12 }}
+            {{- include "holdfast.lastMounts" $values | nindent 12 }}
       volumes:
         {{- if $issuer }}
         - name: kubernetes
@@ -131,6 +131,6 @@ spec:
         {{- end }}
         - {name: config, configMap: {name: {{ $name }}}}
         - {{ include "holdfast.secretVolume" $component | indent 10 | trim }}
-        {{- include "holdfast.items" $values.extraVolumes | nindent 8 }}
+        {{- include "holdfast.lastVolumes" $values | nindent 8 }}
   volumeClaimTemplates:
     - {{ include "holdfast.claim" (list $values.storageClassName $values.storage) | indent 6 | trim }}

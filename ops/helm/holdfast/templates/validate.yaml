@@ -32,5 +32,7 @@ spec:
         {{- end }}
       volumeMounts:
         - {name: secrets, mountPath: /etc/holdfast/secrets, readOnly: true}
+        {{- include "holdfast.lastMounts" dict | nindent 8 }}
   volumes:
     - {{ include "holdfast.secretVolume" (list . "operator") | indent 6 | trim }}
+    {{- include "holdfast.lastVolumes" dict | nindent 4 }}
