@@ -1,7 +1,7 @@
 """Lints and renders the Helm chart and the compose file, and runs daemons as they describe.
 
 No container engine takes part. Each container is a process on a machine of its own, with the
-rendered command, variables, user and volumes, and with this checkout in place of the image.
+rendered command, variables, security context and volumes, and this checkout in place of the image.
 """
 
 import json
@@ -29,7 +29,6 @@ from tests.support.deploy.pods import (
     Pod,
     mount_volume,
 )
-from tests.support.rounds import full_only
 from tests.support.source_files import ROOT
 
 pytestmark = pytest.mark.programs
@@ -96,6 +95,27 @@ def test_the_chart_lints_and_every_workload_has_probes_and_a_budget(tmp_path, va
         assert budget["maxUnavailable"] == 1
         assert budget["selector"]["matchLabels"] == pod["metadata"]["labels"]
         assert objects["Service", name]["spec"]["selector"] == pod["metadata"]["labels"]
+
+
+@pytest.mark.parametrize("own", [[], [{"name": "own", "mountPath": "/tmp"}]])
+def test_every_pod_has_one_temporary_folder_which_an_extra_mount_replaces(tmp_path, own):
+    extra = {"extraVolumes": [{"name": "own", "emptyDir": {}}], "extraVolumeMounts": own}
+    export = {"url": "s3://a/b", "schedule": "0 3 * * *", "maxAge": "2d", "secretName": "own"}
+    values = dict.fromkeys(("metanode", "datanode", "gatewayPods"), extra) | EVERYTHING
+    values |= {"exports": {"a": export}, "identity": {"kubernetesIssuer": "https://k8s.example"}}
+    used = {}
+    for (_, name), it in render(tmp_path, values).items():
+        pod = it.get("spec", {})
+        for part in ("jobTemplate", "template"):
+            pod = pod[part]["spec"] if part in pod else pod
+        for container in pod.get("containers", ()):
+            (mount,) = (it for it in container["volumeMounts"] if it["mountPath"] == "/tmp")
+            assert {"name": mount["name"], "emptyDir": {}} in pod["volumes"], name
+            assert not mount.get("readOnly")
+            used[name.removeprefix("hf-")] = mount["name"]
+    assert used.keys() >= {"export-a", "preflight", "rollback", "rollout", "validate"}
+    for name in ("metanode", "datanode", "gateway-s3", "preflight-s3"):
+        assert used[name] == ("own" if own else "holdfast-tmp")
 
 
 def test_the_rdma_option_gives_data_nodes_the_device_and_the_hosts_network(tmp_path):
@@ -307,15 +327,12 @@ def test_the_services_of_the_compose_file_form_a_valid_cluster(tmp_path):
 
 
 @pytest.mark.process
-@pytest.mark.parametrize(
-    ("nodes", "values"),
-    [(1, {"gateways": {"site": {"replicas": 1}}}), full_only(3, EVERYTHING)],
-    ids=["small", "everything"],
-)
-def test_the_pods_of_the_chart_pass_their_probes_and_helm_test(tmp_path, nodes, values):
-    metanode = {"ids": [1, 2, 3][:nodes], "bootstrapCount": nodes}
+def test_the_pods_of_the_chart_pass_their_probes_and_helm_test(tmp_path):
+    # `make test-kubernetes` runs more nodes and every gateway. The vector gateway needs /tmp.
+    values = {"gateways": {name: {"replicas": 1} for name in ("site", "vectors")}}
+    metanode = {"ids": [1], "bootstrapCount": 1}
     metanode["settings"] = {"nodes": {"down_after_ms": "2m"}, "raft": {"election_ticks": 30}}
-    datanode = {"replicas": nodes, "arenaMiB": 128, "flashMiB": 256}
+    datanode = {"replicas": 1, "arenaMiB": 128, "flashMiB": 256}
     datanode["settings"] = {"join_deadline_s": "10m"}  # Nothing here restarts a node that gives up.
     objects = render(tmp_path, values | {"metanode": metanode, "datanode": datanode})
     del objects["Deployment", "hf-rollout"]  # It needs an API server.
@@ -334,13 +351,11 @@ def test_the_pods_of_the_chart_pass_their_probes_and_helm_test(tmp_path, nodes, 
                 pods.append(Pod(machine, it["spec"]["template"]["spec"], objects))
         test = Pod(machines.add("test"), objects["Pod", "hf-validate"]["spec"], objects)
         for pod in pods:
-            pod.machine.start("container", pod.command, USER, pod.variables)
-        validation = test.machine.run(
-            *test.command, *PATIENT, "--wait=150s", user=USER, status=None
-        )
-        assert passed(machines, validation) >= {"KV blocks", "volumes", *values.get("gateways", ())}
+            pod.machine.start("container", pod.command, variables=pod.variables)
+        validation = test.machine.run(*test.command, *PATIENT, "--wait=150s", status=None)
+        assert passed(machines, validation) >= {"KV blocks", "volumes", *values["gateways"]}
         hosts = {node["host"] for node in json.loads(validation.stdout)["nodes"]}
-        assert hosts == {f"node-of-hf-datanode-{ordinal}" for ordinal in range(nodes)}
+        assert hosts == {"node-of-hf-datanode-0"}
         for pod in pods:
             for name in {"startupProbe", "readinessProbe", "livenessProbe"} & set(pod.container):
                 check = partial(pod.passes, pod.container[name])

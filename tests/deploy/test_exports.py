@@ -91,7 +91,8 @@ def test_the_chart_has_a_cron_job_without_the_cluster_secret(tmp_path, volume, r
     (job,) = (it["spec"] for it in yaml.safe_load_all(text) if it and it["kind"] == "CronJob")
     assert (job["schedule"], job["concurrencyPolicy"]) == ("0 3 * * *", "Forbid")
     pod = job["jobTemplate"]["spec"]["template"]["spec"]
-    assert [it["key"] for each in pod["volumes"] for it in each["secret"]["items"]] == ["ca.pem"]
+    given = [it for it in pod["volumes"] if "emptyDir" not in it]
+    assert [it["key"] for each in given for it in each["secret"]["items"]] == ["ca.pem"]
     assert pod["containers"][0]["envFrom"] == [{"secretRef": {"name": "own"}}]
     assert run_job(pod["containers"][0]["args"]).endswith("max_age_s=172800")
     assert exports.list_states(url)[0].keep == 7

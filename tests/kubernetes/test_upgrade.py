@@ -30,7 +30,9 @@ wait_until_empty(admin, node, 240)
 def released():
     with new_node("upgrade") as node:
         cluster = Cluster(node)
-        cluster.install(VALUES | {"gateways": {"s3": {"replicas": 1}}}, RELEASE)
+        # These two cannot start in the pods of that release's chart.
+        gateways = VALUES["gateways"] | {it: {"replicas": 0} for it in ("iceberg", "vectors")}
+        cluster.install(VALUES | {"gateways": gateways}, RELEASE)
         cluster.use(ROOT)
         yield cluster
 

@@ -1,11 +1,12 @@
 """Plays the scheduler and the kubelets for one release of the chart, on a real control plane.
 
-The rollout controller and the hooks run as processes, with their service account's token. The
-other pods only get a status, unless a subclass runs them.
+The rollout controller and the hooks run as processes, with their service account's token and their
+security context. The other pods only get a status, which lets a test choose when each is ready.
 """
 
 import base64
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -15,13 +16,14 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import cached_property
+from pathlib import Path
 from urllib.error import HTTPError
 
 from holdfast.local_cluster.waiting import wait_for
+from tests.support.deploy.pods import CHART, USER, confined
 from tests.support.kubernetes import WAIT_S, Kubernetes
-from tests.support.source_files import ROOT
+from tests.support.privileges import require_namespaces, require_root
 
-CHART = ROOT / "ops/helm/holdfast"
 CONTROLLERS = ("statefulset", "deployment", "replicaset", "disruption")
 NODES = ("metanode", "datanode")
 _STARTING_S = 0.5
@@ -58,6 +60,8 @@ class Kubelet:
         self._ending = threading.Event()
 
     def __enter__(self):
+        require_root("run pods as their user, with a read-only root")
+        require_namespaces("--mount")
         self.kubernetes.request(
             "/api/v1/namespaces", "POST", {"metadata": {"name": self.namespace}}
         )
@@ -118,15 +122,16 @@ class Kubelet:
                     (path := folder / volume["name"] / file).write_bytes(base64.b64decode(data))
                     path.chmod(volume["secret"]["defaultMode"])
         _, *words = self._relocated(container, container.spec["command"] + container.spec["args"])
+        for path in folder.rglob("*"):
+            os.chown(path, int(USER), int(USER))
+        command = confined(container.pod["spec"], self._places(container), [sys.executable, *words])
         variables = {"HOME": str(folder), "KUBERNETES_SERVICE_HOST": "127.0.0.1"}
         fields = {"metadata.name": container.name, "status.podIP": self.pod_ip}
         for it in container.spec.get("env", ()):
             variables[it["name"]] = fields[it["valueFrom"]["fieldRef"]["fieldPath"]]
         variables["KUBERNETES_SERVICE_PORT"] = str(self.kubernetes.port)
         with (self.folder / f"{container.name.split('-')[1]}.log").open("w") as log:
-            container.process = subprocess.Popen(
-                [sys.executable, *words], env=variables, stdout=log, stderr=log
-            )
+            container.process = subprocess.Popen(command, env=variables, stdout=log, stderr=log)
 
     def probe(self, container: Container) -> str:
         if container.process is None:
@@ -154,11 +159,15 @@ class Kubelet:
         found = json.loads((self.folder / "k8s/secrets.json").read_text())["items"]
         return {it["metadata"]["name"]: it["data"] for it in found}
 
-    def _relocated(self, container: Container, words: list[str]) -> list[str]:
-        """Puts the pod's own folder in the place of its volumes."""
+    def _places(self, container: Container) -> dict[str, Path]:
         folder = self.folder / container.pod["metadata"]["uid"]
         places = {it["mountPath"]: folder / it["name"] for it in container.spec["volumeMounts"]}
         places["/var/run/secrets/kubernetes.io/serviceaccount"] = folder
+        return places
+
+    def _relocated(self, container: Container, words: list[str]) -> list[str]:
+        """Puts the pod's own folder in the place of its volumes."""
+        places = self._places(container)
         pattern = "|".join(map(re.escape, places))
         return [re.sub(pattern, lambda it: str(places[it[0]]), word) for word in words]
 

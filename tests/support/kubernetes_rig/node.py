@@ -32,7 +32,7 @@ from tests.support.kubernetes_rig import images
 from tests.support.kubernetes_rig.api import Api
 from tests.support.privileges import lacking, require_namespaces, require_root
 
-WAIT_S = 300
+WAIT_S = 180
 NAMESPACES = ("--net", "--mount", "--pid", "--uts", "--ipc")
 _PROGRAMS = ("kube-apiserver@1.34", "kubelet", "etcd", "helm", "containerd", "crun")
 _HOST_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
@@ -192,7 +192,12 @@ class Pod:
         return self.node.pod_objects(self.namespace).get(self.name)
 
     def wait_until_ready(self) -> "Pod":
-        self.node.wait_for(f"{self.name} being ready", lambda: (it := self.get()) and is_ready(it))
+        def holds():
+            if (found := self.get()) and found["status"]["phase"] == "Failed":
+                assert "deletionTimestamp" in found["metadata"], self.log()[-5000:]
+            return found and is_ready(found)
+
+        self.node.wait_for(f"{self.name} being ready", holds)
         return self
 
     def wait_until_ended(self) -> str:

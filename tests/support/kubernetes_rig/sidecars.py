@@ -42,7 +42,7 @@ def _claim_path(namespace: str, name: str) -> str:
     return f"/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}"
 
 
-def _call(channel: grpc.Channel, service: str, name: str, **fields):
+def _call(channel: grpc.Channel, service: str, name: str, /, **fields):
     method = pb.DESCRIPTOR.services_by_name[service].methods_by_name[name]
     request = GetMessageClass(method.input_type)(**fields).SerializeToString()
     call = channel.unary_unary(f"/csi.v1.{service}/{name}")
