@@ -328,8 +328,7 @@ def test_the_services_of_the_compose_file_form_a_valid_cluster(tmp_path):
 
 @pytest.mark.process
 def test_the_pods_of_the_chart_pass_their_probes_and_helm_test(tmp_path):
-    # `make test-kubernetes` runs more nodes and every gateway. The vector gateway needs /tmp.
-    values = {"gateways": {name: {"replicas": 1} for name in ("site", "vectors")}}
+    values = {"gateways": {"site": {"replicas": 1}}}  # `make test-kubernetes` runs all of them.
     metanode = {"ids": [1], "bootstrapCount": 1}
     metanode["settings"] = {"nodes": {"down_after_ms": "2m"}, "raft": {"election_ticks": 30}}
     datanode = {"replicas": 1, "arenaMiB": 128, "flashMiB": 256}
@@ -357,6 +356,7 @@ def test_the_pods_of_the_chart_pass_their_probes_and_helm_test(tmp_path):
         hosts = {node["host"] for node in json.loads(validation.stdout)["nodes"]}
         assert hosts == {"node-of-hf-datanode-0"}
         for pod in pods:
+            assert pod.passes({"exec": {"command": ["mktemp"]}}), pod.machine.name
             for name in {"startupProbe", "readinessProbe", "livenessProbe"} & set(pod.container):
                 check = partial(pod.passes, pod.container[name])
                 wait_for(f"the {name} of {pod.machine.name}", check, COMMAND_S)

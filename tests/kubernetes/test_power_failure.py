@@ -30,9 +30,11 @@ def test_what_was_acknowledged_is_there_after_a_power_failure(cluster, workspace
     load = Load(cluster, workspace.name)
     node.wait_for("ten files", lambda: len(writer.log().split()) >= 10)
 
+    returning = [reader, cluster.client, *cluster.pods("metanode"), *cluster.pods("datanode")]
+    before = {pod: pod.restarts() for pod in returning}
     node.cut_power()
     node.boot()
-    node.wait_for("the restart of the reader", reader.restarts)
+    node.wait_for("the restarts", lambda: all(pod.restarts() > it for pod, it in before.items()))
     cluster.wait_until_ready()
     reader.wait_until_ready()
     cluster.client.wait_until_ready()
