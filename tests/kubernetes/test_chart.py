@@ -1,6 +1,7 @@
 """The chart's pods, and the commands and manifests of the operators' manual."""
 
 import json
+import signal
 
 import pytest
 import yaml
@@ -10,6 +11,7 @@ from holdfast_kvstore.version import VERSION
 from tests.support.kubernetes_rig.cluster import CONTAINERS, TENANT, VALUES, example
 from tests.support.kubernetes_rig.images import HOLDFAST
 from tests.support.kubernetes_rig.node import host_state
+from tests.support.kubernetes_rig.workspace import agent_pod
 
 pytestmark = pytest.mark.heavy
 
@@ -19,6 +21,19 @@ def test_the_node_has_no_route_out_and_leaves_the_host_as_it_was(cluster, host_b
     assert cluster.node.run("cat", "/proc/sys/kernel/panic") == "10"
     routes = json.loads(cluster.node.run("ip", "--json", "route"))
     assert [it["dst"] for it in routes] == ["10.244.0.0/24"]
+
+
+def test_the_processes_of_a_container_end_with_it_as_they_would_in_a_cgroup(cluster, workspace):
+    manifest = agent_pod("parent", "work", "sh", "-c", "setsid sleep 98765 & sleep 98764")
+    manifest["spec"]["hostPID"] = True  # As the mounter has.
+    workspace.claim("work")
+    cluster.node.apply(manifest, namespace=workspace.name)
+    pod = cluster.node.pod(workspace.name, "parent").wait_until_ready()
+    (child,) = (pid for pid, words in pod.processes().items() if "98765" in words)
+    pod.signal(signal.SIGKILL, "98764")
+    assert pod.wait_until_ended() == "Failed"
+    process = cluster.node.root / f"proc/{child}"
+    cluster.node.wait_for("the end of the child", lambda: not process.exists())
 
 
 def test_helm_test_validates_the_nodes_and_calls_every_gateway(cluster):

@@ -50,7 +50,7 @@ threading.Event().wait()
 def upgrade_the_image(cluster):
     (mounter,) = cluster.pods("csi-mounter")
     is_next = mounter.get()["spec"]["containers"][0]["image"].endswith(":next")
-    cluster.upgrade(f"csi.image.tag={VERSION if is_next else 'next'}")
+    cluster.upgrade(f"csi.image.tag={VERSION if is_next else 'next'}", "--wait")
 
 
 def restart_the_rollout(cluster):

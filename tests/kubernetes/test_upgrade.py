@@ -14,6 +14,7 @@ from tests.support.kubernetes_rig.cluster import CONTAINERS, NAMESPACE, VALUES, 
 from tests.support.kubernetes_rig.images import RELEASE, version_of
 from tests.support.kubernetes_rig.load import Load
 from tests.support.kubernetes_rig.node import is_ready, new_node
+from tests.support.kubernetes_rig.workspace import Workspace
 from tests.support.source_files import ROOT
 
 pytestmark = pytest.mark.heavy
@@ -33,13 +34,23 @@ def released():
         # These two cannot start in the pods of that release's chart.
         gateways = VALUES["gateways"] | {it: {"replicas": 0} for it in ("iceberg", "vectors")}
         cluster.install(VALUES | {"gateways": gateways}, RELEASE)
+        cluster.install_driver()
         cluster.use(ROOT)
         yield cluster
 
 
 @pytest.fixture(scope="module")
-def load(released):
-    return Load(released, "load", version_of(RELEASE))
+def loads(released):
+    return [
+        Load.through_the_library(released, "library", version_of(RELEASE)),
+        Load.through_a_mount(released, Workspace(released.node), "mount"),
+    ]
+
+
+def check(loads):
+    for load in loads:
+        load.wait_for_progress()
+        load.check()
 
 
 @contextmanager
@@ -68,21 +79,29 @@ def tags(cluster):
     return {pods[it]["spec"]["containers"][0]["image"].rpartition(":")[2] for it in NODES}
 
 
-def test_an_upgrade_replaces_one_node_at_a_time_and_fails_no_call(released, load):
+def test_an_upgrade_replaces_one_node_at_a_time_and_fails_no_call(released, loads):
     assert tags(released) == {version_of(RELEASE)}
     upgrade, follow = example(CONTAINERS, "helm upgrade").replace("TAG", VERSION).splitlines()
+    mounters = released.pods("csi-mounter")
     with outages(released.node) as found:
-        released.shell(upgrade, limit_s=900)
+        released.shell(upgrade.replace("--wait", "--wait=legacy"), limit_s=900)
     assert tags(released) == {VERSION}
     log = released.shell(follow.replace("--follow", ""))
     assert [it for it in found if it] == [[it] for it in NODES], log
     released.client.run("holdfast", "member", "raise-level")
-    load.wait_for_progress()
-    load.check()
+    check(loads)
+    assert released.pods("csi-mounter") == mounters  # That release cannot hand its mounts over.
     released.shell(example(CONTAINERS, "helm test").splitlines()[-1])
 
 
-def test_a_metadata_node_that_has_lost_its_claim_rejoins(released, load):
+def test_a_new_pod_gets_its_mount_from_the_mounter_of_the_release(released):
+    workspace = Workspace(released.node)
+    workspace.claim("work")
+    pod = workspace.pod("agent", "work", fsGroup=2000)
+    assert pod.shell("echo written >/workspace/a; cat /workspace/a") == "written"
+
+
+def test_a_metadata_node_that_has_lost_its_claim_rejoins(released, loads):
     node, pod = released.node, released.node.pod(NAMESPACE, "holdfast-metanode-1")
     claim = f"/api/v1/namespaces/{NAMESPACE}/persistentvolumeclaims/data-{pod.name}"
     disk = node.api.request(claim)["spec"]["volumeName"]
@@ -93,17 +112,15 @@ def test_a_metadata_node_that_has_lost_its_claim_rejoins(released, load):
     assert node.api.request(claim)["spec"]["volumeName"] != disk
     members = "print([it.id for it in admin.status().members if it.match_index])"
     assert released.python(members) == "[1, 2, 3]"
-    load.wait_for_progress()
+    check(loads)
 
 
-def test_a_data_node_can_be_removed_only_after_a_drain(released, load):
+def test_a_data_node_can_be_removed_only_after_a_drain(released, loads):
     released.upgrade("datanode.replicas=2,metanode.ids={1,2,4}", status=1)
     reasons = released.node.pod(NAMESPACE, "holdfast-preflight").log()
     assert "holdfast-datanode-2 is in use" in reasons and "member remove 3" in reasons
     assert len(released.pods("datanode")) == 3
     released.python(DRAIN)
-    released.upgrade("datanode.replicas=2", "--wait")
-    released.wait_until_ready()
-    assert len(released.pods("datanode")) == 2
-    load.wait_for_progress()
-    load.check()
+    released.upgrade("datanode.replicas=2", "--wait=legacy")
+    released.node.wait_for("the end of the pod", lambda: len(released.pods("datanode")) == 2)
+    check(loads)

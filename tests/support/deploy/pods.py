@@ -39,7 +39,8 @@ def confined(pod: dict, places: dict[str, Path | str], command: list[str]) -> li
         script.append(_READ_ONLY)
     user = (f"--reuid={context['runAsUser']}", f"--regid={context['runAsGroup']}", "--clear-groups")
     # The checkout and its interpreter may lie in a home directory that is closed to others.
-    reading = ("--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search")
+    reading = ["--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search"]
+    reading.append("--securebits=+no_setuid_fixup")  # Otherwise access(2) ignores that capability.
     return [
         *("unshare", "--mount", "sh", "-ec", "\n".join([*script, 'exec "$@"']), "-"),
         *("setpriv", "--pdeathsig=KILL", *user, *reading, *command),
