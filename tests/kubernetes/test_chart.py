@@ -2,6 +2,7 @@
 
 import json
 import signal
+from pathlib import Path
 
 import pytest
 import yaml
@@ -18,6 +19,10 @@ pytestmark = pytest.mark.heavy
 
 def test_the_node_has_no_route_out_and_leaves_the_host_as_it_was(cluster, host_before):
     assert host_state() == host_before
+    memberships = cluster.node.run("sh", "-c", "cat /proc/[0-9]*/cgroup 2>/dev/null | sort -u")
+    assert set(memberships.splitlines()) == set(Path("/proc/self/cgroup").read_text().splitlines())
+    options = cluster.node.run("findmnt", "--types=cgroup,cgroup2", "-rno", "VFS-OPTIONS").split()
+    assert options and all(it.startswith("ro,") for it in options)
     assert cluster.node.run("cat", "/proc/sys/kernel/panic") == "10"
     routes = json.loads(cluster.node.run("ip", "--json", "route"))
     assert [it["dst"] for it in routes] == ["10.244.0.0/24"]

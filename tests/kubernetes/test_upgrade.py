@@ -96,7 +96,7 @@ def test_an_upgrade_replaces_one_node_at_a_time_and_fails_no_call(released, load
 
 def test_a_new_pod_gets_its_mount_from_the_mounter_of_the_release(released):
     workspace = Workspace(released.node)
-    workspace.claim("work")
+    workspace.claim("work", redundancy="mirror:2")  # A later test leaves two data nodes.
     pod = workspace.pod("agent", "work", fsGroup=2000)
     assert pod.shell("echo written >/workspace/a; cat /workspace/a") == "written"
 

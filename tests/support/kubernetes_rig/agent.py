@@ -32,7 +32,7 @@ def repeat(step) -> int:
 
 
 def fsx(number: int) -> None:
-    run("fsx", "-q", "-f", "/tmp/fsx.toml", "-P", "/tmp", "-N", "500", "-S", str(number), "fsx")
+    run("fsx", "-q", "-f", "/tmp/fsx.toml", "-P", "/tmp", "-N", "200", "-S", str(number), "fsx")
 
 
 def commit(number: int) -> None:

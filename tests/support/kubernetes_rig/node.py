@@ -147,9 +147,20 @@ def require_rig() -> None:
 
 
 def host_state() -> dict:
-    """What a kubelet changes on its host if it can: six settings of the kernel, and the cgroups."""
+    """What a kubelet changes on its host if it can: six settings of the kernel, and the cgroups.
+
+    It would make those at the top of a hierarchy, or below its own. Those that lie deeper
+    elsewhere belong to other programs, and come and go.
+    """
     settings = {it: Path("/proc/sys", it).read_text() for it in _SETTINGS}
-    return settings | {"cgroups": sorted(folder for folder, _, _ in os.walk("/sys/fs/cgroup"))}
+    own = {it.split(":", 2)[2] for it in Path("/proc/self/cgroup").read_text().splitlines()}
+    cgroups = set()
+    for line in Path("/proc/self/mounts").read_text().splitlines():
+        _, top, kind, *_ = line.split()
+        if kind in ("cgroup", "cgroup2"):
+            cgroups |= {str(it) for it in Path(top).iterdir() if it.is_dir()}
+            cgroups |= {it for path in own - {"/"} for it, _, _ in os.walk(top + path)}
+    return settings | {"cgroups": sorted(cgroups)}
 
 
 @contextmanager
