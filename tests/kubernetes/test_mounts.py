@@ -109,10 +109,6 @@ def test_a_killed_mount_comes_back_in_a_running_container(cluster, workspace, vi
     cluster.node.wait_for("the open files", lambda: "opened" in pod.log())
 
     (mounter,) = cluster.pods("csi-mounter")
-    # The guide excepts a container that the mounter has not seen yet.
-    namespace = pod.run("stat", "--dereference", "--format=%i", "/proc/self/ns/mnt")
-    seen = f"grep -sw {namespace} /csi/mounter.sock.mounts/*.renewable || true"
-    cluster.node.wait_for("the mounter's scan", lambda: mounter.shell(seen))
     words = ("mount", f"holdfast://{volume}") if victim == "mount" else ("csi", "mounter")
     mounter.signal(signal.SIGKILL, *words)
     write = "echo new >/workspace/new && echo new >/part/new && sync /part/new && echo back || true"

@@ -7,7 +7,9 @@ binds each `subPath` to a directory of its own, and starts no container while th
 from __future__ import annotations
 
 import fcntl
+import math
 import os
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -22,6 +24,7 @@ from holdfast_gateways.csi.mount_point import GUARD, MountPoint, detach, unescap
 _LOG = structlog.get_logger("csi")
 _SELF = Path("/proc/self")
 _NS_GET_USERNS = 0xB701
+_SCAN_INTERVAL_S = 1.0
 
 
 class _Mount(NamedTuple):
@@ -41,6 +44,33 @@ class _Mount(NamedTuple):
     @property
     def label(self) -> str:
         return os.fsdecode(self.source.partition(b"#")[2]) if self.is_volume else ""
+
+
+class ScanSchedule:
+    """Scans are due each second, and all the time while a container is starting."""
+
+    def __init__(self) -> None:
+        self._at_s = -math.inf
+        self._older: dict[str, str] = {}
+        self._newer: dict[str, str] = {}
+        """The mount namespace of each process, at the last two regular scans."""
+
+    def is_due(self) -> bool:
+        """Takes little time, so that it can be called often."""
+        processes = {name for name in os.listdir("/proc") if name.isdigit()}  # noqa: PTH208
+        if time.monotonic() > self._at_s + _SCAN_INTERVAL_S:
+            self._at_s = time.monotonic()
+            self._older, self._newer = self._newer, {it: _namespace_of(it) for it in processes}
+            return True
+        found = set(map(_namespace_of, processes - self._older.keys()))
+        return bool(found.difference(self._older.values(), [""]))
+
+
+def _namespace_of(process: str) -> str:
+    try:
+        return str(Path("/proc", process, "ns/mnt").readlink())
+    except OSError:
+        return ""
 
 
 def renewable_namespaces() -> dict[str, set[int]]:

@@ -36,7 +36,7 @@ class Mounter:
     def __init__(self, connection: Sequence[str], socket: Path) -> None:
         self._connection = connection
         self._socket = socket
-        self._in_flight = InFlight()
+        self._in_flight, self._scans = InFlight(), containers.ScanSchedule()
         self._starting = Lock()
         """A listing waits for a process that is being started, because its key is in use."""
         self._processes: dict[str, MountProcess] = {}
@@ -142,8 +142,10 @@ class Mounter:
         return listed
 
     def scan_containers(self) -> None:
-        """Notes which containers can get a new mount if the present one dies. Call it regularly."""
-        found = containers.renewable_namespaces() if self._recorded else {}
+        """Notes which containers can get a new mount if the present one dies. Call it often."""
+        if not (self._recorded and self._scans.is_due()):
+            return
+        found = containers.renewable_namespaces()
         for path in self._recorded.keys() - self._in_flight.names():
             if (record := self._record(path)).label in found and record.is_served():
                 record.set_renewable(found[record.label])
