@@ -65,6 +65,7 @@ def test_bad_arguments_are_explained(run, volume, tmp_path):
         ((url, f"{point}/missing"), ExitCode.NOT_FOUND, "does not exist"),
         ((url, f"{point}/file"), ExitCode.USAGE, "is not a directory"),
         ((url, point, "--timeout", "1h"), ExitCode.USAGE, "at most 10m"),
+        ((url, point, "--uid=root"), ExitCode.USAGE, "must be a number"),
         ((url, sys.prefix), ExitCode.USAGE, "would hide"),
         (("holdfast://missing", point), ExitCode.NOT_FOUND, "missing"),
         ((f"{url}@missing", point), ExitCode.NOT_FOUND, "missing"),

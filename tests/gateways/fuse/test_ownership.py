@@ -1,14 +1,19 @@
 """Options that present files with another owner or group."""
 
-import os
 import stat
 import subprocess
 
 import pytest
 
 from tests.support.fuse.mounts import Mount
+from tests.support.privileges import require_root
 
-pytestmark = [pytest.mark.process, pytest.mark.skipif(os.geteuid(), reason="it acts as users")]
+pytestmark = pytest.mark.process
+
+
+@pytest.fixture(autouse=True)
+def _is_root():
+    require_root("act as other users")
 
 
 def run_as(user, groups, directory, script):

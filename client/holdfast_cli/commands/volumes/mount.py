@@ -9,7 +9,7 @@ import tempfile
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -31,6 +31,17 @@ from holdfast_kvstore.settings.option_parsers import size_option, time_option
 
 _SECONDS_MAX = 600.0
 _EXIT_S = 10.0
+_ID_MAX = 2**32 - 2
+
+
+def _id_option(text: str) -> Any:
+    def parse(given: str) -> int:
+        if not (given.isascii() and given.isdigit() and int(given) <= _ID_MAX):
+            raise typer.BadParameter(f"it must be a number from 0 to {_ID_MAX}")
+        return int(given)
+
+    return typer.Option(help=text, parser=parse, metavar="ID")
+
 
 Directory = Annotated[Path, typer.Argument(help="The mount point.", callback=home_expanded)]
 WriteBack = Annotated[
@@ -73,20 +84,10 @@ Replace = Annotated[
         help="Take over from the process that serves this mount. Open files and locks go on.",
     ),
 ]
-_ID_MAX = 2**32 - 2
-Uid = Annotated[
-    int | None, typer.Option(min=0, max=_ID_MAX, help="Present all files with this owner.")
-]
-Gid = Annotated[
-    int | None, typer.Option(min=0, max=_ID_MAX, help="Present all files with this group.")
-]
+Uid = Annotated[int | None, _id_option("Present all files with this owner.")]
+Gid = Annotated[int | None, _id_option("Present all files with this group.")]
 SharedGid = Annotated[
-    int | None,
-    typer.Option(
-        min=0,
-        max=_ID_MAX,
-        help="As --gid, and let that group read and write the files of other groups.",
-    ),
+    int | None, _id_option("As --gid, and let that group read and write the files of other groups.")
 ]
 # The CSI driver sets these two.
 HandoverSocket = Annotated[Path | None, typer.Option(hidden=True)]
