@@ -111,6 +111,7 @@ def prepare(directory: Path, *, may_be_served: bool = False) -> Path:
         if not _is_served(mounted):
             detach(mounted)
         elif may_be_served:
+            _close_inherited(mounted)
             return mounted.path
         else:
             raise FailedPrecondition(
@@ -123,6 +124,21 @@ def prepare(directory: Path, *, may_be_served: bool = False) -> Path:
     if not path.is_dir():
         raise InvalidArgument(f"the mount point {directory} is not a directory")
     return path
+
+
+def _close_inherited(mounted: Mounted) -> None:
+    """A server with a file open in its own mount keeps that busy, and cannot exit."""
+    device = os.makedev(*map(int, mounted.device.split(":")))
+    for descriptor in [int(it.name) for it in Path("/proc/self/fd").iterdir()]:
+        with contextlib.suppress(OSError):  # That of the listing itself is closed by now.
+            if os.fstat(descriptor).st_dev != device:
+                continue
+            if descriptor <= 2:
+                raise InvalidArgument(
+                    f"a standard stream of this command is a file in {mounted.path}: "
+                    "redirect it elsewhere"
+                )
+            os.close(descriptor)
 
 
 def _is_served(mounted: Mounted) -> bool:

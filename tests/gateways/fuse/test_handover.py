@@ -18,6 +18,7 @@ import sys
 import tempfile
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from threading import Event
 
 import pytest
@@ -260,6 +261,18 @@ def test_a_background_successor_outlasts_its_terminal(flash_cluster, volume, tmp
         assert mount.process.wait(WAIT_S) == 0
         file.write(b"served")
     assert volume.get("f") == b"served"
+
+
+def test_a_successor_keeps_no_inherited_file_of_its_own_mount(flash_cluster, volume, tmp_path):
+    command = [sys.executable, "-m", "holdfast", "mount", f"holdfast://{volume.name}"]
+    with Mount(flash_cluster, volume.name, tmp_path / "m") as point:
+        command += [point, "--replace", "--log", tmp_path / "background.log"]
+        run = partial(subprocess.run, command, env=environment(flash_cluster), timeout=WAIT_S)
+        with (point / "f").open("wb") as file:
+            assert b"redirect it" in run(stdout=file, stderr=subprocess.PIPE).stderr
+            assert run(pass_fds=[file.fileno()]).returncode == 0
+        mount_points.unmount(point, wait_s=1)
+        assert not point.is_mount()
 
 
 def test_the_successor_serves_the_metrics_and_unmounts_at_a_signal(flash_cluster, volume, tmp_path):
