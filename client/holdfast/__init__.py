@@ -56,7 +56,8 @@ _EXPORTS = {
     "._streams.streams": "Streams",
     "._streams.topic": "Topic",
     "._streams.values": (
-        "Appended Fetched GroupOffset PartitionRange PipelinedBatch Position TopicInfo"
+        "Appended Fetched GroupOffset PartitionRange PipelinedBatch Position TableProgress "
+        "TopicInfo"
     ),
     "._vectors.index": "VectorIndex",
     "._vectors.values": "Vector VectorIndexInfo",
@@ -148,6 +149,7 @@ if TYPE_CHECKING:
         PartitionRange,
         PipelinedBatch,
         Position,
+        TableProgress,
         TopicInfo,
     )
     from holdfast._vectors.index import VectorIndex
@@ -311,6 +313,7 @@ __all__ = [
     "StorageFull",
     "Streams",
     "Survival",
+    "TableProgress",
     "Timeouts",
     "Tls",
     "TokenExchange",

@@ -196,7 +196,8 @@ class MemberCollector(Collector):
         settings = member.config.metrics
         if settings.listen is not None and is_private(settings.listen, settings.token):
             usages = [each.usage for each in heard.values() if each.usage is not None]
-            usage = usage_metrics.usage_values(view, usages, member.share_bytes())
+            now_ms = member.clock.unix_ms()
+            usage = usage_metrics.usage_values(view, usages, member.share_bytes(), now_ms)
             reports = CacheReports(member.cache, usages, member.clock.monotonic_ms())
             tenants, spaces = usage["tenant_memory_bytes"], usage["space_memory_bytes"]
             values |= usage | cache_metrics.cache_values(view, reports, tenants, spaces)

@@ -16,6 +16,7 @@ from holdfast_kvstore.runtime.metrics import Metric
 from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.streams import offsets, topics
+from holdfast_metanode.state.streams.table_progress import describe_table
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import accounts_pb2
 from holdfast_proto import meta_pb2 as meta
@@ -27,6 +28,7 @@ SERIES_MAX = 1000
 _SCANNED_MAX = 20_000
 """Records of each kind that one scrape reads."""
 _NEAR_QUOTA = 0.8
+_LATE_TABLE_MS = 900_000
 
 
 def _gauges(kind: str, labels: tuple[str, ...], **help_texts: str) -> tuple[Metric, ...]:
@@ -75,6 +77,9 @@ METRICS = (
         segments="Rows in the topic's index",
         groups="Consumer groups that have committed offsets in the topic",
         offset_bytes="Sizes of those offsets, which are in the metadata store",
+        table_lag_records="Records that the topic's table lacks",
+        table_lag_seconds="The age of the oldest of them",
+        table_missed_records="Records that were deleted before the topic's table had them",
     ),
     *_gauges(
         "function",
@@ -92,13 +97,13 @@ METRICS = (
 
 class _Row(NamedTuple):
     rank: tuple[bool, int]
-    """Whether it is near a quota, and its size. The highest are reported."""
+    """Whether it is near a quota or late, and its size. The highest are reported."""
     labels: tuple[str, ...]
     values: dict[str, int]
 
 
 def usage_values(
-    view: StateView, loads: Sequence[meta.NodeLoad], share_bytes: int = 0
+    view: StateView, loads: Sequence[meta.NodeLoad], share_bytes: int = 0, now_ms: int = 0
 ) -> dict[str, Any]:
     """Returns the values of `METRICS`. `loads` are the last heartbeats of the serving nodes."""
     records = list(islice(view.tenants(), _SCANNED_MAX))
@@ -109,7 +114,7 @@ def usage_values(
         "tenant": (_tenants(view, records, usages, loads, share_bytes), view.counters().tenants),
         "space": (_spaces(view, names, loads), sum(tenant.spaces for tenant in records)),
         "volume": (_volumes(view, names), sum(usage.volumes for usage in usages.values())),
-        "topic": (_topics(view, names), sum(usage.topics for usage in usages.values())),
+        "topic": (_topics(view, names, now_ms), sum(usage.topics for usage in usages.values())),
         "function": (_functions(view, names, functions), len(functions)),
     }
     values: dict[str, Any] = {metric.name: {} for metric in METRICS}
@@ -183,7 +188,7 @@ def _volumes(view: StateView, names: dict[int, str]) -> Iterator[_Row]:
             yield _Row((near, nbytes), (tenant, volume.name), values)
 
 
-def _topics(view: StateView, names: dict[int, str]) -> Iterator[_Row]:
+def _topics(view: StateView, names: dict[int, str], now_ms: int) -> Iterator[_Row]:
     for tenant_number, tenant in names.items():
         for name in topics.topic_names(view.reader, tenant_number):
             if topic := topics.find_topic(view.reader, tenant_number, name):
@@ -194,7 +199,15 @@ def _topics(view: StateView, names: dict[int, str]) -> Iterator[_Row]:
                     "groups": topic.groups,
                     "offset_bytes": topic.offset_bytes,
                 }
-                yield _Row((False, topic.used_bytes + topic.offset_bytes), (tenant, name), values)
+                describe_table(topic, now_ms)
+                if topic.settings.table:
+                    values |= {
+                        "table_lag_records": topic.table_progress.lag_records,
+                        "table_lag_seconds": topic.table_progress.lag_ms // 1000,
+                        "table_missed_records": topic.table_progress.missed_records,
+                    }
+                is_late = topic.table_progress.lag_ms > _LATE_TABLE_MS
+                yield _Row((is_late, topic.used_bytes + topic.offset_bytes), (tenant, name), values)
 
 
 def _topic_functions(view: StateView, names: dict[int, str]) -> Iterator[TopicRecord]:

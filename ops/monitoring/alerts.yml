@@ -210,6 +210,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Function {{ $labels.function }} of tenant {{ $labels.tenant }} has lost {{ $value }} events: start more workers, or raise its topic's retention"
+      - alert: HoldfastTopicTableLags
+        expr: max without (instance) (holdfast_metanode_topic_table_lag_seconds) > 1200
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The table of topic {{ $labels.topic }} of tenant {{ $labels.tenant }} is {{ $value | humanizeDuration }} behind: `holdfast topic describe` says why"
       - alert: HoldfastGatewayFails
         expr: rate(holdfast_gateway_faults_total[5m]) / sum without (operation, code) (rate(holdfast_gateway_requests_total[5m])) > 0.05
         for: 5m

@@ -94,6 +94,19 @@ tests:
       - {alertname: HoldfastFunctionLosesEvents, eval_time: 135m, exp_alerts: []}
       - {alertname: HoldfastFunctionLosesEvents, eval_time: 155m, exp_alerts: []}
 
+  - name: a table that stays behind is reported, and one that catches up with old records is not
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_metanode_topic_table_lag_seconds{instance="a",tenant="t",topic="stuck"}', values: 0+60x40}
+      - {series: 'holdfast_metanode_topic_table_lag_seconds{instance="a",tenant="t",topic="new"}', values: _x30 90000x5 3x5}
+    alert_rule_test:
+      - {alertname: HoldfastTopicTableLags, eval_time: 25m, exp_alerts: []}
+      - alertname: HoldfastTopicTableLags
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, tenant: t, topic: stuck}
+            exp_annotations: {summary: "The table of topic stuck of tenant t is 35m 0s behind: `holdfast topic describe` says why"}
+
   - name: the errors of callers are not faults of a gateway
     interval: 1m
     input_series:

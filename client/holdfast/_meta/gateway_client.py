@@ -14,7 +14,7 @@ from holdfast.errors import InvalidArgument
 from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_kvstore.settings.addresses import split_addresses
 from holdfast_kvstore.version import VERSION
-from holdfast_proto import audit_pb2
+from holdfast_proto import audit_pb2, streams_pb2
 from holdfast_proto import gateway_pb2 as pb
 
 
@@ -79,6 +79,15 @@ class GatewayClient:
                 return self._metadata.call(methods.ANNOUNCE_GATEWAY, request, self._deadline_s)
             request.ClearField("jobs")
         return self._metadata.call(methods.ANNOUNCE_GATEWAY, request, self._deadline_s)
+
+    def claim_table(self) -> streams_pb2.TopicRecord | None:
+        """Returns a topic whose table this gateway is to bring up to date, or None."""
+        topic = self._metadata.call(methods.CLAIM_TABLE, streams_pb2.TableClaim(), self._deadline_s)
+        return topic if topic.id else None
+
+    def report_table(self, report: streams_pb2.TableReport) -> None:
+        """Says how far a claimed table has come."""
+        self._metadata.call(methods.REPORT_TABLE, report, self._deadline_s)
 
     def close(self) -> None:
         """Closes every connection."""

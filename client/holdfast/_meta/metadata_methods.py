@@ -96,6 +96,8 @@ STORE_FROM_SITE = Method(_PREFIX + "SiteLink/Store", sites_pb2.SiteReply)
 FIND_ACCESS_KEYS = Method(_PREFIX + "Gateway/FindAccessKeys", gateway_pb2.AccessKeyIds)
 ANNOUNCE_GATEWAY = Method(_PREFIX + "Gateway/Announce", gateway_pb2.GatewayList)
 REPORT_REFUSALS = Method(_PREFIX + "Gateway/ReportRefusals", audit_pb2.AuditAck)
+CLAIM_TABLE = Method(_PREFIX + "Gateway/ClaimTable", streams.TopicRecord)
+REPORT_TABLE = Method(_PREFIX + "Gateway/ReportTable", streams.TableClaim)
 GET_ACCESS_KEY_SECRET = Method(_PREFIX + "Gateway/GetAccessKeySecret", gateway_pb2.AccessKeySecret)
 
 STATUS = Method(_PREFIX + "Admin/Status", pb.StatusReply)

@@ -31,7 +31,7 @@ from holdfast_kvstore.streams.limits import (
     check_membership,
     check_topic_name,
 )
-from holdfast_kvstore.streams.settings import SETTINGS, check_settings, given
+from holdfast_kvstore.streams.settings import LEVEL_10_SETTINGS, SETTINGS, check_settings, given
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as pb
 
@@ -77,6 +77,9 @@ class Streams:
         timestamp_before_max_ms: int | None = None,
         timestamp_after_max_ms: int | None = None,
         offsets_retention_ms: int | None = None,
+        table: str | None = None,
+        table_interval_ms: int | None = None,
+        table_hold_ms: int | None = None,
     ) -> TopicInfo:
         """Creates a topic. Raises AlreadyExists.
 
@@ -103,6 +106,10 @@ class Streams:
             timestamp_after_max_ms: How far in the future it may lie: no limit.
             offsets_retention_ms: How long a group's offsets are kept after its last commit, and
                 after its last member has left: no limit.
+            table: An Iceberg table, as "VOLUME.NAMESPACE.TABLE", that gets each record once. It is
+                written with the rights of this client's key. "" means none.
+            table_interval_ms: How long records gather before they go to the table: 10 s.
+            table_hold_ms: How much longer records are kept while the table lacks them: 7 days.
         """
         settings = {
             "partitions": partitions,
@@ -118,6 +125,9 @@ class Streams:
             "timestamp_before_max_ms": timestamp_before_max_ms,
             "timestamp_after_max_ms": timestamp_after_max_ms,
             "offsets_retention_ms": offsets_retention_ms,
+            "table": table,
+            "table_interval_ms": table_interval_ms,
+            "table_hold_ms": table_hold_ms,
         }
         request = _request(name, properties, settings, audit)
         request.exist_ok = bool(exist_ok)
@@ -337,7 +347,7 @@ def _confirmed(topic: pb.TopicRecord, request: pb.TopicRequest) -> TopicInfo:
         raise VersionSkew("the audit level of topics on metadata nodes", "level 9", "an older one")
     for name in asked:
         if getattr(info, name) != asked[name]:
-            level = 10 if name == "offsets_retention_ms" else 9
+            level = 10 if name in LEVEL_10_SETTINGS else 9
             raise VersionSkew(
                 f"{name} of topics on metadata nodes", f"level {level}", "an older one"
             )

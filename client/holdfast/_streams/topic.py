@@ -67,8 +67,7 @@ class Topic:
         force: bool = False,
         **settings: float | str | None,
     ) -> TopicInfo:
-        """Changes the settings that are given, also those of compaction, timestamps and offsets.
-        See `Streams.create`.
+        """Changes the settings that are given, which may be any of those of `Streams.create`.
 
         Partitions can only be added, which changes the partitions of keys. `properties` are merged
         with those that exist, and an empty value removes one. Only the tenant's own API key can

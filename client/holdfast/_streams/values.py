@@ -30,6 +30,21 @@ class PartitionRange:
 
 
 @dataclass(frozen=True, slots=True)
+class TableProgress:
+    """How far the table of a topic has come."""
+
+    access_key: str
+    """The id of the key with which it is written."""
+    lag_records: int
+    lag_ms: int
+    """The age of the oldest record that it lacks."""
+    missed_records: int
+    """Those that were deleted before it had them."""
+    problem: str
+    """Why it does not advance, or empty."""
+
+
+@dataclass(frozen=True, slots=True)
 class TopicInfo:
     """The settings and usage of a topic."""
 
@@ -64,6 +79,11 @@ class TopicInfo:
     offsets_retention_ms: int = UNLIMITED_MS
     groups: int = 0
     """The number of consumer groups that have committed offsets in it."""
+    table: str = ""
+    table_interval_ms: int = 10_000
+    table_hold_ms: int = 7 * 86_400_000
+    table_progress: TableProgress | None = None
+    """None without a table."""
 
 
 class Position(NamedTuple):
@@ -146,6 +166,7 @@ class GroupOffset:
 
 def info_of(topic: pb.TopicRecord) -> TopicInfo:
     """Converts a record."""
+    progress = (getattr(topic.table_progress, it.name) for it in fields(TableProgress))
     return TopicInfo(
         topic.name,
         topic.id,
@@ -165,6 +186,7 @@ def info_of(topic: pb.TopicRecord) -> TopicInfo:
         topic.audit or "off",
         reencoding=reencoding_of(topic),
         groups=topic.groups,
+        table_progress=TableProgress(*progress) if topic.settings.table else None,
         **given(topic.settings),
     )
 

@@ -26,6 +26,7 @@ from holdfast_gateways.runtime.refusals import Refusal
 from holdfast_gateways.runtime.tenant_workers import Caller, TenantWorkers, has_lost_worker
 from holdfast_gateways.tables.corrections import require_sound_pyiceberg
 from holdfast_gateways.tables.maintainer import Maintainer, MaintenanceLimits
+from holdfast_gateways.tables.topics.job import TopicTables
 from holdfast_kvstore.objects.access import split_token, token_of
 from holdfast_kvstore.runtime.http import Response
 
@@ -68,6 +69,8 @@ class IcebergGateway(HttpGateway):
     def listen(self) -> str:
         """See `Gateway.listen`."""
         self.run_job(self._maintainer, 10)
+        if self.upstream.token is not None:
+            self.run_job(TopicTables(self, self._maintainer), 10)
         self.run(self._workers.start, self._workers.stop)
         return super().listen()
 

@@ -23,6 +23,7 @@ from holdfast_gateways.runtime.rpc.service import Call, Methods, Service
 from holdfast_gateways.sql.pool import WorkerPool
 from holdfast_gateways.sql.protocol import Job, QueryLimits
 from holdfast_gateways.tables.maintainer import Maintainer, MaintenanceLimits
+from holdfast_gateways.tables.topics.job import TopicTables
 from holdfast_kvstore.objects.access import split_token, token_of
 from holdfast_kvstore.security.audit import (
     ADDRESS_PATTERN,
@@ -87,6 +88,7 @@ class SqlGateway(RpcGateway):
     def listen(self) -> str:
         """See `Gateway.listen`."""
         self.run_job(self._maintainer, 10)
+        self.run_job(TopicTables(self, self._maintainer), 10)
         self.run(self._pool.start, self._pool.stop)
         return super().listen()
 

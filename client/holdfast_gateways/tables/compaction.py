@@ -35,7 +35,7 @@ from holdfast_gateways.tables.snapshots import (
     delete_files,
     on_main,
 )
-from holdfast_gateways.tables.warehouse import TableState, Warehouse, _without_code
+from holdfast_gateways.tables.warehouse import TableState, Warehouse, without_code
 from holdfast_gateways.tables.yielding import IN_BACKGROUND
 
 _FILES_MIN = 8
@@ -214,7 +214,7 @@ class Compaction:
     def _writing(self, spec_id: int, is_full: bool) -> TableMetadata:
         """Returns metadata with which a buffer becomes one file in the partition that it had."""
         folder = self._io.location_of(properties.folder_of(self._metadata, self._io, "data"))
-        settings = _without_code(self._metadata).properties | {
+        settings = without_code(self._metadata).properties | {
             "write.data.path": f"{folder}/packed-{self._buffer_bytes}" if is_full else folder,
             "write.format.default": "parquet",
             properties.TARGET_FILE_BYTES: str(1 << 40),

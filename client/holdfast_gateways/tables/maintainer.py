@@ -1,31 +1,29 @@
 """Runs the maintenance of Iceberg tables in the background of the catalog and the SQL gateway.
 
 A gateway has no key of its own. A table is maintained with the key that last committed to it, which
-stays in memory while work is pending. Passes run one at a time in a worker process, which serves
-only one tenant in its life, and is killed at the limits.
+stays in memory while work is pending. Passes run one at a time.
 """
 
 from __future__ import annotations
 
-import json
 import math
-import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, field
 from functools import partial
-from multiprocessing.connection import Connection, Pipe
 from threading import Lock
 from typing import Any
 
 import structlog
+from pyiceberg.exceptions import NoSuchTableError
 
+from holdfast import Cluster
 from holdfast.errors import HoldfastError
 from holdfast_gateways.runtime.config import Upstream
 from holdfast_gateways.runtime.metrics import GatewayMetrics
-from holdfast_gateways.runtime.process import WorkerProcess
+from holdfast_gateways.tables.passes import IDLE_S_MAX, Outcome, PassRunner, failure
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.jobs import Job
 from holdfast_kvstore.runtime.request_metrics import OK
@@ -33,8 +31,6 @@ from holdfast_kvstore.runtime.request_metrics import OK
 TablePath = tuple[str, ...]
 """The volume, the levels of the namespace, and the table."""
 _TABLES_PER_TENANT_MAX = 10_000
-_IDLE_S_MAX = 120.0
-_WATCH_S = 0.05
 _REST_FACTOR = 4
 """A table waits this many times as long as its last pass took."""
 _RETRIES_MAX = 5
@@ -90,21 +86,21 @@ class Maintainer(Job):
         self, upstream: Upstream, metrics: GatewayMetrics, limits: MaintenanceLimits
     ) -> None:
         super().__init__()
-        self._upstream, self._metrics, self._limits = replace(upstream, token=None), metrics, limits
+        self._metrics, self.limits = metrics, limits
+        maintain = partial(_maintain, limits.memory_bytes)
+        self._runner = PassRunner(maintain, upstream, limits.memory_bytes, limits.time_s)
         self._lock = Lock()
         self._tasks: dict[str, dict[TablePath, _Task]] = {}
         """By tenant. The one that has waited longest is first."""
-        self._worker: _Worker | None = None
-        self._idle_end_s = 0.0
 
     def note(self, tenant: str, key: str, table: TablePath) -> None:
         """Schedules a pass over a table to which `key` has committed."""
-        due_s = time.monotonic() + self._limits.delay_s
+        due_s = time.monotonic() + self.limits.delay_s
         with self._lock:
             tasks = self._tasks.setdefault(tenant, {})
             if table not in tasks and len(tasks) >= _TABLES_PER_TENANT_MAX:
                 del tasks[dropped := max(tasks, key=lambda it: tasks[it].due_s)]
-                self._record(tenant, dropped, _failure("TooManyTables", "too many tables wait"))
+                self._record(tenant, dropped, failure("TooManyTables", "too many tables wait"))
             task = tasks.setdefault(table, _Task(key, math.inf))
             task.key = key
             if due_s < task.due_s:
@@ -114,7 +110,7 @@ class Maintainer(Job):
     def work(self) -> float:
         """Runs the pass that is due next, or returns how long there is none."""
         with self._lock:
-            now_s, wait_s = time.monotonic(), _IDLE_S_MAX
+            now_s, wait_s = time.monotonic(), IDLE_S_MAX
             for tenant, tasks in self._tasks.items():  # noqa: B007
                 start_s, table = min((max(it.due_s, it.rested_s), at) for at, it in tasks.items())
                 if (wait_s := min(wait_s, start_s - now_s)) <= 0:
@@ -122,10 +118,9 @@ class Maintainer(Job):
                     task.due_s = math.inf
                     break
         if wait_s > 0:
-            if now_s >= self._idle_end_s:
-                self._close_worker()
+            self._runner.close_if_idle()
             return wait_s
-        outcome = self._pass(tenant, task.key, table)
+        outcome = self._runner.run(tenant, task.key, table, lambda: self.is_stopping)
         if not self.is_stopping:
             self._record(tenant, table, outcome)
             self._reschedule(tenant, table, task, {"took_s": time.monotonic() - now_s} | outcome)
@@ -133,13 +128,12 @@ class Maintainer(Job):
 
     def finish(self) -> None:
         """Ends the process that runs the passes."""
-        self._close_worker()
+        self._runner.close()
 
     def _reschedule(
         self, tenant: str, table: TablePath, task: _Task, outcome: dict[str, Any]
     ) -> None:
-        now_s, delay_s = time.monotonic(), self._limits.delay_s
-        self._idle_end_s = now_s + _IDLE_S_MAX
+        now_s, delay_s = time.monotonic(), self.limits.delay_s
         with self._lock:
             task.failures = task.failures + 1 if "error" in outcome else 0
             if 0 < task.failures <= _RETRIES_MAX and outcome["error"] != "Unauthenticated":
@@ -152,39 +146,6 @@ class Maintainer(Job):
             if tasks:
                 self._tasks[tenant] = tasks
 
-    def _pass(self, tenant: str, key: str, table: TablePath) -> dict[str, Any]:
-        limits, outcome = self._limits, None
-        try:
-            if self._worker and (
-                self._worker.tenant != tenant or self._worker.process.has_exited()
-            ):
-                self._close_worker()
-            self._worker = worker = self._worker or _Worker(tenant, self._upstream, limits)
-            worker.connection.send_bytes(json.dumps([key, table]).encode())
-            end_s = time.monotonic() + limits.time_s
-            while outcome is None and not worker.connection.poll(_WATCH_S):
-                if self.is_stopping or time.monotonic() > end_s:
-                    outcome = _failure("DeadlineExceeded", f"it took over {limits.time_s:g} s")
-                elif worker.memory_bytes() > limits.memory_bytes:
-                    outcome = _failure(
-                        "QuotaExceeded", f"it needs over {limits.memory_bytes >> 20} MiB"
-                    )
-            if outcome is None:
-                outcome = dict(json.loads(worker.connection.recv_bytes()))
-                if worker.memory_bytes() < limits.memory_bytes // 4:
-                    return outcome
-        except (EOFError, OSError) as error:
-            outcome = _failure("Internal", f"its process has ended or cannot start: {error!r}")
-        self._close_worker()
-        return outcome
-
-    def _close_worker(self) -> None:
-        if self._worker is not None:
-            self._worker.process.kill()
-            self._worker.connection.close()
-            self._worker.process.has_exited(1)
-            self._worker = None
-
     def _record(self, tenant: str, table: TablePath, outcome: dict[str, Any]) -> None:
         code = outcome.get("error") or ("Skipped" if outcome.get("skipped") else OK)
         self._metrics.observe("maintain_table", code, None)
@@ -196,50 +157,18 @@ class Maintainer(Job):
             log.info("maintained a table")
 
 
-def _failure(code: str, reason: str) -> dict[str, Any]:
-    return {"error": code, "reason": reason[:1000]}
-
-
-class _Worker(WorkerProcess):
-    def __init__(self, tenant: str, upstream: Upstream, limits: MaintenanceLimits) -> None:
-        self.tenant = tenant
-        self.connection, theirs = Pipe()
-        with theirs:
-            super().__init__(partial(_work, upstream, tenant, limits), theirs.fileno(), [__name__])
-
-
-def _work(upstream: Upstream, tenant: str, limits: MaintenanceLimits, descriptor: int) -> None:
-    connection = Connection(descriptor)
-    # The SQL gateway's server needs neither pyiceberg nor pyarrow.
-    from pyiceberg.exceptions import NoSuchTableError
-
+def _maintain(memory_bytes: int, cluster: Cluster, table: list[str]) -> Outcome:
+    # The warehouse imports this module.
     from holdfast_gateways.tables import Warehouse, maintain_table
 
-    while True:
-        try:
-            key, (volume, *name) = json.loads(connection.recv_bytes())
-        except (EOFError, OSError):
-            os._exit(0)
-        started_s = time.monotonic()
-        try:
-            with upstream.connect(tenant, key) as cluster:
-                report = maintain_table(
-                    Warehouse(cluster.volume(volume)),
-                    tuple(name),
-                    memory_bytes=limits.memory_bytes,
-                    in_background=True,
-                )
-            outcome = asdict(report)
-        except NoSuchTableError:
-            outcome = {}
-        except HoldfastError as error:
-            outcome = (
-                {}
-                if error.reason is Reason.VOLUME_GONE
-                else _failure(type(error).__name__, error.message)
-            )
-        except Exception as error:
-            outcome = _failure("Internal", f"{type(error).__name__}: {error}")
-        connection.send_bytes(
-            json.dumps(outcome | {"took_s": time.monotonic() - started_s}).encode()
+    try:
+        warehouse, name = Warehouse(cluster.volume(table[0])), tuple(table[1:])
+        return asdict(
+            maintain_table(warehouse, name, memory_bytes=memory_bytes, in_background=True)
         )
+    except NoSuchTableError:
+        return {}
+    except HoldfastError as error:
+        if error.reason is Reason.VOLUME_GONE:
+            return {}
+        raise

@@ -282,7 +282,7 @@ class Warehouse(Namespaces):
     ) -> CreateTableTransaction:
         name = self.identifier_to_tuple(identifier)
         state = self.stage(name, *arguments, **options)
-        table = StagedTable(name, _without_code(state.metadata), "", state.io, self)
+        table = StagedTable(name, without_code(state.metadata), "", state.io, self)
         return CreateTableTransaction(table)
 
     def commit_table(
@@ -291,7 +291,7 @@ class Warehouse(Namespaces):
         state = self.commit(table.name(), requirements, updates)
         return CommitTableResponse.model_validate(
             {
-                "metadata": _without_code(state.metadata),
+                "metadata": without_code(state.metadata),
                 "metadata-location": state.metadata_location,
             }
         )
@@ -333,7 +333,7 @@ class Warehouse(Namespaces):
     # ------------------------------------------------------------------------ storage
 
     def _table(self, name: Identifier, state: TableState) -> Table:
-        return Table(name, _without_code(state.metadata), state.metadata_location, state.io, self)
+        return Table(name, without_code(state.metadata), state.metadata_location, state.io, self)
 
     def _store(
         self,
@@ -400,7 +400,7 @@ def _logged(metadata: TableMetadata, table: TableState) -> set[str]:
     return {it for it in paths if it.startswith(table.directory) and it.endswith(METADATA_SUFFIXES)}
 
 
-def _without_code(metadata: TableMetadata) -> TableMetadata:
+def without_code(metadata: TableMetadata) -> TableMetadata:
     """Removes the property that would make pyiceberg import and call a class in this process."""
     properties = dict(metadata.properties)
     properties.pop(TableProperties.WRITE_PY_LOCATION_PROVIDER_IMPL, None)

@@ -1,17 +1,21 @@
-"""The settings of a topic's compaction, timestamps and offsets. They mean what they do in Kafka."""
+"""The settings of a topic's compaction, timestamps, offsets and table."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from holdfast_kvstore.checks import check_integer
+from holdfast_kvstore.checks import check_integer, check_text
 from holdfast_kvstore.errors import InvalidArgument
+from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_kvstore.reasons import Reason
 from holdfast_proto import streams_pb2 as pb
 
 UNLIMITED_MS = 2**63 - 1
 LOG_APPEND_TIME = "LogAppendTime"
+_NAME = r'[^."/\\?#%\x00-\x1f]{1,200}'
+_TABLE = re.compile(rf'(?:"([^"]+)"|([^".]+))((?:\.{_NAME}){{2,8}})')
 
 
 class Setting(NamedTuple):
@@ -22,6 +26,7 @@ class Setting(NamedTuple):
     default: str | int | float
     choices: tuple[str, ...] = ()
     least: int = 0
+    most: int = UNLIMITED_MS
 
 
 SETTINGS = {
@@ -36,7 +41,13 @@ SETTINGS = {
     "timestamp_before_max_ms": Setting("message.timestamp.before.max.ms", UNLIMITED_MS),
     "timestamp_after_max_ms": Setting("message.timestamp.after.max.ms", UNLIMITED_MS),
     "offsets_retention_ms": Setting(None, UNLIMITED_MS, least=1000),
+    "table": Setting(None, ""),
+    "table_interval_ms": Setting(None, 10_000, least=100, most=900_000),
+    "table_hold_ms": Setting(None, 7 * 86_400_000),
 }
+LEVEL_10_SETTINGS = frozenset(
+    ("offsets_retention_ms", "table", "table_interval_ms", "table_hold_ms")
+)
 
 
 def check_settings(values: Mapping[str, Any]) -> None:
@@ -55,13 +66,27 @@ def check_settings(values: Mapping[str, Any]) -> None:
 def _check(name: str, value: Any) -> None:
     if (setting := SETTINGS.get(name)) is None:
         raise InvalidArgument(f"a topic has no setting {name!r}")
-    if isinstance(setting.default, int):
-        check_integer(name, value, setting.least, UNLIMITED_MS)
+    if name == "table":
+        if value != "":
+            table_path(value)
+    elif isinstance(setting.default, int):
+        check_integer(name, value, setting.least, setting.most)
     elif setting.choices and value not in setting.choices:
         choices = " or ".join(map(repr, setting.choices))
         raise InvalidArgument(f"{name} is {value!r:.80}, it must be {choices}")
     elif not setting.choices and not (isinstance(value, int | float) and 0 <= value <= 1):
         raise InvalidArgument(f"{name} is {value!r:.80}, it must be a number from 0 to 1")
+
+
+def table_path(name: str) -> tuple[str, ...]:
+    """Returns the volume, the levels of the namespace, and the table. Raises InvalidArgument."""
+    check_text("table", name)
+    if not (match := _TABLE.fullmatch(name)):
+        raise InvalidArgument(
+            f"table is {name!r:.80}, it must be VOLUME.NAMESPACE.TABLE, such as lake.default.events"
+        )
+    check_volume_name("volume", volume := match[1] or match[2])
+    return volume, *match[3].split(".")[1:]
 
 
 def given(settings: pb.TopicSettings) -> dict[str, Any]:
@@ -90,3 +115,9 @@ def retention_of(topic: pb.TopicRecord) -> tuple[int, int]:
     if topic.settings.cleanup_policy == "compact":
         return -1, -1
     return topic.retention_ms, topic.retention_bytes
+
+
+def table_hold_ms(topic: pb.TopicRecord, partition: pb.PartitionRecord, segment: pb.Segment) -> int:
+    """Returns how much longer retention and compaction leave a segment, for the topic's table."""
+    is_needed = segment.end_offset > max(partition.table_offset, partition.start_offset)
+    return settings_of(topic).table_hold_ms if topic.settings.table and is_needed else 0

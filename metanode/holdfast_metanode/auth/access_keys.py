@@ -46,12 +46,17 @@ def new_key_info(request: ns.AccessKeyRequest, now_ms: int) -> ns.AccessKeyInfo:
         for prefix in rule.prefixes:
             _refuse_wildcard(prefix)
     return ns.AccessKeyInfo(
-        id="HF" + base64.b32encode(os.urandom(15)).decode()[:18],
+        id=new_key_id(),
         description=request.description,
         scope=stored_scope(rules),
         created_at_ms=now_ms,
         expires_at_ms=request.lifetime_ms and now_ms + request.lifetime_ms,
     )
+
+
+def new_key_id() -> str:
+    """Returns a random id."""
+    return "HF" + base64.b32encode(os.urandom(15)).decode()[:18]
 
 
 def _refuse_wildcard(prefix: str) -> None:

@@ -18,6 +18,7 @@ from holdfast_metanode.commands.spaces import manage as spaces
 from holdfast_metanode.commands.tenants import access_keys, delete_tenant, roles
 from holdfast_metanode.commands.tenants import manage as tenants
 from holdfast_metanode.commands.topics import manage as topics
+from holdfast_metanode.commands.topics import topic_tables
 from holdfast_metanode.commands.triggers import manage_triggers
 from holdfast_metanode.commands.volumes import (
     collect_garbage,
@@ -53,6 +54,7 @@ _MODULES = (
     spaces,
     states,
     tenants,
+    topic_tables,
     topics,
     volumes,
     write_group,

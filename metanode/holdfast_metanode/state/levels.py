@@ -39,6 +39,8 @@ EXPORTS = DISK_FAULTS
 """Residency policies that forbid exports; symbolic links that are created with a given limit."""
 MERGES = DISK_FAULTS
 """The bases of clones, layers that have the paths to their changes, and merges."""
+TOPIC_TABLES = DISK_FAULTS
+"""Topics that are kept as tables."""
 
 LEVEL_MAX = DISK_FAULTS
 """Highest level that this build supports; commands carry the level that they need."""

@@ -20,6 +20,7 @@ mod raft;
 mod rdma;
 mod rdma_memory;
 mod rdma_ports;
+mod record_columns;
 mod records;
 mod region;
 mod row_cache;
@@ -82,6 +83,8 @@ mod _native {
     use crate::rdma_memory::{RdmaDomain, RdmaRegistration};
     #[pymodule_export]
     use crate::rdma_ports::{RdmaResolver, rdma_devices, rdma_ports, rdma_subnets};
+    #[pymodule_export]
+    use crate::record_columns::RecordColumns;
     #[pymodule_export]
     use crate::records::{
         KeyMap, compress_records, decompress_records, inspect_batch, place_batches,

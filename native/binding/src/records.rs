@@ -11,14 +11,14 @@ use crate::errors::{RecordsError, RecordsTooLargeError};
 /// Shorter work keeps the GIL, because taking it back can cost more than the work.
 const DETACH_BYTES: usize = 64 << 10;
 
-fn raised(error: Error) -> PyErr {
+pub(crate) fn raised(error: Error) -> PyErr {
     match error {
         Error::TooLarge(_) => RecordsTooLargeError::new_err(error.to_string()),
         _ => RecordsError::new_err(error.to_string()),
     }
 }
 
-fn bytes_of(buffer: &PyBuffer<u8>) -> PyResult<&[u8]> {
+pub(crate) fn bytes_of(buffer: &PyBuffer<u8>) -> PyResult<&[u8]> {
     if !buffer.is_c_contiguous() {
         return Err(PyValueError::new_err("the buffer is not C-contiguous"));
     }

@@ -1064,6 +1064,22 @@ def place_batches(
 ) -> list[tuple[int, int]]:
     """Changes `data`. Returns the position and the offset at which each batch ends."""
 
+_Field: TypeAlias = tuple[str, str, int, int, bool, Sequence[_Field]]
+_Column: TypeAlias = tuple[str, str, bytes, bytes, bytes, list[_Column]]
+
+@final
+class RecordColumns:
+    """Gathers the records of batches in columns. With `fields`, it splits JSON values into them.
+
+    A field has a name, a type, a precision, a scale, whether it is required, and its children.
+    """
+
+    def __new__(cls, fields: _Field | None, bytes_max: int, expanded_bytes_max: int) -> Self: ...
+    def add(self, data: Buffer, partition: int, start: int, end: int) -> int | None:
+        """Returns the offset of the first record for which there is no room, if any."""
+    def finish(self) -> list[_Column]:
+        """Returns the name, type, validity (a byte a row), offsets, values and children of each."""
+
 @final
 class KeyMap:
     """The newest offset of each key. It takes batches that have their offsets, in order."""

@@ -39,6 +39,7 @@ from holdfast_kvstore.text import printable
 
 app = typer.Typer(help="Manage topics, the event streams of a tenant.", no_args_is_help=True)
 _COLUMNS = ("topic", "partitions", "size", "retention", "redundancy")
+_TABLE_COLUMNS = ("table", "lag")
 _READ_BYTES = 1 << 20
 _UNLIMITED = "unlimited"
 
@@ -100,6 +101,20 @@ TimestampType = Annotated[
     str | None,
     typer.Option(help="Whose time records have.", metavar="CreateTime|LogAppendTime"),
 ]
+Table = Annotated[
+    str | None,
+    typer.Option(
+        "--table",
+        help="An Iceberg table that gets each record, as VOLUME.NAMESPACE.TABLE; '' for none.",
+        metavar="NAME",
+    ),
+]
+TableInterval = Annotated[
+    int | None, _time_option("How long records gather for the table; at first 10s.")
+]
+TableHold = Annotated[
+    int | None, _time_option("How much longer records stay that the table lacks; at first 7d.")
+]
 
 
 @app.command("create")
@@ -123,6 +138,9 @@ def create(
         bool, typer.Option("--exist-ok", help="Succeed if it exists; it keeps its settings.")
     ] = False,
     force: Annotated[bool, typer.Option("--force", help="As for `volume create`.")] = False,
+    table_name: Table = None,
+    table_interval: TableInterval = None,
+    table_hold: TableHold = None,
 ) -> None:
     """Create a topic.
 
@@ -146,6 +164,9 @@ def create(
             min_cleanable_dirty_ratio=min_dirty_ratio,
             timestamp_type=timestamp_type,
             offsets_retention_ms=offsets_retention,
+            table=table_name,
+            table_interval_ms=table_interval,
+            table_hold_ms=table_hold,
         )
     say(f"topic {name} is ready, with {counted(info.partitions, 'partition')}")
 
@@ -169,6 +190,9 @@ def update(
     redundancy: NewRedundancy = None,
     force: Force = False,
     wait: Wait = False,
+    table_name: Table = None,
+    table_interval: TableInterval = None,
+    table_hold: TableHold = None,
 ) -> None:
     """Change the settings of a topic. Partitions can only be added.
 
@@ -187,6 +211,9 @@ def update(
         "min_cleanable_dirty_ratio": min_dirty_ratio,
         "timestamp_type": timestamp_type,
         "offsets_retention_ms": offsets_retention,
+        "table": table_name,
+        "table_interval_ms": table_interval,
+        "table_hold_ms": table_hold,
         "redundancy": redundancy,
     }
     if set(settings.values()) == {None}:
@@ -195,7 +222,7 @@ def update(
         info = cluster.topic(name).configure(force=force, **settings)
         if wait:
             info = wait_for_reencoding(lambda: cluster.streams.describe(name))
-    table(_COLUMNS, [_cells(info)])
+    _print_topics([info])
 
 
 @app.command("list")
@@ -209,7 +236,7 @@ def list_topics(context: typer.Context, as_json: AsJson = False) -> None:
     if as_json:
         print_json([asdict(info) for info in infos])
     else:
-        table(_COLUMNS, map(_cells, infos))
+        _print_topics(infos)
 
 
 @app.command("describe")
@@ -225,7 +252,7 @@ def describe(context: typer.Context, name: Name, as_json: AsJson = False) -> Non
     if as_json:
         print_json(asdict(info) | {"offsets": [asdict(it) | {"lag": it.lag} for it in offsets]})
         return
-    table(_COLUMNS, [_cells(info)])
+    _print_topics([info])
     if info.reencoding is not None and info.reencoding.problem:
         say(f"re-encoding waits: {info.reencoding.problem}")
     say(f"audit: {info.audit}")
@@ -368,6 +395,27 @@ def _line(record: Record, as_json: bool) -> bytes:
 
 def _text(data: bytes | None) -> str | None:
     return None if data is None else data.decode(errors="backslashreplace")
+
+
+def _print_topics(infos: list[TopicInfo]) -> None:
+    if not any(info.table for info in infos):
+        table(_COLUMNS, map(_cells, infos))
+        return
+    table(_COLUMNS + _TABLE_COLUMNS, [(*_cells(it), it.table, _lag_text(it)) for it in infos])
+    for info in infos:
+        if (progress := info.table_progress) and progress.problem:
+            say(f"the table of {info.name} waits: {progress.problem}")
+        if progress and progress.missed_records:
+            missed = counted(progress.missed_records, "record")
+            say(f"the table of {info.name} has missed {missed}: deleted before it had them")
+
+
+def _lag_text(info: TopicInfo) -> str:
+    if (progress := info.table_progress) is None:
+        return ""
+    if not progress.lag_records:
+        return "none"
+    return f"{counted(progress.lag_records, 'record')}, {progress.lag_ms // 1000}s"
 
 
 def _cells(info: TopicInfo) -> tuple[object, ...]:

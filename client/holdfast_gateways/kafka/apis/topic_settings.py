@@ -40,6 +40,12 @@ _ARGUMENTS = {
 """The settings that have an effect. The others are stored among the topic's properties."""
 _OFFSETS_RETENTION = "offsets.retention.minutes"
 """It has an effect too. In Kafka it is a setting of brokers, so it is listed only if it is set."""
+_OF_TABLES = {
+    "iceberg.table": "table",
+    "iceberg.commit.interval.ms": "table_interval_ms",
+    "iceberg.retention.hold.ms": "table_hold_ms",
+}
+"""These have an effect too. Kafka lacks them, so they are listed only if they are set."""
 _MINUTE_MS = 60_000
 _FALSE = Definition(BOOLEAN, "false", pattern="true|false")
 DEFINITIONS = {
@@ -51,6 +57,9 @@ DEFINITIONS = {
         if it.kafka_name
     },
     _OFFSETS_RETENTION: Definition(INT, None, 1),
+    **{
+        name: Definition(STRING if it == "table" else LONG, None) for name, it in _OF_TABLES.items()
+    },
     "cleanup.policy": Definition(LIST, "delete"),
     "retention.ms": Definition(LONG, limits.RETENTION_MS_DEFAULT, -1),
     "retention.bytes": Definition(LONG, -1, -_LONG_MAX - 1),
@@ -99,6 +108,9 @@ def values_of(topic: TopicInfo) -> dict[str, str]:
     }
     if topic.offsets_retention_ms != UNLIMITED_MS:
         stored[_OFFSETS_RETENTION] = str(-(-topic.offsets_retention_ms // _MINUTE_MS))
+    for name, argument in _OF_TABLES.items():
+        if (value := getattr(topic, argument)) != SETTINGS[argument].default:
+            stored[name] = str(value)
     return stored | {name: value for name, value in values.items() if value != DEFAULTS[name]}
 
 
@@ -130,10 +142,15 @@ def arguments_of(
         elif name == _OFFSETS_RETENTION:
             time_ms = UNLIMITED_MS if text is None else int(parse(name, text)) * _MINUTE_MS
             arguments["offsets_retention_ms"] = time_ms
+        elif argument := _OF_TABLES.get(name):
+            arguments[argument] = SETTINGS[argument].default if text is None else parse(name, text)
         elif text is not None:
             arguments["properties"][name] = str(parse(name, text))
         elif name in DEFINITIONS:
             arguments["properties"][name] = ""
+    progress = topic.table_progress if topic else None
+    if topic and progress and not progress.problem and arguments.get("table") == topic.table:
+        del arguments["table"]  # Tools send all settings again, which must not replace its key.
     present = {name: getattr(topic, name) for name in SETTINGS if topic}
     check_settings(present | {name: arguments[name] for name in SETTINGS if name in arguments})
     return arguments

@@ -3,31 +3,26 @@
 from __future__ import annotations
 
 import time
-from collections import defaultdict
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from pyiceberg.exceptions import CommitFailedException
-from pyiceberg.manifest import DataFile, ManifestContent, ManifestEntry, ManifestFile
-from pyiceberg.table import TableProperties, Transaction
+from pyiceberg.manifest import DataFile
+from pyiceberg.table import Transaction
 from pyiceberg.table import update as u
 from pyiceberg.table.metadata import TableMetadata
-from pyiceberg.table.snapshots import Operation, Snapshot, SnapshotSummaryCollector
+from pyiceberg.table.snapshots import Operation
 
-from holdfast_gateways.tables import VolumeFileIO, Warehouse, properties
+from holdfast_gateways.tables import VolumeFileIO, Warehouse
 from holdfast_gateways.tables.corrections import staged_in, table_of
+from holdfast_gateways.tables.file_change import FileChange
 from holdfast_gateways.tables.history import main_branch, operation_of
-from holdfast_gateways.tables.own_files import entries_of
 from holdfast_gateways.tables.snapshots import (
-    MANIFEST_ENTRIES,
-    SnapshotWriter,
-    can_write_spec,
     on_main,
 )
 from holdfast_kvstore.runtime.randomness import RANDOM
 
 _ATTEMPTS_MAX = 20
-_MERGED_MANIFESTS_MIN = 100
 
 
 class Outcome(NamedTuple):
@@ -72,7 +67,7 @@ def commit(
         main = {"ref": "main", "snapshot-id": metadata.current_snapshot_id}
         checked = (*required, u.AssertRefSnapshotId.model_validate(main))
         metadata = u.update_table_metadata(metadata, redefinition) if redefinition else metadata
-        change = _Change(metadata, io, added, removed)
+        change = FileChange(metadata, io, added, removed)
         if len(change.gone) < len(set(removed or ())):
             break  # They have been compacted.
         if added or (allowed and base.current_snapshot()):
@@ -112,71 +107,3 @@ def _layout_of(metadata: TableMetadata) -> tuple[u.TableRequirement, ...]:
         u.AssertCurrentSchemaId.model_validate({"current-schema-id": metadata.current_schema_id}),
         u.AssertDefaultSpecId.model_validate({"default-spec-id": metadata.default_spec_id}),
     )
-
-
-class _Change:
-    """Adds and removes files. pyiceberg's own overwrite finds them by filters, and in two steps."""
-
-    def __init__(
-        self,
-        metadata: TableMetadata,
-        io: VolumeFileIO,
-        added: Sequence[DataFile],
-        removed: Collection[DataFile] | None,
-    ) -> None:
-        self._metadata, self._added, self._parent = metadata, added, metadata.current_snapshot()
-        self._kept: list[ManifestFile] = []
-        self._rewritten: dict[int, list[ManifestEntry]] = defaultdict(list)
-        self.writer = SnapshotWriter(metadata, io)
-        self.gone: set[DataFile] = set()
-        manifests = self._parent.manifests(io) if self._parent else []
-        manifests = [it for it in manifests if it.has_added_files() or it.has_existing_files()]
-        merged, wanted = self._to_merge(manifests), set(removed or ())
-        for manifest in manifests:
-            if manifest.content != ManifestContent.DATA:
-                self._kept += [] if removed is None else [manifest]
-                continue
-            is_read = removed is None or wanted or manifest in merged
-            entries = entries_of(manifest, io) if is_read else []
-            gone = [it.data_file for it in entries if removed is None or it.data_file in wanted]
-            self.gone.update(gone)
-            if not gone and manifest not in merged:
-                self._kept.append(manifest)
-            elif len(gone) < len(entries) or can_write_spec(metadata, manifest.partition_spec_id):
-                self._rewritten[manifest.partition_spec_id] += entries
-
-    def _to_merge(self, manifests: list[ManifestFile]) -> set[ManifestFile]:
-        """Keeps the list short while commits outrun maintenance, or while that is turned off."""
-        small = {
-            it
-            for it in manifests
-            if it.partition_spec_id == self._metadata.default_spec_id
-            and (it.added_files_count or 0) + (it.existing_files_count or 0) < MANIFEST_ENTRIES / 2
-        }
-        least = properties.number(self._metadata, properties.MERGE_COUNT, _MERGED_MANIFESTS_MIN)
-        is_enabled = properties.flag(self._metadata, properties.MERGE_ENABLED, True)
-        return small if is_enabled and len(small) >= least else set()
-
-    def write(self, is_append: bool) -> Snapshot:
-        """Writes the manifests and their list."""
-        metadata, spec_id = self._metadata, self._metadata.default_spec_id
-        manifests = self.writer.manifests(
-            spec_id, self._rewritten.pop(spec_id, ()), self._added, self.gone
-        )
-        for spec_id, entries in self._rewritten.items():
-            manifests += self.writer.manifests(spec_id, entries, (), self.gone)
-        limit = metadata.properties.get(TableProperties.WRITE_PARTITION_SUMMARY_LIMIT, 0)
-        counts = SnapshotSummaryCollector(int(limit))
-        schema, specs = metadata.schema(), metadata.specs()
-        for file in self._added:
-            counts.add_file(file, schema, specs[metadata.default_spec_id])
-        for file in self.gone:
-            counts.remove_file(file, schema, specs[file.spec_id])
-        operation = Operation.OVERWRITE if self._added else Operation.DELETE
-        return self.writer.snapshot(
-            self._parent,
-            metadata.next_sequence_number(),
-            manifests + self._kept,
-            Operation.APPEND if is_append else operation,
-            counts.build(),
-        )

@@ -11,6 +11,7 @@ from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice, strictness
 from holdfast_kvstore.streams import limits, settings
 from holdfast_metanode.commands.operation import declare
+from holdfast_metanode.commands.topics import topic_tables
 from holdfast_metanode.commands.volumes import pools
 from holdfast_metanode.commands.volumes.reencode import change_redundancy
 from holdfast_metanode.state import levels, tables
@@ -30,7 +31,7 @@ from holdfast_proto import streams_pb2 as pb
 def _level(command: records.TopicCommand) -> int:
     request = command.request
     chosen = settings.without_defaults(settings.given(request.settings))
-    if "offsets_retention_ms" in chosen:
+    if not settings.LEVEL_10_SETTINGS.isdisjoint(chosen):
         return levels.DISK_FAULTS
     return levels.RECOVERY if chosen or request.HasField("audit") else levels.VOLUMES
 
@@ -65,9 +66,14 @@ def create(change: Change, command: records.TopicCommand) -> records.Result:
     )
     _apply_settings(topic, request)
     _set_audit_level(change, command, topic)
-    pool = pools.open_pool(
-        change, topic.tenant_number, topic.redundancy, command.chunk_bytes_max, force=request.force
-    )
+    with topic_tables.adding_key(change, command):
+        pool = pools.open_pool(
+            change,
+            topic.tenant_number,
+            topic.redundancy,
+            command.chunk_bytes_max,
+            force=request.force,
+        )
     topic.spaces.extend(pool.spaces[:STANDARD_CLASSES])
     topic.id = next_id(writer)
     topics.put_topic(writer, topic)
@@ -75,6 +81,10 @@ def create(change: Change, command: records.TopicCommand) -> records.Result:
     catalog.count_in_pool(writer, topic.tenant_number, topic.redundancy, volumes=1)
     usage.topics += 1
     catalog.put_usage(writer, topic.tenant_number, usage)
+    if topic.settings.table:
+        log = TopicLog.of(change, topic, command.grace_ms)
+        topic_tables.set_table(change, log, command, "")
+        log.save()
     return records.Result(topic=topic)
 
 
@@ -86,10 +96,13 @@ def _update_level(command: records.TopicCommand) -> int:
 def update(change: Change, command: records.TopicCommand) -> records.Result:
     """Changes the settings that the request has. Partitions can only be added."""
     topic = _open(change, command, Action.MANAGE)
+    table = topic.settings.table
     _apply_settings(topic, command.request)
     _set_audit_level(change, command, topic)
-    change_redundancy(change, _caller(change, command), topic, command)
+    with topic_tables.adding_key(change, command):
+        change_redundancy(change, _caller(change, command), topic, command)
     log = TopicLog.of(change, topic, command.grace_ms)
+    topic_tables.set_table(change, log, command, table)
     for number in range(topic.partitions):
         if log.partition(number).bytes:
             log.trim_by(number, change.now_ms)
@@ -109,6 +122,7 @@ def delete(change: Change, command: records.TopicCommand) -> records.Result:
     ):
         # A new topic of this name would start at the lower level.
         _caller(change, command).require_tenant_key("deleting an audited topic")
+    topic_tables.end_table(change, topic)
     writer.delete(tables.u64_key(tables.TOPICS, topic.id))
     writer.delete(topics.name_key(topic.tenant_number, topic.name))
     writer.put(topics.queue_key(tables.DELETED_TOPICS, change.now_ms, topic.id, 0), b"")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from holdfast_kvstore.streams.settings import UNLIMITED_MS, settings_of
+from holdfast_kvstore.streams.settings import UNLIMITED_MS, settings_of, table_hold_ms
 from holdfast_metanode.state.streams.merge_plan import SPANS_PER_RETENTION
 from holdfast_proto import streams_pb2 as pb
 
@@ -14,6 +14,7 @@ class Survey:
     segments before it, and cleanable if it is dirty and older than the least lag."""
 
     def __init__(self, topic: pb.TopicRecord, partition: pb.PartitionRecord, now_ms: int) -> None:
+        self._topic = topic
         self._settings = settings_of(topic)
         self._partition = partition
         self._now_ms = now_ms
@@ -33,8 +34,10 @@ class Survey:
                 self._clean_bytes += segment.bytes
                 self._note_tombstones(segment)
                 continue
-            cleanable_at_ms = segment.appended_at_ms + settings.min_compaction_lag_ms
-            if settings.min_compaction_lag_ms and cleanable_at_ms > self._now_ms:
+            hold_ms = table_hold_ms(self._topic, self._partition, segment)
+            lag_ms = max(settings.min_compaction_lag_ms, hold_ms)
+            cleanable_at_ms = segment.appended_at_ms + lag_ms
+            if lag_ms and cleanable_at_ms > self._now_ms:
                 self._older_at_ms = min(self._older_at_ms, cleanable_at_ms)
                 continue
             self._cleanable_bytes += segment.bytes

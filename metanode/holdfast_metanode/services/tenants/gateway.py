@@ -1,4 +1,4 @@
-"""The `Gateway` service: the secrets of access keys, refusals, and the list of gateways."""
+"""The `Gateway` service: the secrets of access keys, refusals, gateways, and topics' tables."""
 
 from __future__ import annotations
 
@@ -12,10 +12,12 @@ from holdfast_metanode.auth import access_keys, api_keys
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.services.calls.refusals import count_reported
 from holdfast_metanode.state.access import find_access_key
+from holdfast_metanode.state.streams.table_progress import first_due
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import gateway_pb2 as pb
+from holdfast_proto import streams_pb2 as streams
 from holdfast_proto.gateway_pb2_grpc import GatewayServicer
 
 
@@ -66,6 +68,23 @@ class GatewayService(GatewayServicer):
         now_ms = member.clock.monotonic_ms()
         member.gateways.announce(request, now_ms)
         return member.gateways.live(request.protocol, now_ms, member.leadership.since_ms)
+
+    @not_audited
+    async def ClaimTable(self, request: streams.TableClaim, context: Any) -> streams.TopicRecord:
+        member = self._member
+        member.require_leader()
+        with member.machine.view() as view:
+            if first_due(view.reader, member.clock.unix_ms()) is None:
+                return streams.TopicRecord()
+        claim = records.Command(claim_table=streams.TableClaim())
+        return (await member.proposer.propose(claim)).topic
+
+    @not_audited
+    async def ReportTable(self, request: streams.TableReport, context: Any) -> streams.TableClaim:
+        self._member.require_leader()
+        request.DiscardUnknownFields()
+        await self._member.proposer.propose(records.Command(report_table=request))
+        return streams.TableClaim()
 
     def _valid_key(self, view: StateView, key_id: str) -> records.AccessKeyRecord | None:
         key = find_access_key(view.reader, key_id)

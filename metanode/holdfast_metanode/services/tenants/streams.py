@@ -10,10 +10,11 @@ from typing import Any
 from holdfast_kvstore.errors import InvalidArgument, PermissionDenied, StorageFull
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import PAGE_MAX
-from holdfast_kvstore.streams import limits
+from holdfast_kvstore.streams import limits, settings
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.audit.text import cleaned
+from holdfast_metanode.auth.table_keys import new_table_key
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.files.context import STORE_FULL
 from holdfast_metanode.services.calls.callers import (
@@ -34,6 +35,7 @@ from holdfast_metanode.state.audit.files import fetch_records
 from holdfast_metanode.state.namespace.slice_copies import describe_reencoding
 from holdfast_metanode.state.streams import memberships, offsets, topics
 from holdfast_metanode.state.streams.fetch import FetchPass
+from holdfast_metanode.state.streams.table_progress import describe_table
 from holdfast_metanode.state.view import StateView
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import command_pb2 as records
@@ -109,6 +111,12 @@ class StreamsService(StreamsServicer):
             room_bytes=room_bytes,
             grace_ms=self._grace_ms,
         )
+        if table := request.settings.table:
+            settings.check_settings({"table": table})
+            secret, now_ms = self._member.secret, self._member.clock.unix_ms()
+            arguments.table_key.CopyFrom(
+                new_table_key(secret, caller, request.topic, table, now_ms)
+            )
         command = records.Command()
         getattr(command, operation).CopyFrom(arguments)
         client_id = request.client_id and caller.session_prefix + request.client_id
@@ -122,6 +130,7 @@ class StreamsService(StreamsServicer):
             _, caller = authenticate(self._member, view)
             topic = topics.open_topic(view.reader, caller, request.topic)
             describe_reencoding(view.reader, topic)
+            describe_table(topic, self._member.clock.unix_ms())
             return topics.with_ranges(view.reader, topic)
 
     @not_audited
@@ -130,6 +139,7 @@ class StreamsService(StreamsServicer):
             page = list(islice(_covered(view.reader, caller, request), PAGE_MAX))
             for topic in page:
                 describe_reencoding(view.reader, topic)
+                describe_table(topic, self._member.clock.unix_ms())
             return page
 
         page = await read(self._member, first_page)

@@ -109,6 +109,7 @@ RULES: dict[bytes, Rule | None] = {
     tables.MERGE_QUEUE: _id_at(10),
     tables.MOVED_SNAPSHOTS: Rule(lambda _, value: int.from_bytes(value), is_by_id=True),
     tables.OFFSETS_QUEUE: _id_at(10),
+    tables.TABLE_QUEUE: _id_at(10),
     tables.ORPHAN_QUEUE: _id_at(1),
     tables.PAUSED_ORPHANS: _id_at(9),
     tables.POOLS: _tenant_at(1),

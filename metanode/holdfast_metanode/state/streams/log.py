@@ -8,12 +8,18 @@ from itertools import islice, takewhile
 from holdfast_kvstore.errors import Busy, FailedPrecondition
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams.batches import summarize
-from holdfast_kvstore.streams.settings import LOG_APPEND_TIME, is_compacted, retention_of
+from holdfast_kvstore.streams.settings import (
+    LOG_APPEND_TIME,
+    UNLIMITED_MS,
+    is_compacted,
+    retention_of,
+    table_hold_ms,
+)
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.slices import Slices
-from holdfast_metanode.state.streams import topics
+from holdfast_metanode.state.streams import table_progress, topics
 from holdfast_metanode.state.streams.merge_plan import SEGMENTS_PER_PLAN, is_small, rewrite_delay_ms
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import streams_pb2 as pb
@@ -108,6 +114,8 @@ class TopicLog:
         segment.first_appended_at_ms = segment.appended_at_ms = now_ms
         self._add(number, segment)
         self._change.appended_to.add((topic.id, number))
+        if topic.settings.table:
+            table_progress.note_append(self._writer, topic, segment)
         if is_small(segment):
             partition.unmerged += 1
             is_urgent = partition.unmerged >= _MERGE_AT_SEGMENTS
@@ -127,8 +135,14 @@ class TopicLog:
         if before is not None and before > partition.end_offset:
             raise out_of_range(self.topic, number, partition, before)
         start = partition.end_offset if before is None else before
-        partition.start_offset = max(partition.start_offset, start)
+        self._start_at(partition, start)
         self.trim_by(number, self._change.now_ms)
+
+    def _start_at(self, partition: pb.PartitionRecord, offset: int) -> None:
+        if self.topic.settings.table:
+            missed = offset - max(partition.start_offset, partition.table_offset)
+            self.topic.table_progress.missed_records += max(0, missed)
+        partition.start_offset = max(partition.start_offset, offset)
 
     def trim_by(self, number: int, due_ms: int) -> None:
         """Makes sure that retention looks at a partition no later than at this time."""
@@ -146,17 +160,17 @@ class TopicLog:
             first = next(topics.segments(self._writer, topic.id, number, 0), None)
             if first is None:
                 return done
-            expires_at_ms = first.appended_at_ms + retention_ms
-            if not (
-                first.end_offset <= partition.start_offset
-                or (retention_ms >= 0 and expires_at_ms <= now_ms)
-                or 0 <= retention_bytes <= partition.bytes - first.bytes
-            ):
-                if retention_ms >= 0:
+            is_excess = 0 <= retention_bytes <= partition.bytes - first.bytes
+            hold_ms = table_hold_ms(topic, partition, first)
+            if first.end_offset > partition.start_offset and (hold_ms or not is_excess):
+                if retention_ms < 0 and not is_excess:
+                    return done
+                kept_ms = min(hold_ms + (0 if is_excess else retention_ms), UNLIMITED_MS)
+                if (expires_at_ms := first.appended_at_ms + kept_ms) > now_ms:
                     self.trim_by(number, expires_at_ms + _TRIM_DELAY_MS)
-                return done
+                    return done
             self._remove(number, first)
-            partition.start_offset = max(partition.start_offset, first.end_offset)
+            self._start_at(partition, first.end_offset)
         self.trim_by(number, now_ms)
         return budget
 

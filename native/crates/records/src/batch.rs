@@ -32,7 +32,28 @@ pub(crate) struct Record<'a> {
     pub offset_delta: i32,
     pub timestamp: i64,
     pub key: Option<&'a [u8]>,
-    pub has_value: bool,
+    pub value: Option<&'a [u8]>,
+    /// The pairs of name and value, behind their number.
+    pub header_bytes: &'a [u8],
+}
+
+impl<'a> Record<'a> {
+    /// Returns a record that has only a value.
+    pub fn holding(value: &'a [u8]) -> Self {
+        Self {
+            bytes: value,
+            offset_delta: 0,
+            timestamp: NO_TIMESTAMP,
+            key: None,
+            value: Some(value),
+            header_bytes: &[],
+        }
+    }
+
+    pub fn headers(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> {
+        let mut rest = Cursor(self.header_bytes);
+        std::iter::from_fn(move || Some((rest.sized()??, rest.sized()?)))
+    }
 }
 
 impl<'a> Batch<'a> {
@@ -81,27 +102,47 @@ impl<'a> Batch<'a> {
             .decompress(&self.0[HEADER_BYTES..], expanded_bytes_max)
     }
 
+    /// Returns the records of `body` with their offsets. Only a batch with gaps has to state them.
+    pub fn records<'b>(
+        self,
+        body: &'b [u8],
+    ) -> impl Iterator<Item = Result<(u64, Record<'b>), Error>> + use<'b> {
+        let first_timestamp = i64::from_be_bytes(self.field(FIRST_TIMESTAMP));
+        let append_time = (self.attributes() & LOG_APPEND_TIME != 0)
+            .then(|| i64::from_be_bytes(self.field(TIMESTAMP_MAX)));
+        let (first, has_gaps) = (self.offset(), self.count() <= self.last_offset_delta());
+        let mut rest = Cursor(body);
+        (0..self.count() as u32).map(move |index| {
+            let Some(mut record) = rest.record(first_timestamp) else {
+                return Err(Error::Record(index));
+            };
+            record.timestamp = append_time.unwrap_or(record.timestamp);
+            let delta = if has_gaps {
+                record.offset_delta as u32
+            } else {
+                index
+            };
+            Ok((first.wrapping_add(delta.into()), record))
+        })
+    }
+
     /// Calls `visit` with each record of `body`, and checks that they are all of it.
     pub fn each_record<'b>(
         self,
         body: &'b [u8],
         mut visit: impl FnMut(Record<'b>),
     ) -> Result<(), Error> {
-        let first_timestamp = i64::from_be_bytes(self.field(FIRST_TIMESTAMP));
-        let append_time = (self.attributes() & LOG_APPEND_TIME != 0)
-            .then(|| i64::from_be_bytes(self.field(TIMESTAMP_MAX)));
-        let (mut rest, mut previous) = (Cursor(body), -1);
         let (count, last) = (self.count() as u32, self.last_offset_delta());
-        for index in 0..count {
-            let mut record = rest
-                .record(first_timestamp)
-                .filter(|record| previous < record.offset_delta && record.offset_delta <= last)
-                .ok_or(Error::Record(index))?;
-            previous = record.offset_delta;
-            record.timestamp = append_time.unwrap_or(record.timestamp);
+        let (mut length, mut previous) = (0, -1);
+        for (index, found) in (0..).zip(self.records(body)) {
+            let (_, record) = found?;
+            if record.offset_delta <= previous || last < record.offset_delta {
+                return Err(Error::Record(index));
+            }
+            (length, previous) = (length + record.bytes.len(), record.offset_delta);
             visit(record);
         }
-        let is_all = rest.0.is_empty() && previous == last;
+        let is_all = length == body.len() && previous == last;
         is_all.then_some(()).ok_or(Error::Record(count - 1))
     }
 }
@@ -113,14 +154,17 @@ impl<'a> Cursor<'a> {
         let start = self.0;
         let mut fields = Cursor(self.sized()??);
         fields.0.split_off_first()?; // The attributes of a record are unused.
-        let record = Record {
+        let mut record = Record {
             bytes: &start[..start.len() - self.0.len()],
             timestamp: first_timestamp.wrapping_add(fields.varint()?),
             offset_delta: fields.varint()?.try_into().ok()?,
             key: fields.sized()?,
-            has_value: fields.sized()?.is_some(),
+            value: fields.sized()?,
+            header_bytes: &[],
         };
-        for _ in 0..u32::try_from(fields.varint()?).ok()? {
+        let headers = u32::try_from(fields.varint()?).ok()?;
+        record.header_bytes = fields.0;
+        for _ in 0..headers {
             fields.sized()??; // The name of a header is never null.
             fields.sized()?;
         }

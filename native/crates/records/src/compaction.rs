@@ -103,7 +103,7 @@ impl KeyMap {
         batch.each_record(body, |record| {
             let offset = offset_of(batch, &record);
             let newest = self.hash(&record).and_then(|hash| self.offsets.get(&hash));
-            let is_tombstone = record.key.is_some() && !record.has_value;
+            let is_tombstone = record.key.is_some() && record.value.is_none();
             if newest.is_some_and(|&it| it > offset) || (is_tombstone && offset < tombstones_from) {
                 cleaned.removed += 1;
                 return;

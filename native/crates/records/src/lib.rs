@@ -1,13 +1,15 @@
-//! Record batches in Kafka's format 2: their validation, their offsets and their compaction.
+//! Record batches in Kafka's format 2: their validation, offsets, compaction and columns.
 //!
 //! Tenants choose these bytes, so every length is checked and every expansion has a limit.
 
 mod batch;
 mod codec;
+mod columns;
 mod compaction;
 
 pub use batch::{Contents, Placement, inspect, place};
 pub use codec::Codec;
+pub use columns::{Column, Kind, RecordColumns};
 pub use compaction::{Cleaned, KeyMap};
 
 /// Why record batches could not be read.
@@ -22,6 +24,9 @@ pub enum Error {
     /// The record with this index is cut short, is too long or is out of order.
     #[error("record {0} does not have the length or the offset that it states")]
     Record(u32),
+    /// The batch at this offset cannot be decoded.
+    #[error("the record batch at offset {0} is not valid: {1}")]
+    Batch(u64, Box<Error>),
     /// The attributes of a batch name this codec, which Kafka does not define.
     #[error("compression codec {0} is not known")]
     UnknownCodec(u16),

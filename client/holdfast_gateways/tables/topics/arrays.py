@@ -1,0 +1,60 @@
+"""Turns what `holdfast_native.RecordColumns` has gathered into Arrow arrays."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+
+
+class Column(NamedTuple):
+    """See `RecordColumns.finish`."""
+
+    name: str
+    kind: str
+    valid: bytes
+    offsets: bytes
+    values: bytes
+    children: list[Any]
+
+
+def array_of(column: Column, kind: pa.DataType) -> pa.Array:
+    """Returns a column as the type that it was read for. Fields that `kind` lacks are left out."""
+    rows, children = len(column.valid), list(map(Column._make, column.children))
+    valid, offsets = (
+        _bits(column.valid) if 0 in column.valid else None,
+        pa.py_buffer(column.offsets),
+    )
+    if column.kind == "unknown" or not rows:
+        return pa.nulls(rows, kind)
+    if pa.types.is_struct(kind):
+        by_name = {it.name: it for it in children}
+        fields = [_field(by_name[it.name], it) for it in kind]
+        return pa.Array.from_buffers(kind, rows, [valid], children=fields)
+    if pa.types.is_map(kind):
+        pair = [kind.key_field, kind.item_field]
+        entries = pa.StructArray.from_arrays(list(map(_field, children, pair)), fields=pair)
+        return pa.Array.from_buffers(kind, rows, [valid, offsets], children=[entries])
+    if column.kind == "list":
+        elements = [_field(children[0], kind.value_field)]
+        small = pa.list_(kind.value_field)
+        return pa.Array.from_buffers(small, rows, [valid, offsets], children=elements).cast(kind)
+    values = _bits(column.values) if column.kind == "boolean" else pa.py_buffer(column.values)
+    if column.kind in ("string", "binary"):
+        small = pa.string() if column.kind == "string" else pa.binary()
+        if 1 not in column.valid:  # So is any column of a type that JSON lacks.
+            return pa.nulls(rows, kind)
+        return pa.Array.from_buffers(small, rows, [valid, offsets, values]).cast(kind)
+    return pa.Array.from_buffers(kind, rows, [valid, values])
+
+
+def _field(column: Column, field: pa.Field) -> pa.Array:
+    """A required field lacks values only where its parent does, and Arrow allows no null there."""
+    if not field.nullable:
+        column = column._replace(valid=b"\1" * len(column.valid))
+    return array_of(column, field.type)
+
+
+def _bits(flags: bytes) -> pa.Buffer:
+    return pa.py_buffer(np.packbits(np.frombuffer(flags, np.uint8), bitorder="little"))

@@ -1,0 +1,91 @@
+"""A gateway's loop that claims the topics whose tables are due, and writes their new records."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import structlog
+
+from holdfast.errors import FailedPrecondition, HoldfastError, NotFound
+from holdfast_gateways.runtime.announcer import DEADLINE_S
+from holdfast_gateways.runtime.gateway import Gateway
+from holdfast_gateways.tables.maintainer import Maintainer
+from holdfast_gateways.tables.passes import Outcome, PassRunner, failure
+from holdfast_gateways.tables.topics.writer import write_table
+from holdfast_kvstore.objects.access import token_of
+from holdfast_kvstore.runtime.jobs import Job
+from holdfast_kvstore.runtime.lru import LruCache
+from holdfast_kvstore.runtime.request_metrics import OK
+from holdfast_kvstore.streams.settings import table_path
+from holdfast_proto import streams_pb2 as pb
+
+_POLL_S = 0.5
+_REFUSED_S = 10.0
+"""After the cluster has refused the token, or if it is too old to have such tables."""
+_KEYS_MAX = 16_384
+_KEY_ENDED = "its key was revoked or has expired: set the topic's table again, with a valid key"
+_LOG = structlog.get_logger("gateway")
+
+
+class TopicTables(Job):
+    """Any number of gateways can run it. Stopping kills a pass, which another gateway repeats."""
+
+    name = "write-topic-tables"
+
+    def __init__(self, gateway: Gateway, maintainer: Maintainer) -> None:
+        super().__init__()
+        self._client = gateway.connect_as_gateway(DEADLINE_S)
+        self._metrics, self._maintainer, limits = gateway.metrics, maintainer, maintainer.limits
+        write = partial(write_table, limits.memory_bytes)
+        self._runner = PassRunner(write, gateway.upstream, limits.memory_bytes, limits.time_s)
+        self._keys: LruCache[str, tuple[str, str]] = LruCache(_KEYS_MAX)
+        """Tenants and secrets by key id. Each lookup is audited, so there is one per key."""
+
+    def work(self) -> float:
+        """Runs one pass, or returns when to ask again."""
+        try:
+            topic = self._client.claim_table()
+        except HoldfastError as error:
+            # The announcer logs what is wrong with the token or the cluster.
+            return _POLL_S if error.retryable else _REFUSED_S
+        if topic is None:
+            self._runner.close_if_idle()
+            return _POLL_S
+        key_id = topic.table_progress.access_key
+        outcome, report = (
+            self._pass(topic, key_id),
+            pb.TableReport(topic=topic.id, access_key=key_id),
+        )
+        if not self.is_stopping:
+            self._metrics.observe("write_topic_table", outcome.get("error", OK), None)
+            report.offsets.extend(outcome.get("offsets", ()))
+            report.problem = outcome.get("reason", "").encode(errors="replace").decode()
+            if report.problem and report.problem != topic.table_progress.problem:
+                _LOG.warning(
+                    "cannot write a topic's table", topic=topic.name, reason=report.problem
+                )
+        self._client.report_table(report)
+        return 0
+
+    def finish(self) -> None:
+        """Ends the process that runs the passes."""
+        self._runner.close()
+
+    def _pass(self, topic: pb.TopicRecord, key_id: str) -> Outcome:
+        try:
+            tenant, secret = self._keys.peek(key_id) or self._secret_of(key_id)
+        except (NotFound, FailedPrecondition) as error:
+            return failure("Unauthenticated", error.message)
+        self._keys.put(key_id, (tenant, secret))
+        key = token_of(key_id, secret)
+        outcome = self._runner.run(tenant, key, [topic.name, key_id], lambda: self.is_stopping)
+        if outcome.get("error") == "Unauthenticated":
+            return failure("Unauthenticated", _KEY_ENDED)
+        if outcome.get("rows"):
+            self._maintainer.note(tenant, key, table_path(topic.settings.table))
+        return outcome
+
+    def _secret_of(self, key_id: str) -> tuple[str, str]:
+        if not self._client.find_access_keys([key_id]):  # Unlike the lookup, this is not audited.
+            raise NotFound(_KEY_ENDED)
+        return self._client.secret_of(key_id)

@@ -1,0 +1,46 @@
+"""The key with which gateways write the table of a topic."""
+
+from __future__ import annotations
+
+from holdfast_kvstore.objects.access import Action
+from holdfast_kvstore.security.secret import Secret
+from holdfast_kvstore.streams.settings import table_path
+from holdfast_metanode.auth import access_keys
+from holdfast_metanode.state.access import Caller
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import namespace_pb2 as ns
+
+_NOT_PASSED_ON = (Action.MANAGE, Action.AUDIT)
+
+
+def new_table_key(
+    secret: Secret, caller: Caller, topic: str, table: str, now_ms: int
+) -> records.AccessKeyRecord:
+    """Returns a key that reads the topic, and has the caller's rights on the table's volume.
+
+    It ends with the caller's access key, or with the role that has issued that.
+    Raises InvalidArgument and PermissionDenied.
+    """
+    volume, *namespace, _ = table_path(table)
+    caller.require_topic(topic, Action.READ)
+    caller.require_volume(volume)
+    needed = Action.READ, Action.LIST, Action.WRITE
+    caller.rights_in(volume).require("/".join(namespace) + "/", *needed, exact=True)
+    rules = [ns.AccessScope(topics=[topic], actions=[Action.READ])]
+    for rule in caller.rules_on(volume):
+        actions = [it for it in rule.actions if it not in _NOT_PASSED_ON]
+        if actions:
+            rules.append(ns.AccessScope(volumes=[volume], prefixes=rule.prefixes, actions=actions))
+    info = ns.AccessKeyInfo(
+        id=access_keys.new_key_id(),
+        description=f"writes the table of topic {topic}",
+        scope=access_keys.stored_scope(rules),
+        created_at_ms=now_ms,
+        parent=caller.owner_id,
+    )
+    if caller.key is not None and caller.key.subject:
+        info.role.CopyFrom(caller.key.role)
+        info.subject = caller.key.subject
+    elif caller.key is not None:
+        info.expires_at_ms = caller.key.expires_at_ms
+    return access_keys.record_of(secret, caller.tenant_number, info)

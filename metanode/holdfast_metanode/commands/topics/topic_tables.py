@@ -1,0 +1,128 @@
+"""Gives a topic its table, and lends the table to one gateway at a time.
+
+A claim only saves work. The offsets in the table keep each record from being written twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from holdfast_kvstore.errors import HoldfastError, NotFound
+from holdfast_kvstore.streams.settings import settings_of, table_path
+from holdfast_metanode.commands.operation import declare
+from holdfast_metanode.commands.tenants.access_keys import add_key, retire
+from holdfast_metanode.state import access, levels
+from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.streams import table_progress, topics
+from holdfast_metanode.state.streams.log import TopicLog
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import streams_pb2 as pb
+
+_CLAIM_MS = 30_000
+"""After this long, another gateway takes over from one that has not reported."""
+_RETRY_MS = 10_000
+_PROBLEM_CHARACTERS_MAX = 1000
+
+
+@contextmanager
+def adding_key(change: Change, command: records.TopicCommand) -> Iterator[None]:
+    """Stores the key of the table that a request names, and revokes it if the block refuses.
+
+    Raises NotFound and QuotaExceeded.
+    """
+    tenant_number, key_id = command.principal.tenant_number, command.table_key.info.id
+    if name := command.request.settings.table:
+        volume = table_path(name)[0]
+        if catalog.find_volume(change.reader, tenant_number, volume) is None:
+            raise NotFound(f"volume {volume!r}, which is to hold the table, does not exist")
+        note = change.audit_note
+        add_key(change, command.table_key)
+        change.audit_note = f"{note} table={name} key={key_id}".lstrip()
+    try:
+        yield
+    except HoldfastError:
+        _revoke(change, tenant_number, key_id)
+        raise
+
+
+def _revoke(change: Change, tenant_number: int, key_id: str) -> None:
+    if access.stored_access_key(change.reader, key_id) is not None:
+        tenant = change.tenant_of_number(tenant_number)
+        retire(change, tenant, key_id, is_revoked=True)
+        change.put_tenant(tenant)
+
+
+def set_table(change: Change, log: TopicLog, command: records.TopicCommand, before: str) -> None:
+    """Applies new settings to the table of a topic, which was `before`."""
+    topic = log.topic
+    if command.request.settings.HasField("table"):
+        end_table(change, topic)
+        if topic.settings.table != before:
+            topic.ClearField("table_progress")
+            for number in range(topic.partitions):
+                log.partition(number).table_offset = 0
+    if topic.settings.table:
+        progress = topic.table_progress
+        progress.access_key = command.table_key.info.id or progress.access_key
+        progress.problem = ""
+        _measure_lag(change, log)
+        table_progress.queue_at(change.writer, topic, change.now_ms)
+
+
+def end_table(change: Change, topic: pb.TopicRecord) -> None:
+    """Takes a topic's table off the queue, and revokes its key."""
+    if key_id := topic.table_progress.access_key:
+        table_progress.queue_at(change.writer, topic, 0)
+        _revoke(change, topic.tenant_number, key_id)
+
+
+@declare("claim_table", level=levels.TOPIC_TABLES)
+def claim_table(change: Change, _: pb.TableClaim) -> records.Result:
+    """Returns the topic whose table has been due longest."""
+    if (topic := table_progress.first_due(change.reader, change.now_ms)) is None:
+        return records.Result()
+    table_progress.queue_at(change.writer, topic, change.now_ms + _CLAIM_MS)
+    topics.put_topic(change.writer, topic)
+    return records.Result(topic=topic)
+
+
+@declare("report_table", level=levels.TOPIC_TABLES)
+def report_table(change: Change, report: pb.TableReport) -> records.Result:
+    """Releases the records that a table has, and queues it again unless it is up to date."""
+    topic, now_ms = topics.topic_of_id(change.reader, report.topic), change.now_ms
+    if topic is None or not topic.settings.table:
+        return records.Result()
+    progress, log = topic.table_progress, TopicLog.of(change, topic, grace_ms=0)
+    if report.access_key != progress.access_key:
+        return records.Result()
+    for number, offset in enumerate(report.offsets[: topic.partitions]):
+        partition = log.partition(number)
+        if offset != partition.table_offset:
+            partition.table_offset = min(offset, partition.end_offset)
+            log.trim_by(number, now_ms)
+            log.compact_by(number, now_ms)
+    progress.problem = report.problem[:_PROBLEM_CHARACTERS_MAX]
+    _measure_lag(change, log)
+    due_ms = now_ms + _RETRY_MS if report.problem else 0
+    if progress.behind_since_ms and not report.problem:
+        due_ms = max(now_ms, progress.behind_since_ms + settings_of(topic).table_interval_ms)
+    table_progress.queue_at(change.writer, topic, due_ms)
+    log.save()
+    return records.Result()
+
+
+def _measure_lag(change: Change, log: TopicLog) -> None:
+    topic, times_ms = log.topic, []
+    progress = topic.table_progress
+    progress.lag_records = 0
+    for number in range(topic.partitions):
+        partition = log.partition(number)
+        offset = max(partition.table_offset, partition.start_offset)
+        if offset < partition.end_offset and (
+            first := next(topics.segments(change.reader, topic.id, number, offset), None)
+        ):
+            progress.lag_records += partition.end_offset - max(offset, first.start_offset)
+            times_ms.append(first.first_appended_at_ms)
+    progress.behind_since_ms = min(times_ms, default=0)

@@ -1,0 +1,47 @@
+"""How far the table of a topic has come, and the queue from which gateways take the tables."""
+
+from __future__ import annotations
+
+from holdfast_kvstore.streams.settings import settings_of
+from holdfast_metanode.state import tables
+from holdfast_metanode.state.streams import topics
+from holdfast_metanode.store.interface import Reader, Writer
+from holdfast_proto import streams_pb2 as pb
+
+_UNCLAIMED_MS = 60_000
+_NO_GATEWAY = (
+    "it has waited for a gateway for over a minute: run `holdfast gateway sql`, or more of them"
+)
+
+
+def queue_at(writer: Writer, topic: pb.TopicRecord, due_ms: int) -> None:
+    """Gives a table another place in the queue, or with 0 none. The caller stores the topic."""
+    progress = topic.table_progress
+    writer.delete(topics.queue_key(tables.TABLE_QUEUE, progress.due_ms, topic.id, 0))
+    if due_ms:
+        writer.put(topics.queue_key(tables.TABLE_QUEUE, due_ms, topic.id, 0), b"")
+    progress.due_ms = due_ms
+
+
+def first_due(reader: Reader, now_ms: int) -> pb.TopicRecord | None:
+    """Returns the topic whose table has been due longest, or None."""
+    entry = next(topics.due_entries(reader, tables.TABLE_QUEUE, now_ms), None)
+    return None if entry is None else topics.topic_of_id(reader, entry[1])
+
+
+def note_append(writer: Writer, topic: pb.TopicRecord, segment: pb.Segment) -> None:
+    """Counts new records as lag, and queues the table if it was up to date."""
+    progress = topic.table_progress
+    progress.lag_records += segment.end_offset - segment.start_offset
+    progress.behind_since_ms = progress.behind_since_ms or segment.appended_at_ms
+    if not progress.due_ms:
+        queue_at(writer, topic, segment.appended_at_ms + settings_of(topic).table_interval_ms)
+
+
+def describe_table(topic: pb.TopicRecord, now_ms: int) -> None:
+    """Adds what depends on the time to a topic, for a reply."""
+    progress = topic.table_progress
+    if progress.behind_since_ms:
+        progress.lag_ms = max(0, now_ms - progress.behind_since_ms)
+    if 0 < progress.due_ms < now_ms - _UNCLAIMED_MS:
+        progress.problem = _NO_GATEWAY

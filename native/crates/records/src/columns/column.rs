@@ -1,0 +1,168 @@
+//! A column that is being built, in Arrow's layout.
+
+/// The type of a column, as Iceberg defines it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[expect(missing_docs, reason = "these are Iceberg's names")]
+pub enum Kind {
+    /// A new column that has had only nulls.
+    Unknown,
+    Boolean,
+    Int,
+    Long,
+    Float,
+    Double,
+    /// With its precision and its scale.
+    Decimal(u8, u8),
+    Date,
+    Time,
+    Timestamp,
+    Timestamptz,
+    String,
+    Uuid,
+    Binary,
+    Struct,
+    List,
+    Map,
+}
+
+const NAMES: [(&str, Kind); 17] = [
+    ("unknown", Kind::Unknown),
+    ("boolean", Kind::Boolean),
+    ("int", Kind::Int),
+    ("long", Kind::Long),
+    ("float", Kind::Float),
+    ("double", Kind::Double),
+    ("decimal", Kind::Decimal(0, 0)),
+    ("date", Kind::Date),
+    ("time", Kind::Time),
+    ("timestamp", Kind::Timestamp),
+    ("timestamptz", Kind::Timestamptz),
+    ("string", Kind::String),
+    ("uuid", Kind::Uuid),
+    ("binary", Kind::Binary),
+    ("struct", Kind::Struct),
+    ("list", Kind::List),
+    ("map", Kind::Map),
+];
+
+impl Kind {
+    /// Returns the type of a name. Any other type counts as binary, which no JSON value fits.
+    pub fn named(name: &str, precision: u8, scale: u8) -> Self {
+        match NAMES.iter().find(|it| it.0 == name) {
+            Some((_, Self::Decimal(..))) => Self::Decimal(precision, scale),
+            found => found.map_or(Self::Binary, |it| it.1),
+        }
+    }
+
+    /// Returns its name, without parameters.
+    pub fn name(self) -> &'static str {
+        let is_same = |kind| std::mem::discriminant(&kind) == std::mem::discriminant(&self);
+        NAMES.iter().find(|it| is_same(it.1)).map_or("", |it| it.0)
+    }
+
+    /// Returns the bytes of each value, or 0 if they vary or lie in other columns.
+    fn width(self) -> usize {
+        match self {
+            Self::Boolean => 1,
+            Self::Int | Self::Float | Self::Date => 4,
+            Self::Long | Self::Double | Self::Time | Self::Timestamp | Self::Timestamptz => 8,
+            Self::Decimal(..) | Self::Uuid => 16,
+            _ => 0,
+        }
+    }
+
+    fn has_offsets(self) -> bool {
+        matches!(self, Self::String | Self::Binary | Self::List | Self::Map)
+    }
+}
+
+/// The values of one field.
+pub struct Column {
+    /// The name of the field.
+    pub name: String,
+    /// Its type.
+    pub kind: Kind,
+    /// Whether it takes no nulls.
+    pub is_required: bool,
+    /// Whether each row has a value.
+    pub valid: Vec<bool>,
+    /// Values end to end, little endian. A boolean takes a byte.
+    pub values: Vec<u8>,
+    /// Where each row starts in `values` or in the children, and where the last one ends.
+    pub offsets: Vec<i32>,
+    /// The fields of a struct, the elements of a list, or the keys and the values of a map.
+    pub children: Vec<Column>,
+    /// The record that has added the column, unless the table has it.
+    pub(super) added_by: Option<usize>,
+    /// The record from which its type was inferred.
+    pub(super) typed_by: Option<usize>,
+}
+
+impl Column {
+    /// Returns a column without rows.
+    pub fn new(name: &str, kind: Kind, children: Vec<Column>) -> Self {
+        Self {
+            name: name.to_owned(),
+            kind,
+            is_required: false,
+            valid: Vec::new(),
+            values: Vec::new(),
+            offsets: vec![0],
+            children,
+            added_by: None,
+            typed_by: None,
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.valid.len()
+    }
+
+    /// Returns the number of columns that it consists of.
+    pub(super) fn count(&self) -> usize {
+        1 + self.children.iter().map(Self::count).sum::<usize>()
+    }
+
+    /// Adds a value. That of a struct, list or map is empty, and follows its children.
+    pub(super) fn push(&mut self, value: &[u8]) {
+        self.values.extend_from_slice(value);
+        self.valid.push(true);
+        if self.kind.has_offsets() {
+            let end = self.children.first().map_or(self.values.len(), Self::len);
+            self.offsets.push(end as i32);
+        }
+    }
+
+    pub(super) fn push_or_null(&mut self, value: Option<&[u8]>) {
+        match value {
+            Some(value) => self.push(value),
+            None => self.resize(self.len() + 1),
+        }
+    }
+
+    /// Removes rows, or adds nulls.
+    pub(super) fn resize(&mut self, rows: usize) {
+        self.valid.resize(rows, false);
+        let mut end = rows;
+        if self.kind.has_offsets() {
+            let last = self.offsets[self.offsets.len() - 1];
+            self.offsets.resize(rows + 1, last);
+            end = self.offsets[rows] as usize;
+        }
+        match self.kind {
+            Kind::String | Kind::Binary => self.values.truncate(end),
+            kind => self.values.resize(rows * kind.width(), 0),
+        }
+        self.children.iter_mut().for_each(|it| it.resize(end));
+    }
+
+    /// Removes the columns and the types that come from a record which did not fit.
+    pub(super) fn forget(&mut self, record: usize) {
+        if self.typed_by == Some(record) {
+            (self.kind, self.typed_by, self.children) = (Kind::Unknown, None, Vec::new());
+            self.offsets.truncate(1);
+        }
+        self.children.retain(|it| it.added_by != Some(record));
+        self.children.iter_mut().for_each(|it| it.forget(record));
+    }
+}
