@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import mmap
 import signal
 import sys
@@ -9,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import boto3
+from confluent_kafka import Producer
 
 import holdfast
 from bench.demo.stage import Stage, check, say, show, step
@@ -18,6 +20,7 @@ DOCS = Path(__file__).parents[2] / "docs"
 PAGES = ["guides/mount.md", "guides/tables.md", "operations/audit.md", "operations/flash.md"]
 QUESTION = "Can anyone delete a record from the audit log?"
 ANSWER = "answers/audit-log.md"
+VIEWS = 10_000
 
 
 def ingest(stage: Stage, cluster: holdfast.Cluster) -> None:
@@ -98,6 +101,30 @@ def review_and_merge(cluster: holdfast.Cluster) -> None:
     check(not list(clone.diff()), "nothing is left to merge")
 
 
+def query_events(stage: Stage, cluster: holdfast.Cluster) -> None:
+    """Sends JSON with a Kafka client, to a topic that has a table."""
+    step("8. Events arrive by Kafka, and are queried as a table")
+    topic = cluster.topic(
+        "views", create=True, partitions=3, table="lake.default.views", table_interval_ms=1000
+    )
+    key = cluster.keys.create(topics=["views"], actions=["write"], description="web site")
+    login = {"sasl.mechanism": "PLAIN", "sasl.username": key.id, "sasl.password": key.secret}
+    address = {"bootstrap.servers": stage.local.gateway_address("kafka")}
+    producer = Producer(address | login | {"security.protocol": "SASL_PLAINTEXT"})
+    for number in range(VIEWS):
+        event = {"path": PAGES[number % len(PAGES)], "seconds": number % 90}
+        producer.produce("views", json.dumps(event))
+    check(not producer.flush(60), f"{VIEWS} events are acknowledged")
+    stage.wait_for_table(topic)
+    rows = show(
+        cluster,
+        "SELECT path, passages, count(*) AS views, max(seconds) AS longest "
+        "FROM lake.default.views JOIN lake.default.documents USING (path) "
+        "GROUP BY path, passages ORDER BY path",
+    )
+    check(sum(row["views"] for row in rows) == VIEWS, "the table has each event once")
+
+
 def main(stage: Stage, cluster: holdfast.Cluster, model: Embedder) -> None:
     """The whole loop."""
     ingest(stage, cluster)
@@ -129,6 +156,7 @@ def main(stage: Stage, cluster: holdfast.Cluster, model: Embedder) -> None:
 
     prove_single_copies(stage, cluster)
     review_and_merge(cluster)
+    query_events(stage, cluster)
 
 
 if __name__ == "__main__":

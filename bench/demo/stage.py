@@ -85,6 +85,16 @@ class Stage(ExitStack):
                 if not any(function.lag for function in functions):
                     return
 
+    def wait_for_table(self, topic: holdfast.Topic) -> None:
+        """Returns once the table of a topic has all of its records."""
+        with _CONSOLE.status("the table is being written"):
+            for _ in self._polls():
+                progress = topic.describe().table_progress
+                if progress is None or not progress.lag_records:
+                    return
+                if progress.problem:
+                    raise SystemExit(f"FAILED: {progress.problem}")
+
     @contextmanager
     def mounted(self, volume: str, key: str) -> Iterator[Path]:
         """Yields the directory of `holdfast mount`."""

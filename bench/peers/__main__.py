@@ -17,7 +17,7 @@ from bench.peers.gateways import agents, clones, exports, import_bucket, mount, 
 from bench.peers.kv import comparison as kv
 from bench.peers.servers import enter_private_namespaces
 from bench.peers.sql import busy_table, tpch
-from bench.peers.streams import kafka
+from bench.peers.streams import kafka, topic_table
 from bench.peers.vectors import million, puts
 from bench.peers.vectors import search as vectors
 from bench.peers.volumes import clients, creates, diffs, growth, large_files, scale
@@ -43,6 +43,7 @@ PARTS: dict[str, Callable[[int], list[Figure]]] = {
     "sites": sites.measure,
     "slow-link": slow_link.measure,
     "kafka": kafka.measure,
+    "topic-table": topic_table.measure,
     "sql": tpch.measure,
     "busy-table": busy_table.measure,
     "vectors": vectors.measure,

@@ -17,6 +17,7 @@ from tests.chaos.gateways.kafka import KafkaGateway
 from tests.chaos.gateways.mount import SUBTREE, Mount
 from tests.chaos.gateways.process import ROOT, VOLUME
 from tests.chaos.gateways.s3 import S3Gateway
+from tests.chaos.gateways.sql import SqlGateway
 from tests.chaos.history import DiskLoss, Interval, Operation, SpaceSpec
 from tests.chaos.key_window import KeyWindow
 
@@ -47,6 +48,7 @@ class World:
         self.clients: list[RecordingClient] = []
         self.s3_gateways: list[S3Gateway] = []
         self.kafka_gateways: list[KafkaGateway] = []
+        self.sql_gateways: list[SqlGateway] = []
         self.mounts: list[Mount] = []
         self.subtree_mounts: list[Mount] = []
         """Each of a volume of its own: one with durable closes, and one with `--write-back`."""
@@ -99,13 +101,20 @@ class World:
             self.kafka_gateways.append(
                 KafkaGateway(f"kafka-{number}", cluster.folder, options, self.now)
             )
+            self.sql_gateways.append(SqlGateway(f"sql-{number}", cluster.folder, options, self.now))
             if can_mount:
                 options = cluster.tenant_options()
                 self.mounts.append(Mount(f"mount-{number}", cluster.folder, options, self.now))
         if can_mount:
             self._add_subtree_mount("cached")
             self._add_subtree_mount("write-back", "--write-back")
-        gateways = (*self.s3_gateways, *self.kafka_gateways, *self.mounts, *self.subtree_mounts)
+        gateways = (
+            *self.s3_gateways,
+            *self.kafka_gateways,
+            *self.sql_gateways,
+            *self.mounts,
+            *self.subtree_mounts,
+        )
         for gateway in gateways:
             gateway.start()
         for gateway in gateways:
@@ -133,6 +142,7 @@ class World:
             *self.subtree_mounts,
             *self.s3_gateways,
             *self.kafka_gateways,
+            *self.sql_gateways,
         ):
             gateway.close()
         for connection in self._connections:

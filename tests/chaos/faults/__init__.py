@@ -28,6 +28,7 @@ FAULTS: dict[str, Fault] = {
     "leader_partition": partition.partition_leader,
     "s3_gateway": gateways.kill_s3_gateway,
     "kafka_gateway": gateways.kill_kafka_gateway,
+    "sql_gateway": gateways.kill_sql_gateway,
     "mount": gateways.kill_mounts,
     "mount_pause": gateways.pause_mounts,
 }

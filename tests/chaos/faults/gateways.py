@@ -21,6 +21,11 @@ def kill_kafka_gateway(world: World, random: Random) -> None:
     _kill_and_start(world, random, [random.choice(world.kafka_gateways)])
 
 
+def kill_sql_gateway(world: World, random: Random) -> None:
+    """The process that writes a topic's table ends with it."""
+    _kill_and_start(world, random, [random.choice(world.sql_gateways)])
+
+
 def kill_mounts(world: World, random: Random) -> None:
     """A new mount has to clear the dead one. The locks and leases of the dead one must expire."""
     _kill_and_start(world, random, _victims(world, random))

@@ -12,6 +12,7 @@ from tests.chaos.workloads.reencoding import Reencoding
 from tests.chaos.workloads.revival import Revival
 from tests.chaos.workloads.streams import Streams
 from tests.chaos.workloads.subtrees import Subtrees
+from tests.chaos.workloads.topic_table import TopicTable
 from tests.chaos.workloads.volumes import Volumes
 
 WORKLOADS: tuple[type[Workload], ...] = (
@@ -25,6 +26,7 @@ WORKLOADS: tuple[type[Workload], ...] = (
     Subtrees,
     Reencoding,
     Streams,
+    TopicTable,
     Compaction,
     Volumes,
 )

@@ -167,6 +167,20 @@ def test_the_commands(run, client):
     assert "lines" not in client.topics()
 
 
+def test_the_lag_of_a_table_in_the_commands(run, client):
+    client.volume("tabled", create=True)
+    run("topic", "create", "tabled", "--table", "tabled.db.t", "--table-interval", "1m")
+    assert "\ttabled.db.t\tnone\n" in run("topic", "list").stdout
+    run("topic", "produce", "tabled", stdin="a\nb\nc\n")
+    client.topic("tabled").delete_records(0, 1)
+    run("topic", "update", "tabled", "--table-hold", "unlimited")
+    listed = run("topic", "list").stdout
+    assert "\ttabled.db.t\t2 records, " in listed and "has missed 1 record" in listed
+    assert "table_interval_ms: 60000" in run("topic", "describe", "tabled").stdout
+    assert "tabled.db.t" not in run("topic", "update", "tabled", "--table", "").stdout
+    run("topic", "delete", "tabled", "--yes")
+
+
 def test_the_python_of_the_guide(client, monkeypatch, capsys):
     monkeypatch.setattr(holdfast, "connect", lambda: client)
     guide = (ROOT / "docs/guides/streams.md").read_text().partition("## Retention")[0]

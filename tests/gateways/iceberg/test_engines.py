@@ -20,6 +20,7 @@ from tests.support.iceberg.clients import (
     read_with_duckdb,
 )
 from tests.support.sql.serving import running_gateway
+from tests.support.streams.tables import TopicTable
 
 pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900)]
 _DAFT = """
@@ -141,3 +142,20 @@ def test_spark_reads_added_files_and_its_own_deletes_after_maintenance(
     ]
     shown = run_spark(served, url, {"hf": volume.name}, reads, tmp_path)
     assert shown == ["row 0", "row 21,5,3", "row 8"]
+
+
+def test_spark_reads_the_table_of_a_topic(served, url, library, new_name, tmp_path):
+    pair = TopicTable(library, name := new_name())
+    pair.produce({"id": 1, "user": {"name": "ada"}, "tags": ["a", "b"], "log.level": "info"})
+    pair.write()
+    pair.produce({"id": "two"}, {"ID": 3, "user": {"age": 36}, "price": 1.5}, b"plain")
+    pair.write()
+    columns = "id, user.name, user.age, tags[1], `log.level`, price, string(_record_value)"
+    query = f"SELECT {columns} FROM main.db.events ORDER BY _record_offset"
+    assert run_spark(served, url, {"main": name}, [query], tmp_path) == [
+        "row [1,ada,null,b,info,null,null]",
+        'row [null,null,null,null,null,null,{"id": "two"}]',
+        "row [3,null,36,null,null,1.5,null]",
+        "row [null,null,null,null,null,null,plain]",
+    ]
+    library.delete_topic(name)

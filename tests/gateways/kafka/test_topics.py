@@ -106,6 +106,21 @@ def test_the_retention_of_offsets_is_listed_only_while_it_is_set(wire, library, 
     assert name not in described(wire, topic)
 
 
+def test_a_table_is_a_setting_that_is_listed_only_while_it_is_set(wire, library, topic):
+    name, table = "iceberg.table", f"{library.volume('kafka-lake', create=True).name}.db.events"
+    assert alter(wire, topic, name, "events") == ErrorCode.invalid_config
+    assert alter(wire, topic, name, "no-volume.db.events") == ErrorCode.invalid_config
+    assert not alter(wire, topic, name, table)
+    key_id = library.topic(topic).describe().table_progress.access_key
+    assert not alter(wire, topic, name, table)
+    assert not alter(wire, topic, "iceberg.commit.interval.ms", "500")
+    info = library.topic(topic).describe()
+    assert (info.table, info.table_interval_ms) == (table, 500)
+    assert info.table_progress.access_key == key_id and described(wire, topic)[name] == table
+    assert not alter(wire, topic, name, None, _DELETE)
+    assert name not in described(wire, topic)
+
+
 def test_negative_offsets_are_stored_until_their_group_is_deleted(wire, library, topic):
     for offset in (5, -2, -1):
         topics = [

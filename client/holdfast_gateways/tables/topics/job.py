@@ -23,7 +23,9 @@ _POLL_S = 0.5
 _REFUSED_S = 10.0
 """After the cluster has refused the token, or if it is too old to have such tables."""
 _KEYS_MAX = 16_384
-_KEY_ENDED = "its key was revoked or has expired: set the topic's table again, with a valid key"
+_SET_AGAIN = "set the topic's table again, with a valid key"
+_KEY_ENDED = f"its key was revoked or has expired: {_SET_AGAIN}"
+_SECRET_RETIRED = f"its key was made with a cluster secret that has been retired: {_SET_AGAIN}"
 _LOG = structlog.get_logger("gateway")
 
 
@@ -74,8 +76,10 @@ class TopicTables(Job):
     def _pass(self, topic: pb.TopicRecord, key_id: str) -> Outcome:
         try:
             tenant, secret = self._keys.peek(key_id) or self._secret_of(key_id)
-        except (NotFound, FailedPrecondition) as error:
-            return failure("Unauthenticated", error.message)
+        except NotFound:
+            return failure("Unauthenticated", _KEY_ENDED)
+        except FailedPrecondition:
+            return failure("Unauthenticated", _SECRET_RETIRED)
         self._keys.put(key_id, (tenant, secret))
         key = token_of(key_id, secret)
         outcome = self._runner.run(tenant, key, [topic.name, key_id], lambda: self.is_stopping)

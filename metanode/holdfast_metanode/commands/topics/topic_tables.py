@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from holdfast_kvstore.errors import HoldfastError, NotFound
+from holdfast_kvstore.errors import HoldfastError, InvalidArgument
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams.settings import settings_of, table_path
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.tenants.access_keys import add_key, retire
@@ -30,13 +31,16 @@ _PROBLEM_CHARACTERS_MAX = 1000
 def adding_key(change: Change, command: records.TopicCommand) -> Iterator[None]:
     """Stores the key of the table that a request names, and revokes it if the block refuses.
 
-    Raises NotFound and QuotaExceeded.
+    Raises InvalidArgument and QuotaExceeded.
     """
     tenant_number, key_id = command.principal.tenant_number, command.table_key.info.id
     if name := command.request.settings.table:
         volume = table_path(name)[0]
         if catalog.find_volume(change.reader, tenant_number, volume) is None:
-            raise NotFound(f"volume {volume!r}, which is to hold the table, does not exist")
+            raise InvalidArgument(
+                f"volume {volume!r}, which is to hold the table, does not exist",
+                reason=Reason.INVALID_SETTING,
+            )
         note = change.audit_note
         add_key(change, command.table_key)
         change.audit_note = f"{note} table={name} key={key_id}".lstrip()

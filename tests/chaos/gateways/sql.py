@@ -1,0 +1,29 @@
+"""A SQL gateway, which also writes the tables of topics."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from bench.peers.servers import is_listening
+from holdfast.local_cluster.layout import free_ports
+from tests.chaos.gateways.process import Gateway
+
+_METADATA_DEADLINE = "2s"
+"""Shorter than some elections, so that the outcomes of commits become unknown."""
+
+
+class SqlGateway(Gateway):
+    def __init__(
+        self, name: str, folder: Path, options: Sequence[str], clock: Callable[[], float]
+    ) -> None:
+        (self._port,) = free_ports(1)
+        listen = f"127.0.0.1:{self._port}"
+        command = ("gateway", "sql", "--listen", listen, "--deadline", _METADATA_DEADLINE)
+        super().__init__(name, folder, (*command, *options), clock)
+
+    def is_serving(self) -> bool:
+        return is_listening(self._port)
+
+    def close(self) -> None:
+        self.kill()
