@@ -1,8 +1,8 @@
 """The CPU time that brings a million JSON records from a topic into a table.
 
-Ours is the topic's setting, and counts all processes of the cluster. The peer is a consumer that reads
-with librdkafka, parses with pyarrow and appends with pyiceberg, and only its own process counts.
-Both store each record's fields, partition, offset, timestamp and key.
+Ours is the topic's setting, and counts all processes of the cluster. The peer is a consumer that
+reads with librdkafka, parses with pyarrow and appends with pyiceberg, and only its own process
+counts. Both store each record's fields, partition, offset, timestamp and key.
 """
 
 from __future__ import annotations

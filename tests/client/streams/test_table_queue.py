@@ -47,7 +47,8 @@ def test_one_gateway_has_a_table_until_it_reports_or_its_claim_ends(world, topic
     topic.produce(b"b", partition=1)
     assert claim(world).id and not claim(world).id
     world.wait(30_000)
-    assert (claimed := claim(world)).id and lag(world) == (2, 40)
+    claimed = claim(world)
+    assert claimed.id and lag(world) == (2, 40)
     report(world, claimed, 1, 1, access_key="an earlier key")
     assert lag(world) == (2, 40)
     report(world, claimed, 1, 0)
