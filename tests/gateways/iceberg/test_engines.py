@@ -88,6 +88,26 @@ def test_spark_reads_and_writes_a_table_and_its_clone(served, url, catalog, volu
     assert ids(Warehouse(clone).load_table("db.t")) == [1, 2, 3, 4]
 
 
+def test_sql_merges_into_a_table_of_spark(served, library, url, catalog, volume, tmp_path):
+    def spark(*statements):
+        return run_spark(served, url, {"hf": volume.name}, statements, tmp_path)
+
+    spark(
+        "CREATE TABLE hf.db.t PARTITIONED BY (bucket(2, id))"
+        " TBLPROPERTIES ('write.delete.mode' = 'merge-on-read') AS SELECT id FROM range(8)",
+        "DELETE FROM hf.db.t WHERE id = 1",
+    )
+    with running_gateway(served):
+        library.sql("ALTER TABLE db.t ADD COLUMN note TEXT", volume=volume.name)
+        library.sql(
+            "MERGE INTO db.t USING (VALUES (1, 'a'), (2, 'b'), (3, NULL)) s (id, note)"
+            " ON t.id = s.id WHEN MATCHED AND s.note IS NULL THEN DELETE"
+            " WHEN MATCHED THEN UPDATE SET * WHEN NOT MATCHED THEN INSERT *",
+            volume=volume.name,
+        )
+    assert spark("SELECT count(*), sum(id), min(note), max(note) FROM hf.db.t") == ["row 7,25,a,b"]
+
+
 def test_500_small_inserts_leave_few_files_that_spark_and_duckdb_read(
     served, library, url, catalog, volume, tmp_path
 ):

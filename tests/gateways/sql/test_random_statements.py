@@ -17,7 +17,7 @@ from tests.support.sql.dialects import DUCKDB, HOLDFAST, for_engine
 from tests.support.sql.sample_tables import same_rows, store_tables
 from tests.support.sql.statements import Statements
 
-QUERIES, CHANGES = 110, 8
+QUERIES, CHANGES, MERGES = 110, 8, 2
 WAY_ROUND = re.compile(
     r"CAST an operand to a wider one|or write a join|compare \(SELECT count|use min or max|"
     "(compute the keys|differ only in a CAST) in a subquery"
@@ -42,12 +42,20 @@ class Comparison:
             copy = "CREATE OR REPLACE TABLE w AS SELECT * FROM a"
             self._ours(copy)
             duck.execute(copy)
-            for _ in range(CHANGES):
-                duck.begin()
-                if self._compare(seed, duck, statements.change(), "SELECT * FROM w"):
-                    duck.commit()
-                else:
-                    duck.rollback()
+            for draw in [statements.change] * CHANGES + [statements.merge] * MERGES:
+                self._change(seed, duck, draw())
+            addition = statements.added_column()
+            self._ours(addition)
+            duck.execute(addition)
+            for draw in [statements.change, statements.merge] * 2:
+                self._change(seed, duck, draw())
+
+    def _change(self, seed, duck, statement):
+        duck.begin()
+        if self._compare(seed, duck, statement, "SELECT * FROM w"):
+            duck.commit()
+        else:
+            duck.rollback()
 
     def _compare(self, seed, duck, statement, check=None):
         """Returns whether both engines have run it. A change is judged by the rows that remain."""

@@ -85,6 +85,19 @@ def test_a_table_larger_than_the_memory_is_sorted_and_changed(small, library, vo
         assert rows(library.sql(statement, **options)) == [(changed,)]
 
 
+@pytest.mark.full
+def test_a_source_larger_than_the_memory_is_merged_once(small, library, volume):
+    count, options = ROW_COUNT // 4, {"volume": volume.name, "gateway": small.url}
+    library.sql(f"CREATE TABLE t AS SELECT value AS n, '' AS s FROM range(-5, {count})", **options)
+    merge = (
+        f"MERGE INTO t USING (SELECT n + 5 AS n, s FROM {WIDE} WHERE n < {count}) u ON t.n = u.n "
+        "WHEN MATCHED THEN UPDATE SET * WHEN NOT MATCHED THEN INSERT *"
+    )
+    assert rows(library.sql(merge, **options)) == [(count,)]
+    found = library.sql("SELECT count(*), count(DISTINCT n), sum(length(s)) FROM t", **options)
+    assert rows(found) == [(count + 10, count + 10, count * TEXT_BYTES)]
+
+
 def test_spilled_rows_are_encrypted_and_go_with_a_killed_worker(served, library, tmp_path):
     query = f"SELECT md5(CAST(value AS TEXT)) || '{SECRET}' FROM range(1000000000) ORDER BY 1"
     limits = {"memory_bytes": MEMORY_BYTES, "spill_directory": str(tmp_path)}

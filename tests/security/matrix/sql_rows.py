@@ -180,6 +180,11 @@ _ROWS = {
     "overwrite": Row(statement(_INSERT.replace("INTO", "OVERWRITE")), _WRITE, *_COMMITTED),
     "delete": Row(statement(f"DELETE FROM {_TABLE} WHERE id = 1"), _WRITE, *_COMMITTED),
     "update": Row(statement(f"UPDATE {_TABLE} SET id = 2"), _WRITE, *_COMMITTED),
+    "merge": Row(
+        statement(f"MERGE INTO {_TABLE} USING (VALUES (2)) ON true WHEN MATCHED THEN DELETE"),
+        _WRITE,
+        *_COMMITTED,
+    ),
     "copy": Row(
         statement(f"COPY ({FILE}) TO 'holdfast://lake/out/new.csv'"),
         "read in/file; create out/",
@@ -199,6 +204,7 @@ _ROWS = {
     "set_properties": Row(
         statement(f"ALTER TABLE {_TABLE} SET TBLPROPERTIES ('a' = 'b')"), _WRITE, *_COMMITTED
     ),
+    "add_columns": Row(statement(f"ALTER TABLE {_TABLE} ADD COLUMN n INT"), _WRITE, *_COMMITTED),
     "restore": Row(
         statement(f"RESTORE TABLE {_TABLE} TO VERSION AS OF 'full'"),
         _WRITE,

@@ -82,6 +82,9 @@ SUBQUERIES = [
     (5, "<int:7> = (SELECT count(*) FROM (SELECT DISTINCT <inner>.g FROM <rows>) t)"),
     (4, "(SELECT max(<inner>.ts) FROM <rows>) IS <not>NULL"),
 ]
+ADDED_TYPES = {"int": "BIGINT", "text": "TEXT", "decimal": "DECIMAL(18, 6)", "time": "TIMESTAMP"}
+MERGE_KEYS = ["w.id = <s>.id", "w.id = <s>.id + 5", "w.k = <s>.id", "w.m + w.g = <s>.id"]
+"""Each source has an id only once, so no row of w has two matches."""
 
 
 class Statements:
@@ -89,6 +92,8 @@ class Statements:
 
     def __init__(self, random):
         self.random, self._aliases = random, 0
+        self._added = {}
+        """The kind of each column that w has gained."""
 
     def query(self):
         self._aliases = 0
@@ -107,6 +112,46 @@ class Statements:
         names = [COLUMNS[kind][-1 if kind != "time" else 0] for kind in kinds]
         values = [terms.draw(kind, 1) for kind in kinds]
         return f"UPDATE w SET {', '.join(map('{} = {}'.format, names, values))} {where}"
+
+    def added_column(self):
+        """Returns an ALTER TABLE of w. Later merges set its column."""
+        name, kind = f"added{len(self._added)}", self.random.choice(list(ADDED_TYPES))
+        self._added[name] = kind
+        words = f"{self._maybe('COLUMN')} {self._maybe('IF NOT EXISTS')}"
+        return f"ALTER TABLE w ADD {words} {name} {ADDED_TYPES[kind]}"
+
+    def merge(self):
+        """Returns a MERGE into w."""
+        table, source = self._table()
+        both = Expressions(self.random, ["w", *source.tables])
+        condition = self.random.choice(MERGE_KEYS).replace("<s>", source.tables[0])
+        condition += self._maybe(f" AND {both.draw('bool', 1, 3)}", 0.3)
+        sides = {
+            "MATCHED": both,
+            "NOT MATCHED": source,
+            "NOT MATCHED BY SOURCE": Expressions(self.random, ["w"]),
+        }
+        kinds = self.random.choices(list(sides), [3, 2, 1], k=self.random.randint(1, 4))
+        clauses = []
+        for number, kind in enumerate(kinds):
+            test = f"AND {sides[kind].draw('bool', 1)}"
+            test = test if kind in kinds[number + 1 :] else self._maybe(test)
+            clauses.append(f"WHEN {kind} {test} THEN {self._merge_action(kind, sides[kind])}")
+        return f"MERGE INTO w USING {table} ON {condition} {' '.join(clauses)}"
+
+    def _merge_action(self, kind, terms):
+        is_insert = kind == "NOT MATCHED"
+        if not is_insert and self.random.random() < 0.25:
+            return "DELETE"
+        if "SOURCE" not in kind and not self._added and self.random.random() < 0.3:
+            ours, theirs = ("INSERT *", "INSERT") if is_insert else ("UPDATE SET *", "UPDATE")
+            return either(ours, f"{theirs} BY NAME")
+        columns = {it[-1 if of != "time" else 0]: of for of, it in COLUMNS.items() if of != "real"}
+        chosen = dict(self.random.sample(list(columns.items()), 2)) | self._added
+        values = [terms.draw(it, 1) for it in chosen.values()]
+        if is_insert:
+            return f"INSERT (id, {', '.join(chosen)}) VALUES (id, {', '.join(values)})"
+        return f"UPDATE SET {', '.join(map('{} = {}'.format, chosen, values))}"
 
     def _maybe(self, value, chance=0.5):
         return value if self.random.random() < chance else ""

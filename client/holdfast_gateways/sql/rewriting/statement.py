@@ -1,4 +1,4 @@
-"""Rewrites a query, an INSERT or an UPDATE."""
+"""Rewrites a query, an INSERT, an UPDATE or a MERGE."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from holdfast_gateways.sql.rewriting.context import Context
 from holdfast_gateways.sql.rewriting.conversions import Conversions
 from holdfast_gateways.sql.rewriting.expression import Trait, holds
 from holdfast_gateways.sql.rewriting.expressions import Values, python_value
+from holdfast_gateways.sql.rewriting.merges import Merge
 from holdfast_gateways.sql.rewriting.queries import QueryBinder
 from holdfast_gateways.sql.rewriting.scopes import Level, Scope
 from holdfast_gateways.sql.rewriting.subqueries import Place
@@ -58,7 +59,7 @@ def rewritten(
         target: Returns the columns of the table that an INSERT stores in.
         spills: Whether it will run with the settings that spill to disk.
     """
-    prefix, tree = parsed(sql)
+    prefix, tree, _ = parsed(sql)
     if tree is None:
         raise Unsupported("the statement's syntax is not supported: see the SQL guide")
     kind, content = variant(tree)
@@ -82,6 +83,9 @@ def rewritten(
         content = content | {"source": as_query(binder.bind(content["source"], level, wanted).tree)}
     elif kind == "Update":
         content = _update(content, binder, level, conversions)
+    elif kind == "Merge":
+        sql = Merge(content, context, binder, level).query()
+        return Rewritten(sql, level.traits, context.precomputed_queries(), context.table_count)
     else:
         return Rewritten(sql)
     sql, queries = prefix + printed({kind: content}), context.precomputed_queries()

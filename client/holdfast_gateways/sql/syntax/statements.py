@@ -28,10 +28,15 @@ from holdfast_gateways.sql.syntax.tokens import (
 from holdfast_gateways.sql.syntax.tree import parsed
 
 TARGET, FILE, ROW = "#target", "#file", "#row"
-"""In the query of a DELETE or UPDATE: the table, and its columns for the position of a row."""
+"""In the query of a DELETE, UPDATE or MERGE: the table, and its columns for a row's position."""
+ACTION = "#action"
+"""In the query of a MERGE: the column with "INSERT", "UPDATE" or "DELETE"."""
+ALL_COLUMNS = "#all"
+"""The column that stands for the `*` of `UPDATE SET *` and `INSERT *`, which the parser lacks."""
 _TEXT_BYTES_MAX = 1 << 20
 _PARAMETERS_MAX = 10_000
 _FORBIDDEN = "SET|RESET|CREATE (UNBOUNDED )?EXTERNAL"
+_OTHER_ADDITIONS = "ADD (?:CONSTRAINT|PRIMARY|FOREIGN|UNIQUE|CHECK|PARTITION|INDEX)"
 _TRANSACTIONS = ("BEGIN", "START", "COMMIT", "ROLLBACK", "SAVEPOINT", "END")
 Kind = Literal[
     "query",
@@ -39,16 +44,20 @@ Kind = Literal[
     "overwrite",
     "delete",
     "update",
+    "merge",
     "copy",
     "create",
     "create_as",
     "drop",
     "set_properties",
+    "add_columns",
     "optimize",
     "restore",
     "create_schema",
     "drop_schema",
 ]
+ROW_CHANGES = ("delete", "update", "merge")
+"""The kinds that read their table as TARGET."""
 MARK = "@#"
 """Stands between a table's name and the number of its `Version`. No table has "#" in its name."""
 _AFTER_TABLE = re.compile(
@@ -84,8 +93,11 @@ def parse(text: str) -> Statement:
         raise InvalidArgument("the statement is longer than 1 MiB: use parameters or bulk ingest")
     sql, parameter_count = _normalized(tokens_of(text.removeprefix("\ufeff")))
     statement = _Parser(tokens_of(sql)).statement()
-    if statement.sql and statement.kind != "create":
+    if statement.sql and statement.kind not in ("create", "add_columns"):
         sql, versions = without_versions(tokens_of(statement.sql))
+        if statement.kind == "merge" and (error := parsed(sql).error):
+            # The position would be that in the edited text.
+            raise InvalidArgument(f"the MERGE is not valid: {error.partition(' at Line: ')[0]}")
         refuse_ignored_clauses(parsed(sql).tree)
         statement = replace(statement, sql=sql, versions=versions)
     return replace(statement, parameter_count=parameter_count)
@@ -119,6 +131,7 @@ class _Parser:
             "INSERT OVERWRITE": lambda: self._insert("overwrite"),
             "DELETE FROM": self._delete,
             "UPDATE": self._update,
+            "MERGE INTO": self._merge,
             "COPY": self._copy,
             "CREATE TABLE": self._create,
             "CREATE OR REPLACE TABLE": lambda: self._create("replace"),
@@ -181,6 +194,16 @@ class _Parser:
         sql = f"UPDATE {source} SET {tokens.text(start, self._at, edits)}{self._condition()}"
         return Statement("update", sql, target)
 
+    def _merge(self) -> Statement:
+        tokens, (target, table) = self._tokens, self._aliased("USING")
+        self._expect("USING")
+        edits = {at + 3: f"{quoted(ALL_COLUMNS)} = 0" for at in tokens.find(r"THEN UPDATE SET \*")}
+        for at in tokens.find(r"THEN INSERT \*"):
+            edits[at + 2] = f"({quoted(ALL_COLUMNS)}) VALUES (0)"
+        if any(tokens.word(at + 1) not in ("WHEN", "") for at in edits):
+            raise InvalidArgument("the * in MERGE sets all columns, and takes nothing after it")
+        return Statement("merge", f"MERGE INTO {table} USING {self._rest(edits)}", target)
+
     def _copy(self) -> Statement:
         start = self._at
         if self._tokens.word(start) == "(":
@@ -225,8 +248,20 @@ class _Parser:
 
     def _alter(self) -> Statement:
         target = self._name()
-        self._expect("SET TBLPROPERTIES")
-        return Statement("set_properties", target=target, options=self._properties())
+        if self._accept("SET TBLPROPERTIES"):
+            return Statement("set_properties", target=target, options=self._properties())
+        tokens = self._tokens
+        if self._at in tokens.find(_OTHER_ADDITIONS) or not self._accept("ADD"):
+            raise self._unexpected(", where ADD COLUMN or SET TBLPROPERTIES should be")
+        _ = self._accept("COLUMN") or self._accept("COLUMNS")
+        self._note("IF NOT EXISTS", "optional")
+        if tokens.word(self._at) == "(":
+            return Statement(
+                "add_columns", tokens.text(self._at + 1, self._brackets().stop), target
+            )
+        if any(tokens.find(", ADD")):
+            raise InvalidArgument("add several columns with ADD COLUMNS (NAME TYPE, ...)")
+        return Statement("add_columns", self._rest(), target)
 
     def _optimize(self) -> Statement:
         self._accept("TABLE")
@@ -310,11 +345,11 @@ class _Parser:
             properties[name] = value
         return properties
 
-    def _rest(self) -> str:
+    def _rest(self, edits: Edits | None = None) -> str:
         if self._at >= len(self._tokens):
             raise self._unexpected()
         start, self._at = self._at, len(self._tokens)
-        return self._tokens.text(start, self._at)
+        return self._tokens.text(start, self._at, edits)
 
 
 class Version(NamedTuple):

@@ -40,6 +40,8 @@ class Parsed(NamedTuple):
     """EXPLAIN with its options, which only DataFusion knows, or nothing."""
     tree: Node
     """None if the text is no valid statement."""
+    error: str = ""
+    """The parser's reason for that."""
 
 
 @lru_cache(2)
@@ -53,8 +55,8 @@ def parsed(sql: str) -> Parsed:
                 break
     try:
         (tree,) = sqloxide.parse_sql(sql, "generic")
-    except ValueError:
-        tree = None
+    except ValueError as error:
+        return Parsed(prefix, None, str(error).rpartition("sql parser error: ")[2])
     return Parsed(prefix, tree)
 
 

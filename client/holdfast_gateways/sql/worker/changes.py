@@ -15,19 +15,19 @@ from pyiceberg.table import Transaction
 from pyiceberg.table.update import SetPropertiesUpdate
 from pyiceberg.types import FixedType, UUIDType
 
-from holdfast.errors import ConditionFailed, InvalidArgument
+from holdfast.errors import AlreadyExists, ConditionFailed, InvalidArgument
 from holdfast_gateways.sql.sources.catalog import Name, table_name
 from holdfast_gateways.sql.sources.files import SCHEME
 from holdfast_gateways.sql.sources.scope import Scope
-from holdfast_gateways.sql.syntax.statements import Statement
+from holdfast_gateways.sql.syntax.statements import ROW_CHANGES, Statement
 from holdfast_gateways.sql.worker.commits import Outcome, commit, outcome_of
 from holdfast_gateways.sql.worker.definitions import declared_schema, redefine, storable_schema
 from holdfast_gateways.sql.worker.query import Query
 from holdfast_gateways.sql.worker.restoring import restore
-from holdfast_gateways.sql.worker.row_changes import change_rows
+from holdfast_gateways.sql.worker.row_changes import attempts, change_rows, kept_changing
 from holdfast_gateways.sql.worker.writing import FileWriter
 from holdfast_gateways.tables import Warehouse
-from holdfast_gateways.tables.corrections import table_of
+from holdfast_gateways.tables.corrections import iceberg_schema, table_of
 from holdfast_gateways.tables.maintenance import maintain_table
 from holdfast_kvstore.sql.sql_values import rows_of, text_of
 
@@ -45,16 +45,21 @@ _ROW_GROUP_BYTES = 64 << 20
 def run_change(scope: Scope, statement: Statement, rows: Sequence[Sequence[pa.Scalar]]) -> Outcome:
     """Runs a statement for each row of parameters."""
     kind = statement.kind
-    if len(rows) != 1 and kind not in ("insert", "delete", "update"):
-        raise InvalidArgument("only INSERT INTO, DELETE and UPDATE take several rows of parameters")
+    if len(rows) != 1 and kind not in ("insert", *ROW_CHANGES):
+        raise InvalidArgument(
+            "only INSERT INTO, DELETE, UPDATE and MERGE take several rows of parameters"
+        )
     if kind == "copy":
         query = Query(scope, statement).bind(rows[0])
         return Outcome(copy_to_file(scope, query, statement.options))
     name = table_name(scope, statement.target)
-    if kind in ("delete", "update"):
+    if kind in ROW_CHANGES:
         outcomes = [change_rows(scope, name, statement, row) for row in rows]
-        first = next((it.previous_snapshot_id for it in outcomes if it.rows), None)
+        first = next(filter(None, (it.previous_snapshot_id for it in outcomes)), None)
         return Outcome(sum(it.rows for it in outcomes), first)
+    if kind == "add_columns":
+        _add_columns(scope, name, statement)
+        return Outcome(0)
     if kind == "restore":
         return restore(scope, name, statement, rows[0])
     if kind == "optimize":
@@ -110,6 +115,22 @@ def _change_catalog(warehouse: Warehouse, name: Name, statement: Statement) -> N
         case _:
             update = SetPropertiesUpdate(updates=dict(statement.options))
             warehouse.commit(name.identifier, (), (update,))
+
+
+def _add_columns(scope: Scope, name: Name, statement: Statement) -> None:
+    """Changes only the schema. Readers take a column that a file lacks for null."""
+    fields = iceberg_schema(declared_schema(scope, statement.sql, is_added=True)).fields
+    for table in attempts(scope, name):
+        update, names = table.update_schema(), {it.name for it in table.schema().fields}
+        for field in fields:
+            if field.name not in names:
+                update.add_column((field.name,), field.field_type, field.doc)
+            elif "optional" not in statement.clauses:
+                raise AlreadyExists(f"table {name.table} already has a column {field.name!r}")
+        scope.begin_commit()
+        with suppress(iceberg.CommitFailedException):
+            return update.commit()
+    raise kept_changing()
 
 
 def _create(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.Scalar]) -> Outcome:

@@ -49,6 +49,7 @@ def commit(
     added: Sequence[DataFile],
     removed: Collection[DataFile] | None = (),
     sets_all_rows: bool = False,
+    is_merge: bool = False,
 ) -> TableMetadata | None:
     """Commits one snapshot. Returns the new metadata, or None after a conflict.
 
@@ -57,13 +58,16 @@ def commit(
         added: The new files.
         removed: The files that they replace, or None for all.
         sets_all_rows: Whether an append of another writer is a conflict, as when all files go.
+        is_merge: Whether the rows depend on which ones the table lacks. An append is then a
+            conflict too, but the snapshot itself is one if it removes nothing.
     """
     table, (redefinition, required) = table_of(transaction), staged_in(transaction)
     base, warehouse, io = table.metadata, table.catalog, table.io
     assert isinstance(warehouse, Warehouse) and isinstance(io, VolumeFileIO)
     # Files are replaced only after appends and compactions, and all rows only after compactions.
     allowed = [Operation.APPEND, Operation.REPLACE] if removed else []
-    if sets_all_rows or removed is None:
+    is_append = removed is not None and not removed and not sets_all_rows
+    if sets_all_rows or is_merge or removed is None:
         allowed = [Operation.REPLACE]
     # In other columns the rows would be nulls, and in other partitions they would be pruned.
     required += (*_layout_of(base), u.AssertTableUUID(uuid=base.table_uuid))
@@ -76,7 +80,7 @@ def commit(
         if len(change.gone) < len(set(removed or ())):
             break  # They have been compacted.
         if added or (allowed and base.current_snapshot()):
-            updates += on_main(change.write(is_append=not allowed))
+            updates += on_main(change.write(is_append))
         if not updates:
             return metadata
         try:

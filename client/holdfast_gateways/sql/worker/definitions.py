@@ -18,7 +18,7 @@ from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.sources.iceberg import arrow_schema
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.source import plain_type
-from holdfast_gateways.sql.syntax.tokens import Tokens
+from holdfast_gateways.sql.syntax.tokens import Tokens, quoted
 from holdfast_gateways.tables.corrections import iceberg_schema, stage
 
 _UNENFORCED = re.compile(
@@ -26,12 +26,14 @@ _UNENFORCED = re.compile(
     "AUTO_?INCREMENT|IDENTITY|SET|OPTIONS|MATERIALIZED|EPHEMERAL|ALIAS|INVISIBLE|SRID|ASC|DESC|WITH"
 )
 _ALLOWED = "CREATE TABLE takes names, types, NOT NULL and COMMENT"
+_ALLOWED_IF_ADDED = "ADD COLUMN appends a column of nulls: it takes a name, a type and COMMENT"
+_NOT_IF_ADDED = {"NOT": "NOT NULL", "FIRST": "FIRST", "AFTER": "AFTER", ".": "a nested field"}
 _TRANSFORMS = {"YEAR": "year", "MONTH": "month", "DAY": "day", "DATE": "day", "HOUR": "hour"}
 
 
-def declared_schema(scope: Scope, columns: str) -> pa.Schema:
+def declared_schema(scope: Scope, columns: str, is_added: bool = False) -> pa.Schema:
     """Returns the schema of a list of column definitions, by way of a table in memory."""
-    tokens = Tokens(columns)
+    tokens, allowed = Tokens(columns), _ALLOWED_IF_ADDED if is_added else _ALLOWED
     definitions: list[list[int]] = [[]]
     depth = 0
     for at in tokens.outermost(0, len(tokens)):
@@ -49,15 +51,20 @@ def declared_schema(scope: Scope, columns: str) -> pa.Schema:
             elif word == "COMMENT":
                 comments[tokens.name(name)] = {"doc": tokens.string(at + 1) or ""}
             elif _UNENFORCED.fullmatch(word) and tokens.word(at + 1) != "TIME":
-                raise InvalidArgument(f"{_ALLOWED}, but not {word}")
+                raise InvalidArgument(f"{allowed}, but not {word}")
+            elif is_added and word in _NOT_IF_ADDED:
+                raise InvalidArgument(f"{allowed}, but not {_NOT_IF_ADDED[word]}")
     options = SQLOptions().with_allow_dml(False).with_allow_statements(False)
-    declared = tokens.edited(dict.fromkeys(uuids, "BYTEA"))
+    # The parser would take these names for the start of an index.
+    keywords = [it[0] for it in definitions if it and tokens.words[it[0]] in ("KEY", "INDEX")]
+    edits = {at: quoted(tokens.name(at)) for at in keywords}
+    declared = tokens.edited(edits | dict.fromkeys(uuids, "BYTEA"))
     # Without this setting, TIMESTAMPTZ would have no zone.
     context = scope.engine.session(SessionConfig({"datafusion.execution.time_zone": "UTC"}))
     context.sql(f"CREATE TABLE declared ({declared})", options)
     schema = context.table("declared").schema()
     if len(schema) != len(definitions):
-        raise InvalidArgument(f"{_ALLOWED}, but no constraint")
+        raise InvalidArgument(f"{allowed}, but no constraint")
     fields = (it.with_type(pa.binary(16)) if it.name in uuids.values() else it for it in schema)
     schema = pa.schema(it.with_metadata(comments.get(it.name, {})) for it in fields)
     return storable_schema(schema, uuids.values())

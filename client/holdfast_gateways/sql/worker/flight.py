@@ -23,7 +23,7 @@ from holdfast.errors import Expired, InvalidArgument, Unsupported
 from holdfast_gateways.sql.sources.catalog import DEFAULT, Name, table_name
 from holdfast_gateways.sql.sources.scope import Scope, refusal
 from holdfast_gateways.sql.sources.source import Share, plain_schema
-from holdfast_gateways.sql.syntax.statements import Statement, parse
+from holdfast_gateways.sql.syntax.statements import ROW_CHANGES, Statement, parse
 from holdfast_gateways.sql.syntax.tokens import quoted
 from holdfast_gateways.sql.worker.browsing import BROWSING
 from holdfast_gateways.sql.worker.changes import ingest, run_change
@@ -259,7 +259,7 @@ class FlightCall:
         """Returns the columns of a query, and the parameters. One whose type is open is text."""
         scope, is_query, target = self._scope, statement.kind == "query", None
         names = [f"${number + 1}" for number in range(statement.parameter_count)]
-        if statement.kind in ("delete", "update"):
+        if statement.kind in ROW_CHANGES:
             name = table_name(scope, statement.target)
             target = Target(scope, scope.table(name.volume, name.identifier)).source
         query = Query(scope, statement, target=target)

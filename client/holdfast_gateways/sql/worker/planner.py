@@ -68,6 +68,8 @@ class Planner:
         try:
             return correct()
         except Exception as error:
+            if self._statement.kind == "merge":  # DataFusion cannot plan it as written.
+                raise
             self.statement(self._statement.sql)
             if isinstance(error, HoldfastError):
                 raise

@@ -67,7 +67,7 @@ class Query:
         scope: The call.
         statement: What to run.
         share: The part of a scan that this gateway runs.
-        target: The table that a DELETE or UPDATE reads.
+        target: The table that a DELETE, UPDATE or MERGE reads.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
-"""DELETE and UPDATE, by copy on write.
+"""DELETE, UPDATE and MERGE, by copy on write.
 
 The statement runs once, as a query that also yields where each matching row is. The files with such
-rows are then written again without them, and an UPDATE adds the rows that its query yields.
+rows are then written again without them, and an UPDATE or MERGE adds the rows that it yields.
 """
 
 from __future__ import annotations
@@ -11,17 +11,18 @@ from collections.abc import Iterator, Sequence
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 from datafusion import DataFrame
 from numpy.typing import NDArray
 from pyiceberg.manifest import DataFile
 from pyiceberg.table import FileScanTask, Table
 
-from holdfast.errors import ConditionFailed
+from holdfast.errors import ConditionFailed, InvalidArgument
 from holdfast_gateways.sql.sources.catalog import Name
 from holdfast_gateways.sql.sources.iceberg import TableReader
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.source import Bound, Source, streamed
-from holdfast_gateways.sql.syntax.statements import FILE, ROW, Statement
+from holdfast_gateways.sql.syntax.statements import ACTION, FILE, ROW, Statement
 from holdfast_gateways.sql.worker.commits import Outcome, commit, outcome_of
 from holdfast_gateways.sql.worker.query import Query
 from holdfast_gateways.sql.worker.writing import FileWriter
@@ -47,12 +48,16 @@ def kept_changing() -> ConditionFailed:
 def change_rows(
     scope: Scope, name: Name, statement: Statement, values: Sequence[pa.Scalar]
 ) -> Outcome:
-    """Returns the number of matching rows. After a conflict, it runs again on the new version."""
+    """Returns the number of changed rows. After a conflict, it runs again on the new version."""
+    is_merge = statement.kind == "merge"
     for table in attempts(scope, name):
         target, transaction, count = Target(scope, table), table.transaction(), 0
         query = Query(scope, statement, target=target.source).bind(values)
         with FileWriter(scope, transaction) as writer:
             for batch in query.batches(query.schema()):
+                if is_merge:
+                    count += _merge(batch, target, writer)
+                    continue
                 count += batch.num_rows
                 target.mark(batch[FILE].to_numpy(), batch[ROW].to_numpy())
                 if statement.kind == "update":
@@ -62,10 +67,26 @@ def change_rows(
         scope.begin_commit()
         if not count:
             return Outcome(0)
-        if committed := commit(transaction, files, target.marked_files()):
-            return outcome_of(count, committed)
+        removed = target.marked_files()
+        if committed := commit(transaction, files, removed, is_merge=is_merge):
+            return outcome_of(count, committed) if removed else Outcome(count)
         writer.discard()
     raise kept_changing()
+
+
+def _merge(batch: pa.RecordBatch, target: Target, writer: FileWriter) -> int:
+    """Applies the actions of a MERGE to some joined rows, and returns their number."""
+    existing = batch.select([FILE, ROW, ACTION]).filter(batch[FILE].is_valid())
+    if target.repeats(existing[FILE].to_numpy(), existing[ROW].to_numpy()):
+        raise InvalidArgument(
+            "a row of the table matches several rows of the source, and MERGE has changed nothing: "
+            "keep one for each key, as with QUALIFY row_number() OVER (PARTITION BY KEY ...) = 1"
+        )
+    removed = existing.drop_null()
+    target.mark(removed[FILE].to_numpy(), removed[ROW].to_numpy())
+    stored = batch.filter(pc.not_equal(batch[ACTION], "DELETE"))
+    writer.write([stored.drop_columns([FILE, ROW, ACTION])])
+    return int(batch.num_rows - batch[ACTION].null_count)
 
 
 class Target:
@@ -75,6 +96,7 @@ class Target:
         self._scope, self._reader = scope, TableReader(scope, table.scan(), table.schema(), None)
         self._tasks: list[FileScanTask] = []
         self._marked: dict[int, NDArray[np.bool_]] = {}
+        self._seen: dict[int, NDArray[np.bool_]] = {}
         schema = pa.schema([*self._reader.arrow, (FILE, pa.int64()), (ROW, pa.int64())])
         self.source = Source(schema, self._frame)
 
@@ -93,9 +115,21 @@ class Target:
     def mark(self, files: NDArray[np.int64], rows: NDArray[np.int64]) -> None:
         """Notes rows that are to go."""
         for number in np.unique(files).tolist():
-            if number not in self._marked:
-                self._marked[number] = np.zeros(self._tasks[number].file.record_count, bool)
-            self._marked[number][rows[files == number]] = True
+            self._flags(self._marked, number)[rows[files == number]] = True
+
+    def repeats(self, files: NDArray[np.int64], rows: NDArray[np.int64]) -> bool:
+        """Returns whether a row is given twice, in this call or with an earlier one."""
+        for number in np.unique(files).tolist():
+            seen, given = self._flags(self._seen, number), rows[files == number]
+            if seen[given].any() or len(np.unique(given)) < len(given):
+                return True
+            seen[given] = True
+        return False
+
+    def _flags(self, by_file: dict[int, NDArray[np.bool_]], number: int) -> NDArray[np.bool_]:
+        if number not in by_file:
+            by_file[number] = np.zeros(self._tasks[number].file.record_count, bool)
+        return by_file[number]
 
     def marked_files(self) -> list[DataFile]:
         """Returns the files that have such rows."""
