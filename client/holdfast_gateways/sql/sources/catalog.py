@@ -17,6 +17,7 @@ from holdfast_gateways.sql.sources.files import SCHEME, file_source
 from holdfast_gateways.sql.sources.iceberg import table_source
 from holdfast_gateways.sql.sources.scope import Scope, refusal
 from holdfast_gateways.sql.sources.source import Bound, Share, Source
+from holdfast_gateways.sql.sources.topics import topic_source
 from holdfast_gateways.tables import Warehouse
 
 DEFAULT = "(default)"
@@ -82,7 +83,7 @@ def find_source(scope: Scope, name: Name, share: Share | None = None) -> Source:
         return file_source(scope, name.table, share)
     match name if name.volume in (DEFAULT, "") else None:
         case (_, "topics", topic):
-            return system.topic_source(scope, topic)
+            return topic_source(scope, topic)
         case (_, "system", "files"):
             return system.row_source(scope, system.FILES, partial(system.file_rows, scope))
         case (_, "system", "audit"):

@@ -36,16 +36,6 @@ AUDIT = pa.schema(
     (name, _TIME_MS if name != field.name else _INTEGER if field.type == "int" else _TEXT)
     for name, field in _AUDIT_COLUMNS.items()
 )
-TOPIC = pa.schema(
-    [
-        ("partition", pa.int32()),
-        ("offset", _INTEGER),
-        ("timestamp", _TIME_MS),
-        ("key", pa.binary()),
-        ("value", pa.binary()),
-        ("headers", pa.list_(pa.struct([("key", _TEXT), ("value", pa.binary())]))),
-    ]
-)
 _NEIGHBORS = pa.schema([("key", _TEXT), ("distance", pa.float64()), ("metadata", _TEXT)])
 
 
@@ -108,25 +98,6 @@ def audit_rows(scope: Scope, bounds: Sequence[Bound]) -> Rows:
     ):
         row = {name: getattr(record, field.name) for name, field in _AUDIT_COLUMNS.items()}
         yield row | {name: row[name] or None for name in ("first_seen", "last_seen")}
-
-
-def topic_source(scope: Scope, name: str) -> Source:
-    """Returns the records that a topic has now."""
-    topic = scope.cluster.topic(name)
-    ranges = topic.describe().ranges
-
-    def rows(bounds: Sequence[Bound]) -> Rows:
-        listed = _values(bounds, "offset", "in")
-        lowest = [*_values(bounds, "offset", ">", ">="), *map(min, listed)]
-        highest = [*_values(bounds, "offset", "<", "<="), *map(max, listed)]
-        for each in ranges:
-            start = max([each.start_offset, *lowest])
-            end = min([each.end_offset - 1, *highest]) + 1
-            if start < end and allowed(bounds, "partition", each.partition):
-                for record in topic.read(each.partition, start, end):
-                    yield record._asdict() | {"timestamp": record.timestamp_ms}
-
-    return row_source(scope, TOPIC, rows)
 
 
 def no_neighbors(scope: Scope) -> Source:
