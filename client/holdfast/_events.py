@@ -51,7 +51,7 @@ class FunctionContext:
     name: str
     """The name of the function."""
     attempt: int = 1
-    """Counts the calls that this worker has made for the event."""
+    """Counts the calls that this worker has made for the event, or the most for one of a batch."""
     hops: int = 1
     """The `Event.hops` of what this call writes and publishes."""
 

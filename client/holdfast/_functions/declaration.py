@@ -17,6 +17,9 @@ Handler = TypeVar("Handler", bound=Callable[..., object])
 SPEC_ATTRIBUTE = "holdfast_function"
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,100}")
 _SECONDS_MAX = 6 * 3600
+_BATCH_SIZE_MAX = 10_000
+_BATCH_WAIT_S, _BATCH_WAIT_S_MAX = 1.0, 300
+_BATCH_BYTES, _BATCH_BYTES_MAX = 6 << 20, 64 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +39,10 @@ class FunctionSpec:
     backoff_s: float
     max_hops: int
     concurrency: int
+    batch_size: int
+    """0 if the function takes one event, and not a list."""
+    batch_wait_s: float
+    batch_bytes: int
 
 
 def function(
@@ -53,6 +60,9 @@ def function(
     backoff: float = 1,
     max_hops: int = 10,
     concurrency: int = 1,
+    batch_size: int | None = None,
+    batch_wait: float | None = None,
+    batch_bytes: int | None = None,
 ) -> Callable[[Handler], Handler]:
     """Marks a function, which `holdfast function run FILE` then calls for each event.
 
@@ -75,6 +85,10 @@ def function(
         backoff: Seconds before the first retry. They double with each one, up to 5 minutes.
         max_hops: The longest chain of calls, each caused by the one before, that it may end.
         concurrency: Calls that each worker makes at a time, in as many processes.
+        batch_size: With it, each call gets a list of up to this many events, at most 10,000.
+        batch_wait: Seconds that an event waits for its batch to fill: 1 by default, up to 300.
+        batch_bytes: The most that the keys, values and headers of a batch take: 6 MiB by default,
+            up to 64 MiB. A larger event is a batch of its own.
     """
     if misplaced or [bool(volume), bool(schedule), bool(topic)].count(True) != 1:
         raise InvalidArgument("@holdfast.function needs one of volume=, schedule= and topic=")
@@ -90,7 +104,8 @@ def function(
     check_integer("concurrency", concurrency, 1, 16)
     source = (volume, prefix, suffix, tuple(kinds or ()), schedule, topic, bool(backfill))
     limits = (_seconds("timeout", timeout), int(retries), _seconds("backoff", backoff))
-    spec = FunctionSpec(name, *source, *limits, int(max_hops), int(concurrency))
+    batches = _batch_settings(batch_size, batch_wait, batch_bytes)
+    spec = FunctionSpec(name, *source, *limits, int(max_hops), int(concurrency), *batches)
     return lambda handler: _marked(handler, spec)
 
 
@@ -116,6 +131,24 @@ def _marked(handler: Handler, spec: FunctionSpec) -> Handler:
         raise InvalidArgument(f"{name} must take two arguments: event and context") from None
     setattr(handler, SPEC_ATTRIBUTE, replace(spec, name=name))
     return handler
+
+
+def _batch_settings(
+    size: int | None, wait_s: float | None, nbytes: int | None
+) -> tuple[int, float, int]:
+    if size is None:
+        if wait_s is not None or nbytes is not None:
+            raise InvalidArgument("batch_wait and batch_bytes apply only with batch_size")
+        return 0, 0.0, _BATCH_BYTES
+    wait_s = _BATCH_WAIT_S if wait_s is None else wait_s
+    nbytes = _BATCH_BYTES if nbytes is None else nbytes
+    check_integer("batch_size", size, 1, _BATCH_SIZE_MAX)
+    check_integer("batch_bytes", nbytes, 1, _BATCH_BYTES_MAX)
+    if not isinstance(wait_s, int | float) or not 0 <= wait_s <= _BATCH_WAIT_S_MAX:
+        raise InvalidArgument(
+            f"batch_wait is {wait_s!r}, it must be seconds from 0 to {_BATCH_WAIT_S_MAX}"
+        )
+    return int(size), float(wait_s), int(nbytes)
 
 
 def _seconds(what: str, value: object) -> float:

@@ -46,11 +46,12 @@ def main(channel_descriptor: int, lifeline: int) -> None:
     with cluster, asyncio.Runner() as runner:
         while True:
             call = channel.receive()
-            event = parsed_event(Event(**call["record"]))
-            context = FunctionContext(cluster, call["name"], call["attempt"], event.hops + 1)
-            Namespace.hops, failure = context.hops, ""
+            events = [parsed_event(Event(**record)) for record in call["records"]]
+            context = FunctionContext(cluster, call["name"], call["attempt"], events[0].hops + 1)
+            Namespace.hops, failure, handler = context.hops, "", handlers[context.name]
+            argument = events if getattr(handler, SPEC_ATTRIBUTE).batch_size else events[0]
             try:
-                if inspect.iscoroutine(result := handlers[context.name](event, context)):
+                if inspect.iscoroutine(result := handler(argument, context)):
                     runner.run(result)
             except BaseException as error:
                 failure = _report(error)

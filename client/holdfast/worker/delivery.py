@@ -1,9 +1,8 @@
-"""One member of a function's consumer group, which delivers events one at a time."""
+"""One member of a function's consumer group, which makes one call at a time."""
 
 from __future__ import annotations
 
 import contextlib
-from dataclasses import dataclass
 from threading import Thread
 from time import monotonic
 from typing import cast
@@ -21,6 +20,7 @@ from holdfast._functions.registry import (
     dead_letter_topic,
     resource_name,
 )
+from holdfast.worker.backlog import Backlog, Key, Pending
 from holdfast.worker.losses import LossCounter
 from holdfast.worker.process import LOAD_S_MAX, FunctionProcess
 from holdfast_kvstore.runtime.backoff import Backoff
@@ -31,21 +31,8 @@ _BACKOFF_S_MAX = 300
 _CLUSTER_RETRY_S = 5
 _WARNING_S = 10
 _CLOSE_S = 10
-
-
-@dataclass(slots=True)
-class _Pending:
-    """An event that is not done. While it waits, its partition is paused and the others go on."""
-
-    next_offset: TopicPartition
-    record: Event | None
-    """None at the end of a partition, which may lie behind a gap."""
-    is_counted: bool
-    """Whether `next_offset` has the count of lost events, or needs none."""
-    attempts: int = 0
-    extra_attempts: int = 0
-    due_s: float = 0
-    error: str = ""
+_SPARE_EVENTS, _SPARE_BYTES = 1000, 8 << 20
+"""With this much more than a batch ready, each partition that yields an event is paused."""
 
 
 class Delivery:
@@ -59,8 +46,9 @@ class Delivery:
         settings: dict[str, str],
     ) -> None:
         self._spec, self._process, self._cluster, self._settings = spec, process, cluster, settings
-        self._waiting: dict[tuple[str, int], _Pending] = {}
-        self._has_polled = False
+        self._backlog = Backlog(spec.batch_bytes)
+        self._paused: set[Key] = set()
+        """Each of these partitions is resumed when its queue is empty. The others go on."""
         self._quiet_until_s = 0.0
         self._source_id = 0
         self._check_source_at_s = 0.0
@@ -93,30 +81,57 @@ class Delivery:
         self.consumer.subscribe(topics, on_revoke=self._forget, on_lost=self._forget)
 
     def step(self) -> None:
-        """Makes one call, if a retry is due or an event arrives soon. Raises NotLoadedError."""
+        """Makes one call, if a batch is full or due soon. Raises NotLoadedError."""
         if self._spec.topic and monotonic() >= self._check_source_at_s:
             self._check_source()
-        first = min(self._waiting.values(), key=lambda it: it.due_s, default=None)
-        wait_s = _POLL_S if first is None else min(_POLL_S, first.due_s - monotonic())
-        # Retries alternate with polls, which keep this member in its group.
-        if first is not None and wait_s <= 0 and self._has_polled:
-            self._has_polled = False
-            self._deliver(first)
-            return
-        message, self._has_polled = self.consumer.poll(max(0, wait_s)), True
-        if message is None:
-            return
-        error, is_source = message.error(), message.topic() == self._spec.topic
-        is_paused = (message.topic(), message.partition()) in self._waiting
+        is_due = self._fill() or self._backlog.due_s() <= monotonic()
+        if is_due and (batch := self._backlog.next_batch(monotonic())):
+            self._deliver(batch)
+
+    def _fill(self) -> bool:
+        """Adds to the backlog for a short time, and returns whether a batch is full.
+
+        It polls at least once, which keeps this member in its group.
+        """
+        spec, end_s = self._spec, monotonic() + _POLL_S
+        due_s, size_max = min(end_s, self._backlog.due_s()), spec.batch_size or 1
+        count, nbytes = self._backlog.ready_size(monotonic())
+
+        def is_full() -> bool:
+            return count >= size_max or nbytes >= spec.batch_bytes
+
+        while pending := self._poll(0 if is_full() else max(0, due_s - monotonic())):
+            self._backlog.add(pending)
+            count, nbytes = count + (pending.record is not None), nbytes + pending.nbytes
+            due_s = min(due_s, pending.due_s)
+            if count > size_max + _SPARE_EVENTS or nbytes > spec.batch_bytes + _SPARE_BYTES:
+                self._pause(pending.key)
+            if is_full() or monotonic() > end_s:
+                break
+        return is_full()
+
+    def _poll(self, wait_s: float) -> Pending | None:
+        spec = self._spec
+        if (message := self.consumer.poll(wait_s)) is None:
+            return None
+        error, is_source = message.error(), message.topic() == spec.topic
+        is_paused = (message.topic(), message.partition()) in self._paused
         if is_source and self._losses.has_passed(message) and self._check_source():
-            return
+            return None
         if error is None:
             assert not is_paused, "a paused partition yields no record"
-            self._deliver(_Pending(_position(message, 1), _event(message), not is_source))
-        elif error.code() != KafkaError._PARTITION_EOF:
+            record = _event(message)
+            pending = Pending(_position(message, 1), record, not is_source, monotonic())
+            pending.hops, pending.nbytes = parsed_event(record).hops, _size_of(record)
+            if spec.batch_size and pending.hops < spec.max_hops:
+                pending.batch_size = spec.batch_size
+                pending.due_s += spec.batch_wait_s
+            return pending
+        if error.code() != KafkaError._PARTITION_EOF:
             self._warn(error)
         elif is_source and not is_paused:
-            self._deliver(_Pending(_position(message, 0), None, is_counted=False))
+            return Pending(_position(message, 0), None, is_counted=False, due_s=monotonic())
+        return None
 
     def close(self) -> None:
         """Commits and leaves the group. Without a gateway, the Kafka client would wait for ever."""
@@ -137,29 +152,67 @@ class Delivery:
             return False
         _LOG.warning("the function's topic was created again", function=self._spec.name)
         self.close()
-        self._waiting.clear()
+        self._backlog.queues.clear()
+        self._paused.clear()
         with contextlib.suppress(HoldfastError):
             self._losses.delete_stale_offsets()
         self._join()
         return True
 
-    def _deliver(self, pending: _Pending) -> None:
-        wait_s = self._count_losses(pending)
-        if wait_s is None and pending.record is not None:
-            wait_s = self._attempt(pending, pending.record)
-        partition = pending.next_offset
-        key = (partition.topic, partition.partition)
-        with contextlib.suppress(KafkaException):  # The partition now belongs to another member.
-            if wait_s is None:
-                if self._waiting.pop(key, None) is not None:
-                    self.consumer.resume([partition])
+    def _deliver(self, batch: list[Pending]) -> None:
+        for pending in batch:
+            if (wait_s := self._count_losses(pending)) is not None:
+                self._delay(pending.key, wait_s)
+                return
+        first = batch[0]
+        if len(batch) > 1:
+            if error := self._call(batch):
+                self._split(batch, error)
+                return
+        elif first.record and (wait_s := self._attempt(first, first.record)) is not None:
+            first.batch_size = 1
+            self._delay(first.key, wait_s)
+            return
+        for pending in batch:
+            self._backlog.remove(pending)
+        for key, partition in {it.key: it.next_offset for it in batch}.items():
+            with contextlib.suppress(KafkaException):  # It now belongs to another member.
+                if key not in self._backlog.queues:
+                    self._resume(key)
                 self.consumer.store_offsets(offsets=[partition])
-            else:
-                pending.due_s = monotonic() + wait_s
-                self._waiting[key] = pending
-                self.consumer.pause([partition])
+                self._losses.note_stored(partition)
 
-    def _count_losses(self, pending: _Pending) -> float | None:
+    def _call(self, batch: list[Pending]) -> str:
+        """Returns the error of the call, or nothing."""
+        for pending in batch:
+            pending.calls += 1
+        records = [it.record for it in batch if it.record]
+        return self._process.call(self._spec, records, max(it.calls for it in batch))
+
+    def _split(self, batch: list[Pending], error: str) -> None:
+        """Has the halves of a failed batch delivered at once, until a bad event is alone."""
+        log = _LOG.bind(function=self._spec.name, events=len(batch), error=error)
+        log.warning("call failed, and its batch is split")
+        now_s = monotonic()
+        for pending in batch:
+            pending.batch_size, pending.due_s = (len(batch) + 1) // 2, min(pending.due_s, now_s)
+
+    def _delay(self, key: Key, wait_s: float) -> None:
+        head = self._backlog.queues[key][0]
+        head.is_delayed, head.due_s = True, monotonic() + wait_s
+        self._pause(key)
+
+    def _pause(self, key: Key) -> None:
+        self._paused.add(key)
+        with contextlib.suppress(KafkaException):  # It now belongs to another member.
+            self.consumer.pause([TopicPartition(*key)])
+
+    def _resume(self, key: Key) -> None:
+        if key in self._paused:
+            self._paused.remove(key)
+            self.consumer.resume([TopicPartition(*key)])
+
+    def _count_losses(self, pending: Pending) -> float | None:
         """Returns the seconds until the next attempt, or None if the count is known."""
         if pending.is_counted:
             return None
@@ -174,7 +227,7 @@ class Delivery:
         pending.is_counted = True
         return None
 
-    def _attempt(self, pending: _Pending, record: Event) -> float | None:
+    def _attempt(self, pending: Pending, record: Event) -> float | None:
         """Returns the seconds until the next attempt, or None if the event is done."""
         spec, event = self._spec, parsed_event(record)
         log = _LOG.bind(function=spec.name, id=event.id, path=event.path)
@@ -185,7 +238,7 @@ class Delivery:
             )
         elif pending.attempts <= spec.retries + pending.extra_attempts:
             pending.attempts += 1
-            pending.error = self._process.call(spec, record, pending.attempts)
+            pending.error = self._call([pending])
             if not pending.error:
                 return None
             log.warning("call failed", attempt=pending.attempts, error=pending.error)
@@ -218,7 +271,9 @@ class Delivery:
         for partition in partitions:
             if partition.topic == self._spec.topic:
                 self._losses.forget(partition.partition)
-            if self._waiting.pop((partition.topic, partition.partition), None) is not None:
+            self._backlog.queues.pop(key := (partition.topic, partition.partition), None)
+            if key in self._paused:
+                self._paused.remove(key)
                 consumer.resume([partition])
 
 
@@ -226,6 +281,11 @@ def _position(message: Message, step: int) -> TopicPartition:
     partition, offset = message.partition(), message.offset()
     assert partition is not None and offset is not None, "a record or an end has a position"
     return TopicPartition(str(message.topic()), partition, offset + step)
+
+
+def _size_of(record: Event) -> int:
+    headers = sum(len(name) + len(value or b"") for name, value in record.headers)
+    return len(record.key or b"") + len(record.value or b"") + headers
 
 
 def _event(message: Message) -> Event:

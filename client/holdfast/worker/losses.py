@@ -22,7 +22,9 @@ class LossCounter:
         self._spec, self._streams, self._consumer = spec, cluster.streams, consumer
         self._progress: dict[int, Progress] = {}
         self._newest: dict[int, int] = {}
-        """The last offset to commit in each partition, also in those that were given up."""
+        """The last offset that was noted in each partition, also in those that were given up."""
+        self._stored: dict[int, int] = {}
+        """The last offset to commit in each of them. It is behind `_newest` while events wait."""
 
     def advance(self, partition: int, offset: int, next_offset: int) -> TopicPartition:
         """Notes that the consumer has got nothing before `offset` since the last call.
@@ -47,6 +49,11 @@ class LossCounter:
         after = self._progress[partition] = Progress(next_offset, lost)
         return TopicPartition(self._spec.topic, partition, next_offset, after.metadata)
 
+    def note_stored(self, place: TopicPartition) -> None:
+        """Call it with each offset that the consumer is to commit."""
+        if place.topic == self._spec.topic:
+            self._stored[place.partition] = place.offset
+
     def has_passed(self, message: Message) -> bool:
         """Returns whether a record or an end lies before what was noted in its partition."""
         return (message.offset() or 0) < self._newest.get(message.partition() or 0, 0)
@@ -58,7 +65,7 @@ class LossCounter:
         """
         group, topic = resource_name(self._spec.name), self._spec.topic
         committed = self._streams.committed(group, [topic])
-        stale = [it.partition for it in committed if self._newest.get(it.partition) == it.offset]
+        stale = [it.partition for it in committed if self._stored.get(it.partition) == it.offset]
         self._streams.delete_group(group, topic, stale)
 
     def forget(self, partition: int) -> None:

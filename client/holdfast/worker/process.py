@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import threading
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from time import monotonic
@@ -67,6 +68,8 @@ class FunctionProcess:
         self._path, self._connection, self._stopping = path, connection, stopping
         self._running: tuple[subprocess.Popen[bytes], Channel, int] | None = None
         self._failed_loads = 0
+        self._takes_batches: dict[str, bool] = {}
+        """By name, when the file was first loaded. The worker keeps those declarations."""
         self.specs: dict[str, FunctionSpec] = {}
         """The file's functions by name, when it was last loaded."""
 
@@ -97,6 +100,10 @@ class FunctionProcess:
                 if name not in self.specs:
                     self.kill()
                     raise ConfigInvalid(f"{self._path} no longer declares the function")
+                takes_batches = bool(self.specs[name].batch_size)
+                if self._takes_batches.setdefault(name, takes_batches) != takes_batches:
+                    self.kill()
+                    raise ConfigInvalid("batch_size was added or removed: restart the worker")
             except ConfigInvalid as error:
                 if self._stopping.is_set():
                     return False
@@ -115,11 +122,11 @@ class FunctionProcess:
                 return True
         return False
 
-    def call(self, spec: FunctionSpec, record: Event, attempt: int) -> str:
+    def call(self, spec: FunctionSpec, records: Sequence[Event], attempt: int) -> str:
         """Calls a function, and returns its error or nothing. Raises NotLoadedError."""
         if not self.load(spec.name):
             raise NotLoadedError
-        message = {"name": spec.name, "record": asdict(record), "attempt": attempt}
+        message = {"name": spec.name, "records": [*map(asdict, records)], "attempt": attempt}
         return str(self._ask(message, spec.timeout_s)["error"])
 
     def _spawn(self) -> None:

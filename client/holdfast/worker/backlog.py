@@ -1,0 +1,100 @@
+"""The events that a member has fetched and not finished, and how they form batches."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from dataclasses import dataclass
+
+from confluent_kafka import TopicPartition
+
+from holdfast import Event
+
+Key = tuple[str, int]
+"""A topic and one of its partitions."""
+
+
+@dataclass(slots=True)
+class Pending:
+    """An event that is not done."""
+
+    next_offset: TopicPartition
+    record: Event | None
+    """None at the end of a partition, which may lie behind a gap."""
+    is_counted: bool
+    """Whether `next_offset` has the count of lost events, or needs none."""
+    due_s: float
+    """When its batch is delivered, even if that is not full."""
+    batch_size: int = 1
+    """The largest batch that it may be in. A call that fails halves it."""
+    hops: int = 0
+    nbytes: int = 0
+    is_delayed: bool = False
+    """Whether it, and so its partition, must wait until `due_s`."""
+    calls: int = 0
+    attempts: int = 0
+    """The calls that had no other event. Only these use up its retries."""
+    extra_attempts: int = 0
+    error: str = ""
+
+    @property
+    def key(self) -> Key:
+        """Its partition."""
+        return self.next_offset.topic, self.next_offset.partition
+
+
+class Backlog:
+    """A queue for each partition. A batch takes only from their heads, which keeps the order."""
+
+    def __init__(self, batch_bytes: int) -> None:
+        self._batch_bytes = batch_bytes
+        self.queues: dict[Key, deque[Pending]] = {}
+        """None of them is empty."""
+
+    def add(self, pending: Pending) -> None:
+        """Appends an event. It replaces an earlier end of its partition, which would cut a batch."""
+        queue = self.queues.setdefault(pending.key, deque())
+        if queue and queue[-1].record is None:
+            queue.pop()
+        queue.append(pending)
+
+    def remove(self, pending: Pending) -> None:
+        """Removes the head of a queue."""
+        head = self.queues[pending.key].popleft()
+        assert head is pending, "the events of a partition are done in order"
+        if not self.queues[pending.key]:
+            del self.queues[pending.key]
+
+    def due_s(self) -> float:
+        """Returns when the next batch is due, unless one fills up earlier."""
+        return min((queue[0].due_s for queue in self.queues.values()), default=math.inf)
+
+    def ready_size(self, now_s: float) -> tuple[int, int]:
+        """Returns the number and the bytes of the events whose partitions are not delayed."""
+        sizes = [it.nbytes for queue in self._ready(now_s) for it in queue if it.record]
+        return len(sizes), sum(sizes)
+
+    def next_batch(self, now_s: float) -> list[Pending]:
+        """Returns events that can share a call, or the end of a partition, or nothing.
+
+        They have the same hop count. Otherwise, what a call writes for a new event would inherit
+        the count of another, and could reach the hop limit without being part of a loop.
+        """
+        if not (queues := sorted(self._ready(now_s), key=lambda it: it[0].due_s)):
+            return []
+        if (first := queues[0][0]).record is None:
+            return [first]
+        batch: list[Pending] = []
+        size_max, nbytes = first.batch_size, 0
+        for queue in queues:
+            for it in queue:
+                fits = len(batch) < min(size_max, it.batch_size)
+                fits &= not batch or nbytes + it.nbytes <= self._batch_bytes
+                if not fits or it.record is None or it.hops != first.hops:
+                    break
+                batch.append(it)
+                size_max, nbytes = min(size_max, it.batch_size), nbytes + it.nbytes
+        return batch
+
+    def _ready(self, now_s: float) -> list[deque[Pending]]:
+        return [it for it in self.queues.values() if not it[0].is_delayed or it[0].due_s <= now_s]
