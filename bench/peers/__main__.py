@@ -16,7 +16,7 @@ from bench.peers import sites, slow_link
 from bench.peers.gateways import agents, clones, exports, import_bucket, mount, s3, work_tree
 from bench.peers.kv import comparison as kv
 from bench.peers.servers import enter_private_namespaces
-from bench.peers.sql import busy_table, tpch
+from bench.peers.sql import busy_table, recent_records, tpch
 from bench.peers.streams import kafka
 from bench.peers.vectors import million, puts
 from bench.peers.vectors import search as vectors
@@ -45,6 +45,7 @@ PARTS: dict[str, Callable[[int], list[Figure]]] = {
     "kafka": kafka.measure,
     "sql": tpch.measure,
     "busy-table": busy_table.measure,
+    "recent-records": recent_records.measure,
     "vectors": vectors.measure,
     "million-vectors": million.measure,
     "vector-puts": puts.measure,

@@ -53,6 +53,7 @@ _EXPORTS = {
     "._sql": "SqlStats",
     "._streams.appending": "StagedBatches",
     "._streams.consumer": "Consumer",
+    "._streams.fetching": "FetchByTime",
     "._streams.streams": "Streams",
     "._streams.topic": "Topic",
     "._streams.values": (
@@ -139,6 +140,7 @@ if TYPE_CHECKING:
     from holdfast._sql import SqlStats
     from holdfast._streams.appending import StagedBatches
     from holdfast._streams.consumer import Consumer
+    from holdfast._streams.fetching import FetchByTime
     from holdfast._streams.streams import Streams
     from holdfast._streams.topic import Topic
     from holdfast._streams.values import (
@@ -248,6 +250,7 @@ __all__ = [
     "Expired",
     "FailedPrecondition",
     "FaultTolerance",
+    "FetchByTime",
     "Fetched",
     "ForkedError",
     "FunctionContext",

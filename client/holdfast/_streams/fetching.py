@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from functools import partial
 from operator import itemgetter
 from time import monotonic
+from typing import NamedTuple
 
 from holdfast._meta import metadata_methods as methods
 from holdfast._streams.appending import check_partition
@@ -25,17 +26,42 @@ from holdfast_kvstore.objects.slices import CHUNK_BYTES
 from holdfast_kvstore.runtime.buffers import uncleared
 from holdfast_kvstore.runtime.waiting import interruptible, off_loop
 from holdfast_kvstore.streams import limits
-from holdfast_kvstore.streams.batches import place
+from holdfast_kvstore.streams.batches import HEADER, LOG_APPEND_TIME, Header, frames, place
 from holdfast_kvstore.streams.records import first_since
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as pb
 
-Wanted = tuple[str, int, int, int]
 _BYTES_MAX = 256 << 20
 _LARGE_BYTES = 512 << 10
 _EARLY_S = 0.01
 """A wait that ends this much before its time is not continued."""
 _NO_FILE = ns.NamedInode()
+_SEARCHES_MAX = 64
+"""In one call. A metadata node looks at a bounded number of segments for all of them."""
+
+
+class FetchByTime(NamedTuple):
+    """An item for `Streams.fetch` that skips batches without a record in a range of time.
+
+    The batches that it returns can also have other records. It may return none and only advance
+    `Fetched.next_offset`.
+    """
+
+    topic: str
+    partition: int
+    offset: int
+    max_bytes: int
+    since_ms: int
+    until_ms: int = 2**63 - 1
+    """Inclusive. Only batches with the time of their append are known to lie wholly behind it."""
+
+    def _may_match(self, timestamp_max: int, is_append_time: bool) -> bool:
+        """An earlier release stored batches whose largest timestamp is unset, and so negative."""
+        is_late = is_append_time and timestamp_max > self.until_ms
+        return not (is_late or 0 <= timestamp_max < self.since_ms)
+
+
+Wanted = tuple[str, int, int, int] | FetchByTime
 
 
 def fetch(
@@ -44,15 +70,24 @@ def fetch(
     """See `Streams.fetch`."""
     results: dict[int, Fetched | HoldfastError] = {}
     items: dict[int, pb.FetchRequest.Item] = {}
-    for index, (name, partition, offset, nbytes) in enumerate(wanted):
+    timed: dict[int, FetchByTime] = {}
+    for index, each in enumerate(wanted):
+        name, partition, offset, nbytes = each[:4] if isinstance(each, FetchByTime) else each
         try:
             check_partition(name, partition)
             check_integer("offset", offset, -(2**63), 2**63 - 1)
+            if isinstance(each, FetchByTime):
+                check_integer("since_ms", each.since_ms, -(2**63), 2**63 - 1)
+                check_integer("until_ms", each.until_ms, -(2**63), 2**63 - 1)
+                timed[index] = each
             items[index] = pb.FetchRequest.Item(
                 topic=name, partition=partition, offset=offset, max_bytes=_bounded(nbytes)
             )
         except HoldfastError as error:
             results[index] = error
+    searches = [(items[index], it.since_ms) for index, it in timed.items() if it.since_ms > 0]
+    for first in range(0, len(searches), _SEARCHES_MAX):
+        _seek(namespace, searches[first : first + _SEARCHES_MAX])
     indices, left = list(items), _bounded(max_bytes)
     for first in range(0, len(indices), limits.FETCH_ITEMS_MAX):
         part = indices[first : first + limits.FETCH_ITEMS_MAX]
@@ -61,13 +96,64 @@ def fetch(
         # With more partitions than one call takes, only the last call waits.
         is_waiting = part[-1] == indices[-1] and not has_data and len(results) == first
         reply, lease = _ask(namespace, request, wait_s * len(part) / len(indices) * is_waiting)
+        for index, item in zip(part, reply.items, strict=True):
+            if index in timed:
+                _skip_segments(timed[index], items[index], item)
         found = _read_large(namespace, reply.items, lease) or _read(namespace, reply.items, lease)
         for index, item, data in zip(part, reply.items, found, strict=True):
             limit = min(left, items[index].max_bytes)
             result = results[index] = _cut(items[index], item, data, limit, has_data)
             if isinstance(result, Fetched) and result.data:
                 left, has_data = left - len(result.data), True
+                if index in timed:
+                    results[index] = result._replace(data=_skip_batches(timed[index], result.data))
     return [results[index] for index in range(len(wanted))]
+
+
+def _seek(namespace: Namespace, searches: Sequence[tuple[pb.FetchRequest.Item, int]]) -> None:
+    """Moves each item's offset past segments that have only records before its time.
+
+    It reads no data. An item with an error stays as it is, for the fetch to report that.
+    """
+    request = pb.FetchRequest(max_bytes=_BYTES_MAX)
+    for asked, since_ms in searches:
+        for timestamp in (None, since_ms):
+            request.items.add(
+                topic=asked.topic,
+                partition=asked.partition,
+                offset=asked.offset,
+                timestamp=timestamp,
+            )
+    items = _ask(namespace, request, 0)[0].items
+    for (asked, _), here, found in zip(searches, items[::2], items[1::2], strict=True):
+        # A search would pass over the segments of a producer that left the largest time unset.
+        if here.segments and here.segments[0].timestamp_max >= 0:
+            start = found.segments[0].start_offset if found.segments else found.searched_offset
+            asked.offset = max(asked.offset, start)
+
+
+def _skip_segments(
+    wanted: FetchByTime, asked: pb.FetchRequest.Item, item: pb.FetchReply.Item
+) -> None:
+    """Removes the segments that need not be read, and moves the offset past the leading ones."""
+    kept: list[pb.Segment] = []
+    for segment in item.segments:
+        if wanted._may_match(segment.timestamp_max, segment.is_log_append_time):
+            kept.append(segment)
+        elif not kept:
+            asked.offset = segment.end_offset
+    if len(kept) < len(item.segments):
+        del item.segments[:]
+        item.segments.extend(kept)
+
+
+def _skip_batches(wanted: FetchByTime, data: memoryview) -> memoryview:
+    kept = []
+    for start, end, _ in frames(data):
+        header = Header._make(HEADER.unpack_from(data, start))
+        if wanted._may_match(header.timestamp_max, bool(header.attributes & LOG_APPEND_TIME)):
+            kept.append(data[start:end])
+    return data if sum(map(len, kept)) == len(data) else memoryview(b"".join(kept))
 
 
 def offset_for_time(

@@ -52,7 +52,7 @@ class Backlog:
         """None of them is empty."""
 
     def add(self, pending: Pending) -> None:
-        """Appends an event. It replaces an earlier end of its partition, which would cut a batch."""
+        """Appends an event, in place of an end of its partition, which would cut a batch."""
         queue = self.queues.setdefault(pending.key, deque())
         if queue and queue[-1].record is None:
             queue.pop()

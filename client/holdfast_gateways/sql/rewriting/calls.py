@@ -105,8 +105,8 @@ class Call:
     def corrected(self) -> Expression:
         """Returns the call."""
         name, arguments = self._name, self._arguments
-        if name in ("now", "current_timestamp"):
-            return times.in_utc(self._built(arguments))
+        if name in _CLOCKS:
+            return times.pinned(self._built(arguments), self._conversions.now_ns)
         is_part = name in ("date_part", "datepart") and len(arguments) == 2
         if is_part and (total := times.total_of(str(arguments[0].value), arguments[1])):
             return total

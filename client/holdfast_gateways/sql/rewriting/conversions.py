@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from dataclasses import replace
 
 import pyarrow as pa
@@ -40,6 +41,8 @@ class Conversions:
 
     def __init__(self, has_distant: bool, spills: bool) -> None:
         self.has_distant, self._spills = has_distant, spills
+        self.now_ns = time.time_ns()
+        """The time of the statement."""
 
     def unified(self, operands: Operands) -> Operands:
         """Prepares values that get one type, as the branches of CASE do."""

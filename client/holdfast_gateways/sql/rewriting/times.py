@@ -160,6 +160,23 @@ def in_utc(time: Expression) -> Expression:
     return replace(cast(time, pa.timestamp(time.type.unit, "UTC")), value=time.value)
 
 
+def pinned(clock: Expression, now_ns: int) -> Expression:
+    """Replaces a call such as now() by its value.
+
+    DataFusion reads the clock for each plan, so the plan that chooses what to read would have
+    another time than the one that runs.
+    """
+    if clock.has(is_timestamp):
+        text = f"arrow_cast({now_ns}, 'Timestamp(ns)')"
+    elif clock.has(is_date):
+        text = f"arrow_cast({now_ns // DAY_NS}, 'Date32')"
+    elif clock.type == pa.time64("ns"):
+        text = f"arrow_cast({now_ns % DAY_NS}, 'Time64(ns)')"
+    else:  # The call is not valid.
+        return clock
+    return in_utc(replace(clock, text=text).marked(Trait.CORRECTED))
+
+
 def at_time_zone(template: str, operands: Sequence[Expression], has_distant: bool) -> Expression:
     """Returns `time AT TIME ZONE zone`, which is an instant with that zone as its label."""
     time, result = operands[0], composed(f"({template})", operands)

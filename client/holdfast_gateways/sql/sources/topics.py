@@ -1,14 +1,19 @@
-"""A topic as a table."""
+"""A topic as a table. A scan reads only the partitions, offsets and times within its bounds."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from datetime import UTC, datetime, timedelta
+from itertools import islice
+from typing import Any
 
 import pyarrow as pa
 
+from holdfast import FetchByTime, TopicInfo, decode_batches
+from holdfast.errors import HoldfastError, NotFound
 from holdfast_gateways.sql.sources.scope import Scope
-from holdfast_gateways.sql.sources.source import Bound, Source
-from holdfast_gateways.sql.sources.system import Rows, _values, allowed, row_source
+from holdfast_gateways.sql.sources.source import Bound, Source, batches_of, streamed
+from holdfast_gateways.sql.sources.system import allowed
 
 TOPIC = pa.schema(
     [
@@ -20,22 +25,97 @@ TOPIC = pa.schema(
         ("headers", pa.list_(pa.struct([("key", pa.string()), ("value", pa.binary())]))),
     ]
 )
+_EPOCH = datetime.fromtimestamp(0, UTC)
+_INTEGER_MAX = 2**63 - 1
+_FETCH_BYTES_MIN, _FETCH_BYTES_MAX = 1 << 20, 8 << 20
+_FETCHED_PARTITIONS_MAX = 64
 
 
 def topic_source(scope: Scope, name: str) -> Source:
     """Returns the records that a topic has now."""
-    topic = scope.cluster.topic(name)
-    ranges = topic.describe().ranges
+    topic = scope.cluster.streams.describe(name)
 
-    def rows(bounds: Sequence[Bound]) -> Rows:
-        listed = _values(bounds, "offset", "in")
-        lowest = [*_values(bounds, "offset", ">", ">="), *map(min, listed)]
-        highest = [*_values(bounds, "offset", "<", "<="), *map(max, listed)]
-        for each in ranges:
-            start = max([each.start_offset, *lowest])
-            end = min([each.end_offset - 1, *highest]) + 1
-            if start < end and allowed(bounds, "partition", each.partition):
-                for record in topic.read(each.partition, start, end):
-                    yield record._asdict() | {"timestamp": record.timestamp_ms}
+    def batches(bounds: Sequence[Bound]) -> Iterator[pa.RecordBatch]:
+        for partition, offsets, data in _fetched(scope, topic, bounds):
+            for batch in _decoded(data, partition):
+                first, end = batch["offset"].to_numpy().searchsorted([offsets.start, offsets.stop])
+                if first < end:
+                    wanted = batch.slice(first, end - first)
+                    scope.count(wanted.nbytes)
+                    yield wanted
+                if end < len(batch):
+                    break
 
-    return row_source(scope, TOPIC, rows)
+    return Source(TOPIC, lambda bounds: streamed(scope, TOPIC, lambda _: batches(bounds)))
+
+
+def _decoded(data: memoryview, partition: int) -> Iterator[pa.RecordBatch]:
+    """Yields all records of whole record batches, in the order of their offsets."""
+    records = decode_batches(data, partition)
+    return batches_of(TOPIC, (it._asdict() | {"timestamp": it.timestamp_ms} for it in records))
+
+
+def _fetched(
+    scope: Scope, topic: TopicInfo, bounds: Sequence[Bound]
+) -> Iterator[tuple[int, range, memoryview]]:
+    """Yields a partition, the offsets that are wanted of it, and record batches."""
+    unread = _wanted_offsets(topic, bounds)
+    since_ms, until_ms = _limits(bounds, "timestamp", _milliseconds)
+    # The first fetch is small, for a LIMIT. A search by time discards part of what it reads.
+    max_bytes = _FETCH_BYTES_MAX if since_ms > 0 else _FETCH_BYTES_MIN
+    while unread and since_ms <= until_ms:
+        some = list(islice(unread.items(), _FETCHED_PARTITIONS_MAX))
+        wanted = [
+            FetchByTime(topic.name, number, it.start, _size(topic, number, it), since_ms, until_ms)
+            for number, it in some
+        ]
+        results = scope.cluster.streams.fetch(wanted, max_bytes=max_bytes)
+        for (partition, offsets), result in zip(some, results, strict=True):
+            if isinstance(result, HoldfastError):
+                # The scan continues behind records that have been deleted meanwhile.
+                if (start := int(result.details.get("start_offset", 0))) <= offsets.start:
+                    raise result
+            elif result.topic_id != topic.id:
+                raise NotFound(f"topic {topic.name!r} was deleted while the query read it")
+            else:
+                start = result.next_offset
+                yield partition, offsets, result.data
+            unread[partition] = range(start, offsets.stop)
+            if not unread[partition]:
+                del unread[partition]
+        max_bytes = _FETCH_BYTES_MAX
+
+
+def _wanted_offsets(topic: TopicInfo, bounds: Sequence[Bound]) -> dict[int, range]:
+    (first, last), (lowest, highest) = _limits(bounds, "partition"), _limits(bounds, "offset")
+    return {
+        it.partition: offsets
+        for it in topic.ranges
+        if first <= it.partition <= last and allowed(bounds, "partition", it.partition)
+        if (offsets := range(max(it.start_offset, lowest), min(it.end_offset, highest + 1)))
+    }
+
+
+def _size(topic: TopicInfo, partition: int, offsets: range) -> int:
+    """Returns the bytes to ask for, which are twice what these offsets take on average."""
+    held = topic.ranges[partition]
+    average = held.nbytes * len(offsets) // (held.end_offset - held.start_offset)
+    return min(max(2 * average, _FETCH_BYTES_MIN), _FETCH_BYTES_MAX)
+
+
+def _limits(
+    bounds: Sequence[Bound], column: str, number: Callable[[Any], int] = int
+) -> tuple[int, int]:
+    """Returns the least and the greatest value that is wanted. `number` may round down."""
+    lowest, highest = -_INTEGER_MAX - 1, _INTEGER_MAX
+    for _, operator, value in (it for it in bounds if it.column == column):
+        values = [*map(number, value if operator == "in" else [value])]
+        if operator in (">", ">=", "in"):
+            lowest = max(lowest, min(values) + (operator == ">"))
+        if operator in ("<", "<=", "in"):
+            highest = min(highest, max(values))
+    return lowest, highest
+
+
+def _milliseconds(time: datetime) -> int:
+    return (time.replace(tzinfo=time.tzinfo or UTC) - _EPOCH) // timedelta(milliseconds=1)

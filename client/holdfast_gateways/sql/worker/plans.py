@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from datetime import UTC, date, datetime, time
+from functools import cache
+from itertools import product
 from typing import Any
 
 import pyarrow as pa
-from datafusion import LogicalPlan, expr
+from datafusion import DataFrame, LogicalPlan, SessionConfig, SessionContext, expr
 
 from holdfast_gateways.sql.sources.source import Bound
 
@@ -17,6 +20,14 @@ _HOLDING_ROWS = (expr.Sort, expr.Aggregate, expr.Distinct, expr.WindowExpr, expr
 _PREFIX_PATTERN = re.compile(r"[^%_\\]*")
 _EXACT = ("int", "string", "date32", "decimal", "timestamp[us", "timestamp[ms")
 """The starts of the names of types that Python and Iceberg compare as DataFusion does."""
+_DIRECTIONS = {"<": "<=", "<=": "<=", ">": ">=", ">=": ">=", "in": "in"}
+_WIDEST: dict[str, Callable[[Any, Any], Any]] = {"<=": max, ">=": min, "in": frozenset.union}
+_MILLISECONDS = pa.timestamp("ms", "UTC")
+_DAYS = "Date32"
+_ORDERED_CASTS = (_DAYS, 'Timestamp(µs, "UTC")')
+"""The casts of such a time whose bounds are also bounds of the time itself."""
+_Column = tuple[str, str]
+"""A column of a scan, and the type to which it is cast or nothing."""
 
 
 def _nodes(plan: LogicalPlan, parent: Any = None) -> Iterator[tuple[Any, Any]]:
@@ -29,40 +40,108 @@ def _nodes(plan: LogicalPlan, parent: Any = None) -> Iterator[tuple[Any, Any]]:
         yield from _nodes(child, node)
 
 
-def bounds_of_scans(plan: LogicalPlan) -> dict[str, set[Bound]]:
-    """Returns, by table, the bounds that all its scans have. It is empty if any scan is hidden."""
-    scans = [pair for pair in _nodes(plan) if isinstance(pair[0], expr.TableScan)]
+@cache
+def _joining_session() -> SessionContext:
+    setting = "datafusion.optimizer.enable_physical_uncorrelated_scalar_subquery"
+    return SessionContext(SessionConfig().set(setting, "false"))
+
+
+def bounds_of_query(frame: DataFrame, schemas: Mapping[str, pa.Schema]) -> dict[str, set[Bound]]:
+    """As `bounds_of_scans`, also for scalar subqueries, whose scans show only in joins."""
+    plan = frame.optimized_logical_plan()
+    if "Subquery:" in plan.display_indent():
+        with suppress(Exception):  # Not every subquery can become a join.
+            joined = _joining_session().create_dataframe_from_logical_plan(frame.logical_plan())
+            plan = joined.optimized_logical_plan()
+    return bounds_of_scans(plan, schemas)
+
+
+def bounds_of_scans(
+    plan: LogicalPlan, schemas: Mapping[str, pa.Schema] | None = None
+) -> dict[str, set[Bound]]:
+    """Returns, by table, the bounds that all its scans have. It is empty if any scan is hidden.
+
+    With a table's schema, it also finds the bounds of times that are cast.
+    """
+    nodes = list(_nodes(plan))
+    scans = [pair for pair in nodes if isinstance(pair[0], expr.TableScan)]
+    parents = {id(node): parent for node, parent in nodes}
     if len(scans) != plan.display_indent().count("TableScan: "):
         return {}
     found: dict[str, set[Bound]] = {}
     for scan, parent in scans:
-        is_filtered = isinstance(parent, expr.Filter) and scan.fetch() is None
-        bounds = _bounds(parent.predicate()) if is_filtered else set()
-        found[scan.table_name()] = found.get(scan.table_name(), bounds) & bounds
+        name, above, computed, bounds = scan.table_name(), parent, None, set()
+        if isinstance(parent, expr.Projection):  # It computes what the filter uses twice.
+            above, computed = parents[id(parent)], _computed_columns(parent)
+        if isinstance(above, expr.Filter) and scan.fetch() is None:
+            times = {it.name for it in (schemas or {}).get(name, ()) if it.type == _MILLISECONDS}
+            bounds = _bounds(above.predicate(), computed, times)
+        found[name] = _either(found[name], bounds) if name in found else bounds
     return found
 
 
-def _bounds(condition: Any) -> set[Bound]:
+def _computed_columns(projection: Any) -> dict[str, _Column | None]:
+    found = {}
+    for each in projection.projections():
+        if each.variant_name() == "Alias":
+            found[each.to_variant().alias()] = _column(each.to_variant().expr())
+        elif each.variant_name() == "Column":
+            found[each.to_variant().name()] = _column(each)
+    return found
+
+
+def _column(operand: Any) -> _Column | None:
+    """Looks through one cast, and through the call that hides it from the optimizer."""
+    kind = operand.variant_name()
+    if kind == "Column":
+        return operand.to_variant().name(), ""
+    if kind == "ScalarFunction" and operand.rex_call_operator() == "least":
+        inner, *others = operand.rex_call_operands()
+        return None if others else _column(inner)
+    if kind == "Cast" and (found := _column(operand.to_variant().expr())) and not found[1]:
+        return found[0], operand.canonical_name().rpartition(" AS ")[2].removesuffix(")")
+    return None
+
+
+def _either(left: set[Bound], right: set[Bound]) -> set[Bound]:
+    """Returns bounds that a row meets if it meets all on the left, or all on the right."""
+    found = left & right
+    for one, other in product(left, right):
+        direction = _DIRECTIONS.get(one.operator)
+        if (
+            one.column == other.column
+            and direction
+            and direction == _DIRECTIONS.get(other.operator)
+        ):
+            widest = _WIDEST[direction](one.value, other.value)
+            operator = one.operator if one.operator == other.operator else direction
+            found.add(Bound(one.column, operator, widest))
+    return found
+
+
+def _bounds(
+    condition: Any, computed: Mapping[str, _Column | None] | None, times: set[str]
+) -> set[Bound]:
+    """`times` are the columns that hold milliseconds in UTC."""
     kind = condition.variant_name()
     if kind not in ("BinaryExpr", "InList", "Like"):
         return set()
     node = condition.to_variant()
     left, *others = condition.rex_call_operands()
     operator = node.op() if kind == "BinaryExpr" else "NOT" if node.negated() else kind
-    if operator == "AND":
-        return _bounds(left) | _bounds(others[0])
-    if operator == "OR":  # DataFusion writes short lists like this.
-        lists = [{it for it in _bounds(side) if it.operator == "in"} for side in (left, others[0])]
-        return {
-            one._replace(value=one.value | other.value)
-            for one in lists[0]
-            for other in lists[1]
-            if one.column == other.column
-        }
-    values = [_exact_value(each) for each in others]
-    if left.variant_name() != "Column" or None in values:
+    if operator in ("AND", "OR"):  # DataFusion writes short lists with OR.
+        sides = _bounds(left, computed, times), _bounds(others[0], computed, times)
+        return sides[0] | sides[1] if operator == "AND" else _either(*sides)
+    values, found = [_exact_value(each) for each in others], _column(left)
+    if found and computed is not None:
+        found = None if found[1] else computed.get(found[0])
+    if not found or None in values:
         return set()
-    column = left.to_variant().name()
+    column, cast = found
+    if cast and (column not in times or cast not in _ORDERED_CASTS):
+        return set()
+    if cast == _DAYS:
+        return _bounds_of_days(column, operator, values)
     if operator in ("=", "InList"):
         return {Bound(column, "in", frozenset(values))}
     if operator in ("<", "<=", ">", ">="):
@@ -71,6 +150,15 @@ def _bounds(condition: Any) -> set[Bound]:
         prefix = _PREFIX_PATTERN.findall(values[0])[0]
         return {Bound(column, "prefix", prefix)} if prefix else set()
     return set()
+
+
+def _bounds_of_days(column: str, operator: str, days: list[date]) -> set[Bound]:
+    found = set()
+    if operator in ("=", "InList", ">", ">="):
+        found.add(Bound(column, ">=", datetime.combine(min(days), time.min, UTC)))
+    if operator in ("=", "InList", "<", "<="):
+        found.add(Bound(column, "<=", datetime.combine(max(days), time.max, UTC)))
+    return found
 
 
 def _exact_value(operand: Any) -> Any:

@@ -240,7 +240,8 @@ class Query:
     def _with_rows(self, plan: Callable[[str], DataFrame], sql: str) -> DataFrame:
         """Plans a text over the stand-ins, and then over the sources within its bounds."""
         self._looked_up, stand_ins = set(), dict(self._frames)
-        bounds = plans.bounds_of_scans(plan(sql).optimized_logical_plan())
+        schemas = {name: self._sources[key].schema for name, key in self._stand_ins.items()}
+        bounds = plans.bounds_of_query(plan(sql), schemas)
         for name, key in self._stand_ins.items():
             if key in self._looked_up & self._read:
                 self._frames[key] = self._sources[key].frame(list(bounds.get(name, ())))
