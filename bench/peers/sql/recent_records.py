@@ -16,7 +16,7 @@ _VALUE_BYTES = 100
 _PRODUCED_TOGETHER = 10_000
 _FIRST = datetime(2026, 1, 1, tzinfo=UTC)
 _QUERY = "SELECT count(*), max(value) FROM topics.events WHERE timestamp >= ?"
-_LAYOUT = holdfast.LocalLayout(data_nodes=1, arena_mib=1024, serve="sql")
+_LAYOUT = holdfast.LocalLayout(data_nodes=1, arena_mib=1024, flash_mib=1024, serve="sql")
 
 
 def _fill(topic: holdfast.Topic, count: int) -> None:

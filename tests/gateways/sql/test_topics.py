@@ -118,6 +118,12 @@ def test_the_scan_and_the_result_have_one_clock(topic, scan):
     assert scan(f"SELECT {clocks}")[0] == [(True,)]
 
 
+def test_the_columns_of_clocks_keep_their_names_and_types(gateway, library):
+    schema = library.sql("SELECT now(), current_date, current_time").schema
+    assert schema.names == ["now()", "current_date()", "current_time()"]
+    assert [*map(str, schema.types)] == ["timestamp[ns, tz=UTC]", "date32[day]", "time64[ns]"]
+
+
 def random_comparison(draw, records):
     """Returns a condition, its parameters, and the same as a function of a record."""
     sample, symbol = draw.choice(records), draw.choice([*COMPARISONS, ">", ">="])

@@ -258,6 +258,8 @@ class FlightCall:
     def _prepared_schemas(self, statement: Statement) -> tuple[pa.Schema | None, pa.Schema]:
         """Returns the columns of a query, and the parameters. One whose type is open is text."""
         scope, is_query, target = self._scope, statement.kind == "query", None
+        if not scope.job.wants_schema:  # It is planned when it runs.
+            return None, pa.schema([])
         names = [f"${number + 1}" for number in range(statement.parameter_count)]
         if statement.kind in ("delete", "update"):
             name = table_name(scope, statement.target)
