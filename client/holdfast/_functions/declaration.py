@@ -133,9 +133,7 @@ def _marked(handler: Handler, spec: FunctionSpec) -> Handler:
     return handler
 
 
-def _batch_settings(
-    size: int | None, wait_s: float | None, nbytes: int | None
-) -> tuple[int, float, int]:
+def _batch_settings(size: int | None, wait_s: object, nbytes: int | None) -> tuple[int, float, int]:
     if size is None:
         if wait_s is not None or nbytes is not None:
             raise InvalidArgument("batch_wait and batch_bytes apply only with batch_size")
