@@ -37,6 +37,7 @@ from holdfast_proto import streams_pb2 as pb
 
 _OFFSET_MAX = 2**63 - 1
 _WAIT_S_MAX = 3600
+_SETTING_NAMES = (*SETTINGS, "partitions", "retention_ms", "retention_bytes", "max_batch_bytes")
 
 
 class Streams:
@@ -111,24 +112,7 @@ class Streams:
             table_interval_ms: How long records gather before they go to the table: 10 s.
             table_hold_ms: How much longer records are kept while the table lacks them: 7 days.
         """
-        settings = {
-            "partitions": partitions,
-            "retention_ms": retention_ms,
-            "retention_bytes": retention_bytes,
-            "max_batch_bytes": max_batch_bytes,
-            "cleanup_policy": cleanup_policy,
-            "delete_retention_ms": delete_retention_ms,
-            "min_compaction_lag_ms": min_compaction_lag_ms,
-            "max_compaction_lag_ms": max_compaction_lag_ms,
-            "min_cleanable_dirty_ratio": min_cleanable_dirty_ratio,
-            "timestamp_type": timestamp_type,
-            "timestamp_before_max_ms": timestamp_before_max_ms,
-            "timestamp_after_max_ms": timestamp_after_max_ms,
-            "offsets_retention_ms": offsets_retention_ms,
-            "table": table,
-            "table_interval_ms": table_interval_ms,
-            "table_hold_ms": table_hold_ms,
-        }
+        settings = {it: value for it, value in locals().items() if it in _SETTING_NAMES}
         request = _request(name, properties, settings, audit)
         request.exist_ok = bool(exist_ok)
         set_redundancy(request, redundancy, force)
@@ -202,7 +186,8 @@ class Streams:
         """Returns whole record batches of each (topic, partition, offset, max bytes).
 
         Args:
-            wanted: They are served in order, so rotate them for fairness.
+            wanted: They are served in order, so rotate them for fairness. A `FetchByTime` among
+                them skips the batches outside its times.
             max_bytes: The limit for all together. The first batch is returned whatever its size.
             wait_s: How long to wait while no item has records or an error.
         """
@@ -365,13 +350,7 @@ def _request(
         check_choice("audit", audit, AUDIT_LEVELS)
     request = pb.TopicRequest(topic=name, audit=audit)
     for setting, value in (settings or {}).items():
-        if setting not in (
-            *SETTINGS,
-            "partitions",
-            "retention_ms",
-            "retention_bytes",
-            "max_batch_bytes",
-        ):
+        if setting not in _SETTING_NAMES:
             raise InvalidArgument(f"a topic has no setting {setting!r}")
         if value is None:
             continue

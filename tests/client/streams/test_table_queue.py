@@ -4,12 +4,15 @@ import pytest
 
 from holdfast_kvstore.security.secret import Secret
 from holdfast_metanode import usage_metrics
-from holdfast_metanode.auth.table_keys import new_table_key
+from holdfast_metanode.services.tenants.table_keys import new_table_key
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.streams.table_progress import describe_table
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import streams_pb2 as pb
+from tests.support.streams.in_process import world
+
+__all__ = ["world"]
 
 
 @pytest.fixture

@@ -14,7 +14,6 @@ from holdfast_kvstore.streams import limits, settings
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.audit.text import cleaned
-from holdfast_metanode.auth.table_keys import new_table_key
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.files.context import STORE_FULL
 from holdfast_metanode.services.calls.callers import (
@@ -30,6 +29,7 @@ from holdfast_metanode.services.tenants.new_space import (
     reencoding_room_bytes,
     wait_pool_placed,
 )
+from holdfast_metanode.services.tenants.table_keys import new_table_key
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.audit.files import fetch_records
 from holdfast_metanode.state.namespace.slice_copies import describe_reencoding

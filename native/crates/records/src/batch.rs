@@ -79,7 +79,7 @@ impl<'a> Batch<'a> {
         i32::from_be_bytes(self.field(RECORDS))
     }
 
-    fn last_offset_delta(self) -> i32 {
+    pub fn last_offset_delta(self) -> i32 {
         i32::from_be_bytes(self.field(LAST_OFFSET_DELTA))
     }
 

@@ -69,6 +69,12 @@ impl RecordColumns {
         while !data.is_empty() {
             let batch = Batch::first_of(data)?;
             data = &data[batch.0.len()..];
+            let last = batch
+                .offset()
+                .saturating_add_signed(batch.last_offset_delta().into());
+            if last < offsets.start || offsets.end <= batch.offset() {
+                continue;
+            }
             let body = batch
                 .verify()
                 .and_then(|()| batch.body(self.expanded_bytes_max));
