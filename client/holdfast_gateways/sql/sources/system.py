@@ -1,4 +1,4 @@
-"""The cluster's own data as tables: files, the audit log, topics and vector searches."""
+"""The cluster's own data as tables: files, the audit log and topics."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ from typing import Any
 import pyarrow as pa
 
 from holdfast import AuditRecord
-from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.source import Bound, Source, batches_of, streamed
 from holdfast_kvstore.objects.access import split_token
@@ -46,7 +45,6 @@ TOPIC = pa.schema(
         ("headers", pa.list_(pa.struct([("key", _TEXT), ("value", pa.binary())]))),
     ]
 )
-_NEIGHBORS = pa.schema([("key", _TEXT), ("distance", pa.float64()), ("metadata", _TEXT)])
 
 
 def row_source(scope: Scope, schema: pa.Schema, rows: Callable[[Sequence[Bound]], Rows]) -> Source:
@@ -127,33 +125,6 @@ def topic_source(scope: Scope, name: str) -> Source:
                     yield record._asdict() | {"timestamp": record.timestamp_ms}
 
     return row_source(scope, TOPIC, rows)
-
-
-def no_neighbors(scope: Scope) -> Source:
-    """Stands for a search whose parameters are not bound yet."""
-    return row_source(scope, _NEIGHBORS, lambda _: ())
-
-
-def vector_search(scope: Scope, *arguments: Any) -> Source:
-    """Returns the nearest vectors: `vector_search(volume, index, vector, top_k, filter)`."""
-    if not 3 <= len(arguments) <= 5:
-        raise InvalidArgument("write vector_search('VOLUME', 'INDEX', [1, 0], TOP_K, 'FILTER')")
-    defaults: list[Any] = [None, None, None, 10, None]
-    volume, name, vector, top_k, condition = list(arguments) + defaults[len(arguments) :]
-    try:
-        vector, condition = (
-            json.loads(it) if isinstance(it, str) else it for it in (vector, condition)
-        )
-    except ValueError as error:
-        raise InvalidArgument(f"a vector or filter given as text must be JSON: {error}") from None
-    index = scope.cluster.vector_index(volume, name)
-
-    def rows(bounds: Sequence[Bound]) -> Rows:
-        for found in index.query(vector, top_k=top_k, filter=condition):
-            metadata = json.dumps(found.metadata, ensure_ascii=False)
-            yield {"key": found.key, "distance": found.distance, "metadata": metadata}
-
-    return row_source(scope, _NEIGHBORS, rows)
 
 
 def uuid_text(values: pa.Array) -> pa.Array:

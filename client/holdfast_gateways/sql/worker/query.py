@@ -20,7 +20,7 @@ from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.rewriting.expression import Trait
 from holdfast_gateways.sql.rewriting.functions import READ_ONLY, with_added_functions
 from holdfast_gateways.sql.rewriting.statement import Rewritten, rewritten
-from holdfast_gateways.sql.sources import system
+from holdfast_gateways.sql.sources import vectors
 from holdfast_gateways.sql.sources.catalog import DEFAULT, Name, find_source
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.source import (
@@ -140,8 +140,8 @@ class Query:
         with self._scope.callback():
             values = [self._constant(each) for each in arguments]
         if len(self._values) < self._statement.parameter_count:
-            return self._provide("unbound", lambda: system.no_neighbors(self._scope))
-        return self._provide(repr(values), lambda: system.vector_search(self._scope, *values))
+            return self._provide("unbound", lambda: vectors.no_neighbors(self._scope))
+        return self._provide(repr(values), lambda: vectors.vector_search(self._scope, *values))
 
     def _constant(self, argument: Any) -> Any:
         if argument.variant_name() == "Placeholder":
