@@ -25,23 +25,52 @@ def passages(content: bytes) -> list[tuple[int, int]]:
     return found
 
 
-@holdfast.function(name=f"index-{SOURCE}", volume=SOURCE, suffix=".md", timeout=300)
+@holdfast.function(
+    name=f"index-{SOURCE}",
+    volume=SOURCE,
+    suffix=".md",
+    kinds=["put", "write", "delete", "rollback"],
+    timeout=300,
+)
 def index(event: holdfast.Event, context: holdfast.FunctionContext) -> None:
-    """An event can arrive twice, so each step is safe to repeat."""
-    cluster, path = context.cluster, event.path
-    content = cluster.volume(SOURCE).get(path)
-    if not (spans := passages(content)):
+    """An event can be late or arrive twice, so each call starts from the files as they are now."""
+    cluster = context.cluster
+    if event.path and not event.path.endswith("/"):
+        update(cluster, event.path)
         return
+    below = "SELECT DISTINCT path FROM documents WHERE volume = ? AND starts_with(path, ?)"
+    for path in cluster.sql(below, [SOURCE, event.path], volume="lake")["path"].to_pylist():
+        if not cluster.volume(SOURCE).exists(path):
+            update(cluster, path)
 
+
+def update(cluster: holdfast.Cluster, path: str) -> None:
+    """Makes the vectors and the row of a document match it. A deleted document has neither."""
+    try:
+        content = cluster.volume(SOURCE).get(path)
+    except holdfast.NotFound:
+        content = b""
+    spans, vectors = passages(content), cluster.vector_index("lake", "passages")
     where = {"volume": SOURCE, "path": path, "folder": path.partition("/")[0]}
-    cluster.vector_index("lake", "passages").put(
+    vectors.put(
         [f"{SOURCE}/{path}#{number}" for number in range(len(spans))],
         model.embed([content[start:end].decode(errors="replace") for start, end in spans]),
-        [where | {"start": start, "end": end} for start, end in spans],
+        [
+            where | {"passage": number, "start": start, "end": end}
+            for number, (start, end) in enumerate(spans)
+        ],
     )
+    vectors.delete_matching(where | {"passage": {"$gte": len(spans)}})
 
-    version = [SOURCE, path, hashlib.sha256(content).hexdigest()]
-    known = "SELECT 1 FROM documents WHERE volume = ? AND path = ? AND sha256 = ?"
-    if not cluster.sql(known, version, volume="lake").num_rows:
-        row = [*version, len(content), len(spans)]
+    digest, its_rows = (
+        hashlib.sha256(content).hexdigest(),
+        "documents WHERE volume = ? AND path = ?",
+    )
+    known = cluster.sql(f"SELECT sha256 FROM {its_rows}", [SOURCE, path], volume="lake")
+    if known["sha256"].to_pylist() == [digest]:
+        return
+    if known.num_rows:
+        cluster.sql(f"DELETE FROM {its_rows}", [SOURCE, path], volume="lake")
+    if spans:
+        row = [SOURCE, path, digest, len(content), len(spans)]
         cluster.sql("INSERT INTO documents VALUES (?, ?, ?, ?, ?)", row, volume="lake")

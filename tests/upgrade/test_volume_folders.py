@@ -54,6 +54,10 @@ def check_whole(local):
         assert [it.value for it in topic.consumer(group="readers").poll(wait_s=30)] == [b"unread"]
         (found,) = cluster.vector_index("library", "books").query([0, 1], top_k=1)
         assert (found.key, found.metadata) == ("north", {"year": 1815})
+        index = cluster.vector_index("library", "books")
+        index.add_text_search({"title": "en"})
+        index.put(["west"], [[-1, 0]], [{"title": "Western"}])
+        assert [it.key for it in index.query([0, 1], 2, text="western")] == ["west", "north"]
         space, block = cluster.space("kv"), bytearray(stored.BLOCK_BYTES)
         with space.register(block) as region:
             assert all(space.get([b"key"], region.blocks()).hit_mask)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable
 from typing import Any
 
 import lance
 import pyarrow as pa
 from lance.fragment import FragmentMetadata, write_fragments
 
+from holdfast._vectors import text
 from holdfast._vectors.bridge import storage_options, uri_of
 from holdfast._vectors.cache import SESSION
 from holdfast._vectors.mount import Channel, Mount
@@ -17,6 +18,7 @@ from holdfast._vectors.version import FRAGMENT_ROWS_MAX, Version, schema_of
 from holdfast.errors import Corrupt
 
 _FILE_FORMAT = "2.2"
+_TEXT_BATCH_ROWS = 1024
 
 
 class Dataset(Channel):
@@ -36,7 +38,10 @@ class Dataset(Channel):
             )
         else:
             found = self._last.checkout_version(number)
-        if found.schema != schema_of(self.mount.info):
+        texts = [
+            pa.field(it, pa.string()) for it in filter(text.COLUMN.fullmatch, found.schema.names)
+        ]
+        if found.schema != pa.schema([*schema_of(self.mount.info), *texts]):
             raise Corrupt(f"the columns of {self.mount.directory} are not those of a vector index")
         self._last = found
         return found
@@ -51,17 +56,37 @@ class Dataset(Channel):
             data_storage_version=_FILE_FORMAT,
         )
 
+    def configure_text(self, version: Version) -> None:
+        """Commits one step towards the settings for text search. A new inverted index is empty."""
+        dataset, wanted = self.open(version.number), text.columns_of(self.mount.info).values()
+        if removed := [name for name in version.text_columns if name not in wanted]:
+            dataset.drop_columns(removed)
+        elif added := [name for name in wanted if name not in version.text_columns]:
+            schema = pa.schema(dict.fromkeys(added, pa.string()))
+            fill = lance.batch_udf(schema)(lambda rows: text.texts_of(rows["metadata"], added))
+            dataset.add_columns(fill, ["metadata"], batch_size=_TEXT_BATCH_ROWS)
+        else:
+            name = next(name for name in wanted if name not in version.text_segments)
+            dataset.create_scalar_index(
+                name, "INVERTED", name, train=False, **text.analyzer_of(name)
+            )
+
     def write(self, version: Version, rows: pa.Table) -> list[FragmentMetadata]:
         """Writes data files, which no version contains yet."""
+        if columns := version.text_columns:
+            texts = text.texts_of(rows["metadata"], columns)
+            rows = pa.table([*rows.columns, *texts.columns], [*rows.column_names, *columns])
         fragments: list[FragmentMetadata] = write_fragments(
             rows, self.open(version.number), max_rows_per_file=FRAGMENT_ROWS_MAX, session=SESSION
         )
         return fragments
 
-    def replace(self, version: Version, keys: Sequence[str], added: list[FragmentMetadata]) -> None:
-        """Commits the successor of `version` that lacks `keys`, and has the fragments `added`."""
+    def replace(
+        self, version: Version, addresses: Iterable[int], added: list[FragmentMetadata]
+    ) -> None:
+        """Commits the successor of `version` without some rows, and with the fragments `added`."""
         offsets = defaultdict(list)
-        for address in version.find(keys).values():
+        for address in addresses:
             offsets[address >> 32].append(address & 0xFFFF_FFFF)
         if not (offsets or added):
             return

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from holdfast._vectors import values
 from holdfast._vectors.values import Vector, VectorIndexInfo, checked_texts
-from holdfast.errors import InvalidArgument
+from holdfast.errors import AlreadyExists, InvalidArgument
 from holdfast_kvstore.checks import check_integer, check_text
 
 if TYPE_CHECKING:
@@ -91,6 +92,16 @@ class VectorIndex:
         """Deletes vectors. Keys that do not exist are ignored."""
         self._store.write(checked_texts("key", keys), None)
 
+    def delete_matching(self, filter: Mapping[str, Any]) -> int:  # noqa: A002
+        """Deletes the vectors that match a filter, atomically, and returns their number.
+
+            index.delete_matching({"path": "guide.md", "passage": {"$gte": 12}})
+
+        Args:
+            filter: Conditions on metadata, as for `query`. An empty one is an error.
+        """
+        return self._store.delete_matching(filter)
+
     def get(
         self, keys: Iterable[str], *, with_data: bool = True, with_metadata: bool = True
     ) -> builtins.list[Vector]:
@@ -106,37 +117,99 @@ class VectorIndex:
 
     def query(
         self,
-        vector: Any,
+        vector: Any = None,
         top_k: int = 10,
         *,
+        text: str | Mapping[str, str] | None = None,
         filter: Mapping[str, Any] | None = None,  # noqa: A002
         with_data: bool = False,
         with_metadata: bool = True,
     ) -> builtins.list[Vector]:
-        """Returns the nearest vectors, nearest first. The search is approximate.
+        """Returns the best matches of a vector, of a text, or of both, best first.
+
+            index.query([1, 1, 0], text="desert planet", filter={"year": {"$lt": 2000}})
+
+        A vector ranks by distance, approximately, and a text by BM25. With both, the two rankings
+        are combined by reciprocal rank fusion.
 
         Args:
             vector: A list or an array of numbers.
             top_k: The most results, up to 1,000.
+            text: Words, of which any may match, in up to 1,024 characters. A string searches all
+                metadata keys that have text search. A mapping has the words for each key to search.
             filter: Conditions on metadata, in the syntax of Amazon S3 Vectors. They are applied
                 before the search.
             with_data, with_metadata: Whether the results have these fields.
         """
         from holdfast._vectors.filters import FilterParser
+        from holdfast._vectors.ranking import hybrid_search, text_search
         from holdfast._vectors.search import Search
 
         check_integer("top_k", top_k, 1, _RESULTS_MAX)
+        if vector is None and text is None:
+            raise InvalidArgument("a query needs a vector, a text, or both")
 
         def query(version: Version) -> builtins.list[Vector]:
             info = version.mount.info
-            (checked,) = values.checked_vectors([vector], info)
+            checked = None if vector is None else values.checked_vectors([vector], info)[0]
             matches = (
                 None if filter in (None, {}) else FilterParser(info.non_filterable).parse(filter)
             )
-            addresses, distances = Search(version, checked, int(top_k), matches).run()
-            return version.vectors(addresses, with_data, with_metadata, distances)
+            if checked is None:
+                texts = values.checked_query_texts(text, info)
+                hits = text_search(version, texts, int(top_k), matches)
+            elif text is not None:
+                texts = values.checked_query_texts(text, info)
+                hits = hybrid_search(version, checked, texts, int(top_k), matches)
+            else:
+                addresses, distances = Search(version, checked, int(top_k), matches).run()
+                return version.vectors(addresses, with_data, with_metadata, distances)
+            found = version.vectors([hit.address for hit in hits], with_data, with_metadata)
+            return [
+                replace(it, distance=hit.distance, score=hit.score, text_scores=hit.text_scores)
+                for it, hit in zip(found, hits, strict=True)
+            ]
 
         return self._store.read(query)
+
+    def add_text_search(self, languages: Mapping[str, str | None]) -> None:
+        """Makes the strings under metadata keys searchable, also in the vectors that exist.
+
+            index.add_text_search({"text": "en", "product": None})
+
+        If other work keeps the index busy, this is completed in the background: see
+        `searchable_keys`. Releases before 0.4.0 cannot open an index that has text search.
+
+        Args:
+            languages: For each key, the language by whose rules words are reduced to their stems,
+                or None to match whole words: de, en, es, fr, it, ja, ko, nl, pt or zh.
+
+        Raises:
+            AlreadyExists: A key has text search in another language.
+        """
+        added = values.checked_text_search(languages)
+
+        def add(present: Mapping[str, str | None]) -> dict[str, str | None]:
+            for key, language in added.items():
+                if present.get(key, language) != language:
+                    raise AlreadyExists(
+                        f"the metadata key {key!r} has text search with the language "
+                        f"{present[key]!r}: remove that first"
+                    )
+            return {**present, **added}
+
+        self._store.change_text_search(add)
+
+    def remove_text_search(self, keys: Iterable[str]) -> None:
+        """Ends text search on metadata keys, and ignores those without it. The metadata stays."""
+        removed = checked_texts("searchable metadata key", keys, 63)
+        self._store.change_text_search(
+            lambda present: {key: present[key] for key in present if key not in removed}
+        )
+
+    def searchable_keys(self) -> builtins.list[str]:
+        """Returns those metadata keys of `info().text_search` that are ready for queries."""
+        return self._store.read(lambda version: version.searchable_keys)
 
     def list(self, *, with_data: bool = False, with_metadata: bool = True) -> Iterator[Vector]:
         """Yields all vectors, by key. One that exists throughout is yielded exactly once."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from importlib.util import find_spec
@@ -50,6 +50,7 @@ class VectorIndexes(ABC):
         dimension: int | None = None,
         metric: str | None = None,
         non_filterable: Sequence[str] | None = None,
+        text_search: Mapping[str, str | None] | None = None,
     ) -> VectorIndex:
         """Opens a vector index, or creates it. It needs the extra `vectors`.
 
@@ -65,6 +66,8 @@ class VectorIndexes(ABC):
             dimension: The length of every vector, up to 4,096. Creating an index needs it.
             metric: "cosine" (the default for a new index) or "euclidean".
             non_filterable: Up to 10 metadata keys that filters cannot use, such as a long text.
+            text_search: Up to 10 metadata keys to search by text, as in
+                `VectorIndex.add_text_search`.
 
         Raises:
             NotFound: It does not exist, and `create` is false.
@@ -73,7 +76,14 @@ class VectorIndexes(ABC):
         """
         if non_filterable is not None:
             non_filterable = values.checked_texts("non-filterable metadata key", non_filterable)
-        given = {"dimension": dimension, "metric": metric, "non_filterable": non_filterable}
+        if text_search is not None:
+            text_search = values.checked_text_search(text_search)
+        given = {
+            "dimension": dimension,
+            "metric": metric,
+            "non_filterable": non_filterable,
+            "text_search": text_search,
+        }
         wanted: dict[str, Any] = {key: value for key, value in given.items() if value is not None}
         index = VectorIndex(self._index_store(volume, name), volume, name)
         if create and not exist_ok:

@@ -16,6 +16,7 @@ import pyarrow as pa
 from holdfast._vectors.dataset import Dataset
 from holdfast._vectors.manifests import manifest_path, newest_first
 from holdfast._vectors.mount import STAGED
+from holdfast._vectors.text import columns_of
 from holdfast._vectors.version import FRAGMENT_ROWS_MAX, INDEX_NAME, METRICS, Version
 
 RETENTION_S = 120.0
@@ -46,7 +47,8 @@ def _index_type(version: Version, *, fully: bool) -> str:
 def is_neglected(version: Version) -> bool:
     """Returns whether a version's writer has evidently ended without maintaining it."""
     rows = version.unindexed.values()
-    if len(rows) <= _SEGMENTS_MAX and sum(rows) < _UNINDEXED_ROWS_MAX:
+    most = max([sum(rows), *version.unindexed_texts.values()])
+    if len(rows) <= _SEGMENTS_MAX and most < _UNINDEXED_ROWS_MAX and not version.is_text_pending:
         return False
     return time.time() - version.mount.committed_s > _NEGLECTED_AFTER_S
 
@@ -84,9 +86,34 @@ def index(dataset: Dataset, version: Version, *, fully: bool) -> None:
     if has_grown or (version.count and any(it.index_type != kind for it in version.indexes)):
         _rebuild(dataset, version, kind)
     elif is_due:
-        with dataset.change(version.number, may_rebase=True):
-            merged = segments if fully or segments >= _SEGMENTS_MAX else 0
-            dataset.open(version.number).optimize.optimize_indices(num_indices_to_merge=merged)
+        _extend(dataset, version, [INDEX_NAME], segments, fully=fully)
+
+
+def configure_text(dataset: Dataset, version: Version) -> None:
+    """Adds and drops text columns until they match the settings. Raises Conflict."""
+    while version.is_text_pending:
+        # A new column must cover every row, including those that other writers add meanwhile.
+        is_filled = set(columns_of(version.mount.info).values()) <= set(version.text_columns)
+        with dataset.change(version.number, may_rebase=is_filled):
+            dataset.configure_text(version)
+            version = Version(version.mount, dataset.open(dataset.committed))
+
+
+def index_text(dataset: Dataset, version: Version, *, fully: bool) -> None:
+    """Indexes the recent texts if they are many, or `fully` is set. Raises Conflict."""
+    rows = max(version.unindexed_texts.values(), default=0)
+    segments = max(map(len, version.text_segments.values()), default=0)
+    if rows >= _UNINDEXED_ROWS_MAX or (fully and version.count and (rows or segments > 1)):
+        _extend(dataset, version, list(version.text_segments), segments, fully=fully)
+
+
+def _extend(
+    dataset: Dataset, version: Version, names: list[str], segments: int, *, fully: bool
+) -> None:
+    merged = segments if fully or segments >= _SEGMENTS_MAX else 0
+    with dataset.change(version.number, may_rebase=True):
+        optimizer = dataset.open(version.number).optimize
+        optimizer.optimize_indices(index_names=names, num_indices_to_merge=merged)
 
 
 def _rebuild(dataset: Dataset, version: Version, kind: str) -> None:

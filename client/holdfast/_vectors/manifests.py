@@ -21,6 +21,8 @@ from holdfast._volumes.volume import Volume
 from holdfast.errors import Corrupt
 
 VERSIONS = "_versions/"
+TOKENIZER = "icu/split"
+"""It finds the words of any script, and its dictionaries are part of Lance."""
 _PATH = re.compile(rf"{VERSIONS}([0-9]{{20}})\.manifest\Z")
 _LAST = 2**64 - 1
 _FOOTER = struct.Struct("<Q4x4s")
@@ -69,13 +71,20 @@ def check_manifest(path: str, content: bytes) -> None:
         for offset in _values(manifest, _INDEX_SECTION):
             for index in _values(_message_at(content, offset), 1):
                 (details,) = _values(index, _INDEX_DETAILS)
-                if _values(details, 1) != [b"/lance.index.pb.VectorIndexDetails"]:
+                if not _is_supported(details):
                     raise ValueError("it has an index of an unsupported type")
     except (ValueError, TypeError, OverflowError, DecodeError, struct.error) as error:
         raise Corrupt(
             f"{path} was damaged or changed by another program ({error}): remove it, or restore "
             "the index from a snapshot"
         ) from None
+
+
+def _is_supported(details: bytes) -> bool:
+    if (kind := _values(details, 1)) == [b"/lance.table.InvertedIndexDetails"]:
+        (options,) = _values(details, 2)
+        return _values(options, 1) == [TOKENIZER.encode()]
+    return kind == [b"/lance.index.pb.VectorIndexDetails"]
 
 
 def _message_at(content: bytes, position: int) -> bytes:

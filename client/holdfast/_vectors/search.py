@@ -47,11 +47,8 @@ class Search:
         """The offsets of the rows that match the filter, by fragment."""
         self._allowed: bytes | None = None
         if matches is not None:
-            self._rows = {
-                number: np.flatnonzero(matches(fragment) & fragment.live())
-                for number, fragment in version.fragments.items()
-            }
-            self._allowed = _address_map(self._rows)
+            self._rows = version.matching(matches)
+            self._allowed = address_map(self._rows)
 
     def run(self) -> tuple[list[int], list[float]]:
         """Returns the addresses and distances of the nearest vectors that match, nearest first."""
@@ -157,7 +154,7 @@ class Search:
         return distances
 
 
-def _address_map(rows: dict[int, NDArray[np.intp]]) -> bytes:
+def address_map(rows: dict[int, NDArray[np.intp]]) -> bytes:
     """Returns offsets by fragment as Lance's `RowAddrTreeMap`."""
     pieces = []
     for number, offsets in rows.items():

@@ -4,26 +4,35 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from threading import Condition, Lock, Thread
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import pyarrow as pa
 
 from holdfast._meta.audit.origin import CLIENT_ADDRESS
 from holdfast._vectors import maintenance
 from holdfast._vectors.dataset import Dataset
+from holdfast._vectors.filters import FilterParser
 from holdfast._vectors.manifests import manifest_path
 from holdfast._vectors.mount import Conflict, Mount
-from holdfast._vectors.values import SETTINGS_FILE, VectorIndexInfo, decode_settings, missing
+from holdfast._vectors.values import (
+    SETTINGS_FILE,
+    VectorIndexInfo,
+    decode_settings,
+    encode_settings,
+    missing,
+)
 from holdfast._vectors.version import FRAGMENT_ROWS_MAX, Version
 from holdfast._vectors.writes import Write, WriteQueue, merged
 from holdfast._volumes.volume import Volume
 from holdfast.errors import (
     Busy,
     Closed,
+    ConditionFailed,
     Corrupt,
     Expired,
     HoldfastError,
@@ -45,6 +54,7 @@ _BACKLOG = 128
 _SMALL_ROWS_MAX = FRAGMENT_ROWS_MAX // 8
 _LOG = logging.getLogger("holdfast")
 Result = TypeVar("Result")
+_Languages = Mapping[str, str | None]
 
 
 class _State(NamedTuple):
@@ -152,6 +162,19 @@ class Store:
         self, keys: Sequence[str], rows_of: Callable[[VectorIndexInfo], pa.Table] | None
     ) -> None:
         """Replaces the vectors of `keys` with the rows that `rows_of` makes, or deletes them."""
+        self._submit(partial(self._prepare, keys, rows_of))
+
+    def delete_matching(self, document: Any) -> int:
+        """Deletes the vectors that match a filter when it commits, and returns their number."""
+
+        def prepare() -> Write:
+            write = self._prepare([], None)
+            matches = FilterParser(write.info.non_filterable).parse(document)
+            return replace(write, matches=matches, is_alone=True)
+
+        return self._submit(prepare).matched
+
+    def _submit(self, prepare: Callable[[], Write]) -> Write:
         if self._worker is None and self._backlog(self._state):
             # Writers that each end after a few calls would never get to their background work.
             with suppress(HoldfastError):
@@ -159,12 +182,13 @@ class Store:
                 self.clean(0)
         for attempt in range(3):
             try:
-                self._queue.submit(self._prepare(keys, rows_of), self._commit)
+                self._queue.submit(write := prepare(), self._commit)
                 break
             except (Expired, Corrupt):  # Nothing was committed.
                 if attempt == 2:
                     raise
         self._schedule()
+        return write
 
     def _prepare(
         self, keys: Sequence[str], rows_of: Callable[[VectorIndexInfo], pa.Table] | None
@@ -209,19 +233,24 @@ class Store:
             self._write(state, batch, deadline_s)
 
     def _write(self, state: _State, batch: list[Write], deadline_s: float) -> None:
-        version, writer, added = state.version, state.writer, None
+        version, writer = state.version, state.writer
+        added: list[Any] = []
+        columns = None  # The fragments `added` suit only versions with these text columns.
         keys, rows = merged(batch)
         with writer.change(version.number, may_rebase=False):
             writer.record({write.address for write in batch} - {batch[0].address})
             while True:
                 started_s = time.monotonic()
                 try:
-                    if version.number or rows is None:
-                        added = added or ([] if rows is None else writer.write(version, rows))
-                        with writer.use():
-                            return writer.replace(version, keys, added)
                     with writer.use():
-                        writer.create()
+                        if rows is not None and not version.number:
+                            writer.create()
+                        elif rows is not None and version.is_text_pending and not version.count:
+                            writer.configure_text(version)
+                        else:
+                            if rows is not None and columns != version.text_columns:
+                                added, columns = writer.write(version, rows), version.text_columns
+                            return writer.replace(version, _removed(version, batch[0], keys), added)
                 except Conflict:
                     if started_s > deadline_s:
                         raise Busy("other writers keep changing the index: retry") from None
@@ -232,20 +261,49 @@ class Store:
                     raise writer.mount.retire()
                 writer.rebase(version.number)
 
+    def change_text_search(self, change: Callable[[_Languages], _Languages]) -> None:
+        """Changes the settings, and then the dataset, or leaves that to the background if busy."""
+        for _ in range(_FAILURES_MAX):
+            mount = self._current().version.mount
+            with suppress(Expired, ConditionFailed):
+                mount.check_files([])
+                info = replace(mount.info, text_search=change(mount.info.text_search))
+                if info != mount.info:
+                    path, content = self._directory + SETTINGS_FILE, encode_settings(info)
+                    mount.volume.put(path, content, if_match=mount.settings_etag)
+                    mount.retire()
+                break
+        else:
+            raise Busy("other writers keep changing the settings of the index: retry")
+        try:
+            with suppress(Busy), _holding(self._maintaining, _WAIT_S):
+                self._repeat(maintenance.configure_text, needs_pause=True)
+        finally:
+            self._schedule()
+
     # ------------------------------------------------------------------------ maintenance
 
     def optimize(self, *, fully: bool, wait_s: float = _OPTIMIZE_WAIT_S) -> None:
         """Runs one pass of maintenance. Raises Busy if other writers keep getting in its way."""
         with _holding(self._maintaining, wait_s):
-            for step in (maintenance.compact, maintenance.index):
-                for attempt in range(_FAILURES_MAX):
-                    # A write that replaces a vector makes a compaction of its fragment fail.
-                    is_exclusive = attempt > 0 and step is maintenance.compact
-                    with suppress(Conflict, Expired):
-                        self._maintain(partial(step, fully=fully), is_exclusive=is_exclusive)
-                        break
-                else:
-                    raise Busy("other writers keep changing the index: retry")
+            # A write that replaces a vector makes a compaction of its fragment fail.
+            self._repeat(partial(maintenance.compact, fully=fully), needs_pause=True)
+            for step in (maintenance.index_text, maintenance.index):
+                self._repeat(partial(step, fully=fully), needs_pause=False)
+            # It comes last, so that the other steps run even if writers keep making it fail.
+            state = self._current()
+            with state.reader.use():
+                is_pending = state.version.is_text_pending
+            if is_pending:
+                self._repeat(maintenance.configure_text, needs_pause=True)
+                self._repeat(partial(maintenance.index_text, fully=fully), needs_pause=False)
+
+    def _repeat(self, step: Callable[[Dataset, Version], None], *, needs_pause: bool) -> None:
+        """Runs a step until it commits. With `needs_pause`, writes wait during its retries."""
+        for attempt in range(_FAILURES_MAX):
+            with suppress(Conflict, Expired):
+                return self._maintain(step, is_exclusive=needs_pause and attempt > 0)
+        raise Busy("other writers keep changing the index: retry")
 
     def _maintain(self, step: Callable[[Dataset, Version], None], *, is_exclusive: bool) -> None:
         """Runs one step. Writes pause while it commits, or they would always be first."""
@@ -317,6 +375,15 @@ class Store:
                     return maintenance.remove_old_versions(maintainer)
             maintainer.mount.may_delete = False
         return False
+
+
+def _removed(version: Version, head: Write, keys: Sequence[str]) -> list[int]:
+    """Returns the addresses of the rows that a batch replaces or deletes."""
+    if head.matches is None:
+        return list(version.find(keys).values())
+    found = version.matching(head.matches)
+    head.matched = sum(map(len, found.values()))
+    return [(number << 32) + offset for number in found for offset in found[number].tolist()]
 
 
 @contextmanager

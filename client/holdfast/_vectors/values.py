@@ -18,7 +18,22 @@ from holdfast_kvstore.checks import check_integer, check_text
 DIRECTORY = ".vectors/"
 SETTINGS_FILE = "index.json"
 NAME = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
-_FORMAT = 1
+LANGUAGES = {
+    "de": "German",
+    "en": "English",
+    "es": "Spanish",
+    "fr": "French",
+    "it": "Italian",
+    "ja": None,
+    "ko": None,
+    "nl": "Dutch",
+    "pt": "Portuguese",
+    "zh": None,
+}
+"""The languages of text search, with the names of Lance's stemmers."""
+_FORMAT, _TEXT_FORMAT = 1, 2
+"""Only an index with text search has the second, so earlier releases can use all others."""
+_QUERY_CHARACTERS_MAX = 1024
 _METADATA_KEYS_MAX = 50
 _METADATA_BYTES_MAX = 40 << 10
 _FILTERABLE_BYTES_MAX = 2 << 10
@@ -37,11 +52,15 @@ class Vector:
     data: NDArray[np.float32] | None = field(default=None, compare=False, repr=False)
     distance: float | None = None
     """From the query: 1 minus the cosine, or the Euclidean distance."""
+    score: float | None = None
+    """Higher is better: the sum of `text_scores`, or the fused score of a hybrid search."""
+    text_scores: dict[str, float] | None = None
+    """The BM25 score for each metadata key whose text has matched."""
 
 
 @dataclass(frozen=True, slots=True)
 class VectorIndexInfo:
-    """The settings of a vector index, which never change. Raises InvalidArgument."""
+    """The settings of a vector index. Only `text_search` can change. Raises InvalidArgument."""
 
     dimension: int
     metric: str
@@ -49,6 +68,8 @@ class VectorIndexInfo:
     non_filterable: tuple[str, ...]
     """The metadata keys that filters cannot use, and that may therefore be large."""
     created_at_ms: int
+    text_search: Mapping[str, str | None] = field(default_factory=dict, hash=False)
+    """The metadata keys that have text search, each with the code of its language or None."""
 
     def __post_init__(self) -> None:
         check_integer("dimension", self.dimension, 1, 4096)
@@ -59,19 +80,23 @@ class VectorIndexInfo:
         check_integer("the number of non-filterable metadata keys", len(names), 0, 10)
         object.__setattr__(self, "non_filterable", tuple(dict.fromkeys(names)))
         object.__setattr__(self, "dimension", int(self.dimension))
+        object.__setattr__(self, "text_search", checked_text_search(self.text_search))
 
 
 def encode_settings(info: VectorIndexInfo) -> bytes:
     """Returns the content of `SETTINGS_FILE`."""
-    return json.dumps({"format": _FORMAT, **asdict(info)}).encode()
+    fields = asdict(info)
+    if not info.text_search:
+        del fields["text_search"]
+    return json.dumps({"format": _TEXT_FORMAT if info.text_search else _FORMAT, **fields}).encode()
 
 
 def decode_settings(path: str, content: bytes) -> VectorIndexInfo:
     """Parses `SETTINGS_FILE`. Raises Corrupt and VersionSkew."""
     try:
         fields = dict(json.loads(content))
-        if (found := fields.pop("format")) != _FORMAT:
-            raise VersionSkew(f"the format of {path}", str(_FORMAT), str(found))
+        if (found := fields.pop("format")) not in (_FORMAT, _TEXT_FORMAT):
+            raise VersionSkew(f"the format of {path}", str(_TEXT_FORMAT), str(found))
         return VectorIndexInfo(**fields)
     except (ValueError, TypeError, KeyError, RecursionError, InvalidArgument) as error:
         raise Corrupt(f"{path} does not hold the settings of a vector index: {error}") from None
@@ -102,6 +127,40 @@ def checked_texts(what: str, texts: Iterable[str], characters_max: int = 1024) -
         check_text(f"a {what}", text)
         check_integer(f"the length of a {what}", len(text), 1, characters_max)
     return texts
+
+
+def checked_text_search(languages: Any) -> dict[str, str | None]:
+    """Returns the languages of searchable metadata keys. Raises InvalidArgument."""
+    if not isinstance(languages, Mapping):
+        raise InvalidArgument("text search needs a language or None for each key: {'text': 'en'}")
+    checked_texts("searchable metadata key", list(languages), 63)
+    check_integer("the number of searchable metadata keys", len(languages), 0, 10)
+    for key, language in languages.items():
+        if language not in (None, *LANGUAGES):
+            raise InvalidArgument(
+                f"the language of {key!r} is {language!r}: give none, or {', '.join(LANGUAGES)}"
+            )
+    return dict(languages)
+
+
+def checked_query_texts(text: Any, info: VectorIndexInfo) -> dict[str, str]:
+    """Returns the query for each metadata key that is to be searched. Raises InvalidArgument."""
+    if not info.text_search:
+        raise InvalidArgument(
+            "the index has no text search: add it for a metadata key, with add_text_search or "
+            "UpdateMetadataConfiguration"
+        )
+    texts = dict.fromkeys(info.text_search, text) if isinstance(text, str) else text
+    if not (isinstance(texts, Mapping) and texts):
+        raise InvalidArgument("a query's text must be a string, or map metadata keys to strings")
+    for key, query in texts.items():
+        if key not in info.text_search:
+            raise InvalidArgument(
+                f"the metadata key {key!r} has no text search, only {list(info.text_search)} have"
+            )
+        check_text("a query's text", query)
+        check_integer("the length of a query's text", len(query), 0, _QUERY_CHARACTERS_MAX)
+    return dict(texts)
 
 
 def checked_vectors(vectors: Any, info: VectorIndexInfo) -> NDArray[np.float32]:

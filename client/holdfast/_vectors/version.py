@@ -19,8 +19,9 @@ import pyarrow.compute as pc
 from numpy.typing import NDArray
 
 from holdfast._vectors.cache import CACHE
-from holdfast._vectors.filters import ATTRIBUTE, Mask, attributes_of
+from holdfast._vectors.filters import ATTRIBUTE, Filter, Mask, attributes_of
 from holdfast._vectors.mount import UNCACHED_BYTES, Mount
+from holdfast._vectors.text import COLUMN, columns_of
 from holdfast._vectors.values import Vector, VectorIndexInfo, to_json
 from holdfast.errors import Corrupt
 
@@ -35,7 +36,7 @@ Addresses = NDArray[np.int64]
 
 
 def schema_of(info: VectorIndexInfo) -> pa.Schema:
-    """Returns the columns of a dataset."""
+    """Returns the columns of a dataset, without those for text search."""
     vector, attributes = pa.list_(pa.float32(), info.dimension), pa.list_(ATTRIBUTE)
     return pa.schema(
         {"key": pa.string(), "vector": vector, "metadata": pa.string(), "attributes": attributes}
@@ -141,9 +142,14 @@ class Version:
         return sum(fragment.count for fragment in self.fragments.values())
 
     @cached_property
+    def _described(self) -> dict[str, Any]:
+        found = [] if self.dataset is None else self.dataset.describe_indices()
+        return {index.name: index for index in found}
+
+    @cached_property
     def indexes(self) -> list[Any]:
         """Lance's description of the IVF index, if there is one."""
-        return [] if self.dataset is None else self.dataset.describe_indices()
+        return [index for name, index in self._described.items() if name == INDEX_NAME]
 
     @cached_property
     def segments(self) -> list[Any]:
@@ -153,12 +159,44 @@ class Version:
     @cached_property
     def unindexed(self) -> dict[int, int]:
         """The fragments that every search reads whole, with their numbers of vectors."""
-        indexed = [segment.fragment_ids for segment in self.segments]
+        return self._outside(self.segments)
+
+    def _outside(self, segments: list[Any]) -> dict[int, int]:
+        indexed = [segment.fragment_ids for segment in segments]
         return {
             number: fragment.count
             for number, fragment in self.fragments.items()
             if not any(number in ids for ids in indexed)
         }
+
+    @cached_property
+    def text_columns(self) -> list[str]:
+        """The columns for text search, which can lag behind the settings."""
+        names = [] if self.dataset is None else self.dataset.schema.names
+        return list(filter(COLUMN.fullmatch, names))
+
+    @cached_property
+    def text_segments(self) -> dict[str, list[Any]]:
+        """The parts of the inverted index of each text column that has one."""
+        described = self._described
+        return {name: described[name].segments for name in self.text_columns if name in described}
+
+    @cached_property
+    def unindexed_texts(self) -> dict[str, int]:
+        """The number of rows that each inverted index lacks, and that every search reads."""
+        return {name: sum(self._outside(it).values()) for name, it in self.text_segments.items()}
+
+    @cached_property
+    def is_text_pending(self) -> bool:
+        """Whether the dataset has yet to follow the settings for text search."""
+        wanted = set(columns_of(self.mount.info).values())
+        return self.number > 0 and not wanted == set(self.text_columns) == set(self.text_segments)
+
+    @property
+    def searchable_keys(self) -> list[str]:
+        """The metadata keys whose text search is ready."""
+        columns = columns_of(self.mount.info)
+        return [key for key in columns if not self.count or columns[key] in self.text_segments]
 
     @property
     def partitions(self) -> int:
@@ -187,6 +225,13 @@ class Version:
                 addresses = (rows + np.uint64(fragment.id << 32)).tolist()
                 found.update(zip(column.take(rows).to_pylist(), addresses, strict=True))
         return found
+
+    def matching(self, matches: Filter) -> dict[int, NDArray[np.intp]]:
+        """Returns the offsets of the rows that match a filter, by fragment."""
+        return {
+            number: np.flatnonzero(matches(fragment) & fragment.live())
+            for number, fragment in self.fragments.items()
+        }
 
     def following(self, after: str, limit: int, segment: int, segments: int) -> list[int]:
         """Returns the addresses of the first keys behind `after`, in byte order."""

@@ -11,6 +11,7 @@ from threading import Condition
 
 import pyarrow as pa
 
+from holdfast._vectors.filters import Filter
 from holdfast._vectors.values import VectorIndexInfo
 from holdfast.errors import Busy, HoldfastError, OutcomeUnknown
 
@@ -32,6 +33,10 @@ class Write:
     """The settings against which the rows were checked."""
     address: str
     """The client on whose behalf the call is made."""
+    matches: Filter | None = None
+    """For a delete by filter, which has a commit of its own, and no keys."""
+    matched: int = 0
+    """The number of vectors that the filter has deleted."""
     is_alone: bool = False
     is_taken: bool = False
     is_done: bool = False

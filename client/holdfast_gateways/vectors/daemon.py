@@ -32,7 +32,12 @@ _SMALL_BODY_BYTES = 128 << 10
 """Such a body is not counted, because a connection may buffer as much anyway."""
 _PROVEN_MAX = 4096
 _CACHE_VARIABLE = "HOLDFAST_VECTOR_CACHE_MIB"
-_LANCE_SETTINGS = {"LANCE_DEFAULT_BATCH_SIZE": 1024, "LANCE_DEFAULT_IO_BUFFER_SIZE": 256 << 20}
+_LANCE_SETTINGS = {
+    "LANCE_DEFAULT_BATCH_SIZE": 1024,
+    "LANCE_DEFAULT_IO_BUFFER_SIZE": 256 << 20,
+    "LANCE_FTS_NUM_SHARDS": 1,
+    "LANCE_FTS_PARTITION_SIZE": 256,
+}
 """Calls queue for Lance's threads behind the batches of an index build, so those are small."""
 _ERRORS = (
     (errors.Unauthenticated | errors.PermissionDenied, 403, "AccessDeniedException"),
@@ -159,4 +164,6 @@ def size_caches(memory_bytes: int) -> int:
     memory_bytes = memory_bytes or max(WORKER_MEMORY_BYTES, 4 * cache_bytes)
     for name, value in (_LANCE_SETTINGS | {_CACHE_VARIABLE: memory_bytes // 4 >> 20}).items():
         os.environ.setdefault(name, str(value))
+    # A tenant's text index could otherwise make Lance load a dictionary of this host.
+    os.environ["LANCE_LANGUAGE_MODEL_HOME"] = os.devnull
     return memory_bytes

@@ -21,7 +21,7 @@ Result = TypeVar("Result")
 _ARN = re.compile(r"arn:aws[-a-z0-9]*:s3vectors:[^:]*:[0-9]{12}:bucket/([^/]+)(?:/index/([^/]+))?")
 _NEW_BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 _TYPES = {str: "a string", int: "an integer", bool: "a boolean", list: "a list", dict: "an object"}
-_UNSUPPORTED = ("tags", "queryTexts", "textSearchConfigurations", "kmsKeyArn")
+_UNSUPPORTED = ("tags", "kmsKeyArn")
 _MADE_FOR_VECTORS = {"created-by": "CreateVectorBucket"}
 """On the directory, if the volume was created with it and is to be deleted with it."""
 _PAGE_NUMBERS_MAX = 1 << 20
@@ -54,6 +54,18 @@ class Fields:
         """Returns a list that is not empty."""
         check_integer(f"the number of {name}", len(items := self.get(name, list)), 1, most)
         return list(items)
+
+    def by_metadata_key(self, name: str, field: str, default: Any = ...) -> dict[str, Any]:
+        """Returns one field of each object in an optional list, by its `metadataKey`."""
+        entries = list(map(Fields, self.get(name, list, [])))
+        found = {it.get("metadataKey", str): it.get(field, str, default) for it in entries}
+        if len(found) < len(entries):
+            raise InvalidArgument(f"{name} must not contain a metadataKey twice")
+        return found
+
+    def text_search(self) -> dict[str, str | None]:
+        """Returns the language of each key in `textSearchConfigurations`."""
+        return self.by_metadata_key("textSearchConfigurations", "language", None)
 
     def floats(self, name: str) -> list[float]:
         """Returns a vector."""
@@ -136,13 +148,28 @@ def _describe_index(call: Call, bucket: str, name: str, info: VectorIndexInfo) -
     return {**names, "creationTime": info.created_at_ms / 1000}
 
 
-def _describe_vector(vector: Vector, with_distance: bool = False) -> Json:
+def _describe_vector(
+    vector: Vector, with_distance: bool = False, scores: Json | None = None
+) -> Json:
     fields = {
         "key": vector.key,
         "data": None if vector.data is None else {"float32": vector.data.tolist()},
         "metadata": vector.metadata,
         "distance": vector.distance if with_distance else None,
+        "scores": scores,
     }
+    return _present(fields)
+
+
+def _describe_scores(vector: Vector, is_hybrid: bool) -> Json:
+    scores = [{"metadataKey": key, "score": it} for key, it in (vector.text_scores or {}).items()]
+    fused = vector.score if is_hybrid else None
+    return _present(
+        {"fused": fused, "bm25Scores": scores or None, "vectorDistance": vector.distance}
+    )
+
+
+def _present(fields: Json) -> Json:
     return {name: value for name, value in fields.items() if value is not None}
 
 
@@ -210,6 +237,7 @@ def _create_index(call: Call) -> Json:
         dimension=call.get("dimension", int),
         metric=call.get("distanceMetric", str),
         non_filterable=metadata.get("nonFilterableMetadataKeys", list, []),
+        text_search=metadata.text_search(),
     )
     return {"indexArn": call.arn(bucket, name)}
 
@@ -218,9 +246,27 @@ def _get_index(call: Call) -> Json:
     (bucket, name), info = call.index(), call.on_index(VectorIndex.info)
     index = _describe_index(call, bucket, name, info)
     index |= {"dataType": "float32", "dimension": info.dimension, "distanceMetric": info.metric}
-    if info.non_filterable:
-        index["metadataConfiguration"] = {"nonFilterableMetadataKeys": info.non_filterable}
+    ready = call.on_index(VectorIndex.searchable_keys) if info.text_search else []
+    texts = [
+        _present({"metadataKey": key, "language": language})
+        | {"status": "ACTIVE" if key in ready else "BUILDING"}
+        for key, language in info.text_search.items()
+    ]
+    lists = {"nonFilterableMetadataKeys": info.non_filterable, "textSearchConfigurations": texts}
+    if configuration := {field: items for field, items in lists.items() if items}:
+        index["metadataConfiguration"] = configuration
     return {"index": index | {"indexMode": "ENHANCED"}}
+
+
+def _update_metadata_configuration(call: Call) -> Json:
+    added, deleted = call.get("add", dict, None), call.get("delete", dict, None)
+    if (added is None) == (deleted is None):
+        raise InvalidArgument("give either add or delete")
+    if added is not None:
+        call.on_index(lambda index: index.add_text_search(Fields(added).text_search()))
+    else:
+        call.on_index(lambda index: index.remove_text_search(list(Fields(deleted).text_search())))
+    return {"indexArn": call.arn(*call.index())}
 
 
 def _list_indexes(call: Call) -> Json:
@@ -275,12 +321,26 @@ def _query_vectors(call: Call) -> Json:
         raise InvalidArgument("queryMode must be ENHANCED, as every index is")
     if call.get("nextToken", str, ""):
         raise InvalidArgument("nextToken is not valid: a query returns all results at once")
-    vector, top_k = call.floats("queryVector"), call.get("topK", int)
+    texts, top_k = call.by_metadata_key("queryTexts", "text") or None, call.get("topK", int)
+    has_vector = call.get("queryVector", dict, None) is not None
+    if not (has_vector or texts):
+        raise InvalidArgument("give queryVector, queryTexts, or both")
+    vector = call.floats("queryVector") if has_vector else None
     with_metadata = call.get("returnMetadata", bool, False)
-    options = {"filter": call.get("filter", dict, None), "with_metadata": with_metadata}
+    options = {
+        "text": texts,
+        "filter": call.get("filter", dict, None),
+        "with_metadata": with_metadata,
+    }
     found, metric = call.on_index(lambda it: (it.query(vector, top_k, **options), it.metric))
     with_distance = call.get("returnDistance", bool, False)
-    vectors = [_describe_vector(each, with_distance) for each in found]
+    with_scores = call.get("returnScores", bool, False) and texts
+    vectors = [
+        _describe_vector(
+            it, with_distance, _describe_scores(it, has_vector) if with_scores else None
+        )
+        for it in found
+    ]
     return {"vectors": vectors, "distanceMetric": metric}
 
 
@@ -293,6 +353,7 @@ OPERATIONS: dict[str, Callable[[Call], Json]] = {
     "GetIndex": _get_index,
     "ListIndexes": _list_indexes,
     "DeleteIndex": _delete_index,
+    "UpdateMetadataConfiguration": _update_metadata_configuration,
     "PutVectors": _put_vectors,
     "GetVectors": _get_vectors,
     "DeleteVectors": _delete_vectors,

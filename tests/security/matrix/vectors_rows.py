@@ -73,6 +73,13 @@ _row(
 _row("GetIndex", _READ, _SEEN)
 _row("ListIndexes", "list .vectors/; read .vectors/", "List .vectors/")
 _row("DeleteIndex", f"delete-current {_INDEX}", f"Delete {_INDEX}", _INDEX)
+_row(
+    "UpdateMetadataConfiguration",
+    _WRITE,
+    f"Put {_INDEX}*",
+    _INDEX,
+    add={"textSearchConfigurations": [{"metadataKey": "text"}]},
+)
 _row("PutVectors", _WRITE, f"Put {_INDEX}*", _INDEX, vectors=[{"key": "new", "data": _VECTOR}])
 _row(
     "DeleteVectors", f"{_WRITE}; delete {_INDEX}", f"Put {_INDEX}*", _INDEX, keys=["marked-vector"]

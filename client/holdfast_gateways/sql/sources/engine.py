@@ -53,6 +53,8 @@ class Engine:
         (spill := directory / "spill").mkdir()
         # A session goes back to this default whenever one of its limits is set.
         os.environ["TMPDIR"] = str(spill)
+        # A tenant's text index could otherwise make Lance load a dictionary of this host.
+        os.environ["LANCE_LANGUAGE_MODEL_HOME"] = os.devnull
         holdfast_native.intercept_engine_files(
             datafusion._internal.__file__, str(directory), self.files.read, limits.spill_bytes
         )

@@ -13,33 +13,52 @@ from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.source import Bound, Source
 from holdfast_gateways.sql.sources.system import Rows, row_source
 
-_NEIGHBORS = pa.schema(
-    [("key", pa.string()), ("distance", pa.float64()), ("metadata", pa.string())]
-)
+FUNCTIONS = {
+    "vector_search": ("volume", "index", "vector", "top_k", "filter"),
+    "text_search": ("volume", "index", "text", "top_k", "filter", "metadata_key"),
+    "hybrid_search": ("volume", "index", "vector", "text", "top_k", "filter", "metadata_key"),
+}
+"""The table functions and their parameters, which are optional from `top_k` on."""
 
 
-def no_neighbors(scope: Scope) -> Source:
+def _schema_of(function: str) -> pa.Schema:
+    measures = {"score": "text", "distance": "vector"}
+    numbers = {it: pa.float64() for it in measures if measures[it] in FUNCTIONS[function]}
+    return pa.schema({"key": pa.string(), **numbers, "metadata": pa.string()})
+
+
+def unbound(scope: Scope, function: str) -> Source:
     """Stands for a search whose parameters are not bound yet."""
-    return row_source(scope, _NEIGHBORS, lambda _: ())
+    return row_source(scope, _schema_of(function), lambda _: ())
 
 
-def vector_search(scope: Scope, *arguments: Any) -> Source:
-    """Returns the nearest vectors: `vector_search(volume, index, vector, top_k, filter)`."""
-    if not 3 <= len(arguments) <= 5:
-        raise InvalidArgument("write vector_search('VOLUME', 'INDEX', [1, 0], TOP_K, 'FILTER')")
-    defaults: list[Any] = [None, None, None, 10, None]
-    volume, name, vector, top_k, condition = list(arguments) + defaults[len(arguments) :]
-    try:
-        vector, condition = (
-            json.loads(it) if isinstance(it, str) else it for it in (vector, condition)
+def search(scope: Scope, function: str, arguments: Sequence[Any]) -> Source:
+    """Returns the results of one of `FUNCTIONS`, best first."""
+    names = FUNCTIONS[function]
+    required = names[: names.index("top_k")]
+    given = dict(zip(names, arguments, strict=False))
+    if len(arguments) > len(names) or any(given.get(name) is None for name in required):
+        raise InvalidArgument(
+            f"write {function}({', '.join(names).upper()}), where the arguments before TOP_K are "
+            "required and not NULL"
         )
-    except ValueError as error:
-        raise InvalidArgument(f"a vector or filter given as text must be JSON: {error}") from None
-    index = scope.cluster.vector_index(volume, name)
+    vector, condition = _parsed(given.get("vector")), _parsed(given.get("filter"))
+    text, key = given.get("text"), given.get("metadata_key")
+    if not (isinstance(text, str | None) and isinstance(key, str | None)):
+        raise InvalidArgument(f"the TEXT and METADATA_KEY of {function} must be strings")
+    options = {"text": text if key is None else {key: text}, "filter": condition}
+    index = scope.cluster.vector_index(given["volume"], given["index"])
 
     def rows(bounds: Sequence[Bound]) -> Rows:
-        for found in index.query(vector, top_k=top_k, filter=condition):
-            metadata = json.dumps(found.metadata, ensure_ascii=False)
-            yield {"key": found.key, "distance": found.distance, "metadata": metadata}
+        for it in index.query(vector, given.get("top_k", 10), **options):
+            metadata = json.dumps(it.metadata, ensure_ascii=False)
+            yield {"key": it.key, "score": it.score, "distance": it.distance, "metadata": metadata}
 
-    return row_source(scope, _NEIGHBORS, rows)
+    return row_source(scope, _schema_of(function), rows)
+
+
+def _parsed(value: Any) -> Any:
+    try:
+        return json.loads(value) if isinstance(value, str) else value
+    except ValueError as error:
+        raise InvalidArgument(f"a vector or filter given as text must be JSON: {error}") from None

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import date
-from functools import cached_property
-from itertools import chain
+from functools import cached_property, partial
+from itertools import chain, pairwise
 from typing import Any
 
 import pyarrow as pa
@@ -31,6 +31,7 @@ from holdfast_gateways.sql.sources.source import (
     plain_schema,
 )
 from holdfast_gateways.sql.syntax.statements import MARK, TARGET, Statement
+from holdfast_gateways.sql.syntax.tokens import tokens_of
 from holdfast_gateways.sql.syntax.tree import parsed, walk
 from holdfast_gateways.sql.worker import plans
 from holdfast_gateways.sql.worker.planner import Planner
@@ -90,7 +91,8 @@ class Query:
         session = scope.engine.session(config.with_information_schema(False), scope.job.attempt)
         self._context = with_added_functions(session)
         self._context.register_catalog_provider_list(_Lookup(self._table))
-        self._context.register_udtf(udtf(self._vector_search, "vector_search"))
+        for function in vectors.FUNCTIONS:
+            self._context.register_udtf(udtf(partial(self._search, function), function))
         self._planner = Planner(self._context, statement, {})
         # The session refers back to this object from Rust, where Python cannot see the cycle.
         scope.held.callback(self.__dict__.clear)
@@ -105,11 +107,19 @@ class Query:
         return self
 
     def _table(self, name: Name) -> catalog.Table | None:
-        if name[:2] == (DEFAULT, DEFAULT) and name.table in _TABLE_FUNCTIONS:
+        if name[:2] == (DEFAULT, DEFAULT) and self._is_function(name):
             return None
         if name.table in self._precomputed:
             return catalog.Table(self._precomputed[name.table])
         return self._provide(name, lambda: self._find(name))
+
+    def _is_function(self, name: Name) -> bool:
+        """DataFusion looks up a table function as a table too. A table may be named text_search."""
+        if name.table in _TABLE_FUNCTIONS:
+            return True
+        if name.table not in vectors.FUNCTIONS or name.table == self._statement.target.table:
+            return False
+        return (name.table.upper(), "(") in pairwise(tokens_of(self._statement.sql).words)
 
     def _find(self, name: Name) -> Source:
         if name.table == TARGET and self._target:
@@ -136,18 +146,20 @@ class Query:
             raise InvalidArgument(f"AS OF {expression} is not {wanted}")
         return f"@{value[0]}"
 
-    def _vector_search(self, *arguments: Any) -> catalog.Table:
+    def _search(self, function: str, *arguments: Any) -> catalog.Table:
         with self._scope.callback():
             values = [self._constant(each) for each in arguments]
         if len(self._values) < self._statement.parameter_count:
-            return self._provide("unbound", lambda: vectors.no_neighbors(self._scope))
-        return self._provide(repr(values), lambda: vectors.vector_search(self._scope, *values))
+            return self._provide((function,), lambda: vectors.unbound(self._scope, function))
+        return self._provide(
+            (function, repr(values)), lambda: vectors.search(self._scope, function, values)
+        )
 
     def _constant(self, argument: Any) -> Any:
         if argument.variant_name() == "Placeholder":
             return self._values.get(argument.to_variant().id()[1:], pa.scalar(None)).as_py()
         if argument.variant_name() != "Literal":
-            raise InvalidArgument("each argument of vector_search must be a value or a parameter")
+            raise InvalidArgument("each argument of a search must be a value or a parameter")
         return argument.python_value().as_py()
 
     def _provide(self, key: object, find: Callable[[], Source]) -> catalog.Table:

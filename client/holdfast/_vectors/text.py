@@ -1,0 +1,47 @@
+"""The columns for text search: one for each searchable metadata key, with an inverted index.
+
+The settings say which keys are searchable, and the dataset follows them. The name of a column
+contains its key and language, so a writer fills exactly the columns of the version that it changes.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from typing import Any
+
+import pyarrow as pa
+
+from holdfast._vectors.manifests import TOKENIZER
+from holdfast._vectors.values import LANGUAGES, VectorIndexInfo
+
+COLUMN = re.compile(r"text_([a-z]+)_((?:[0-9a-f]{2})+)")
+
+
+def columns_of(info: VectorIndexInfo) -> dict[str, str]:
+    """Returns the name of the column, and of its index, for each searchable key."""
+    return {
+        key: f"text_{language or 'standard'}_{key.encode().hex()}"
+        for key, language in info.text_search.items()
+    }
+
+
+def analyzer_of(column: str) -> dict[str, Any]:
+    """Returns the options of a column's index. Stop words are kept, and BM25 discounts them."""
+    stemmer = LANGUAGES.get(column.split("_")[1])
+    stemming = {"stem": bool(stemmer), "language": stemmer or "English"}
+    return {"base_tokenizer": TOKENIZER, "remove_stop_words": False, **stemming}
+
+
+def texts_of(metadata: pa.Array | pa.ChunkedArray, columns: Sequence[str]) -> pa.RecordBatch:
+    """Returns these columns for the rows that have this metadata."""
+    objects = list(map(json.loads, metadata.to_pylist()))
+    keys = [bytes.fromhex(column.split("_")[2]).decode(errors="replace") for column in columns]
+    texts = [pa.array([_text_of(it.get(key)) for it in objects], pa.string()) for key in keys]
+    return pa.record_batch(texts, list(columns))
+
+
+def _text_of(value: object) -> str | None:
+    items = value if isinstance(value, list) else [value]
+    return "\n".join(item for item in items if isinstance(item, str)) or None
