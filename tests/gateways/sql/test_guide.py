@@ -23,8 +23,8 @@ import subprocess, holdfast
 cluster = holdfast.connect()
 lake, key = cluster.volume("lake"), cluster.keys.create()
 cluster.topic("clicks", create=True).produce(b'{"user": {"id": 7}}')
-index = cluster.vector_index("lake", "docs", create=True, dimension=2)
-index.put(["a"], [[1, 0]], [{"lang": "en"}])
+index = cluster.vector_index("lake", "docs", create=True, dimension=2, text_search={"text": "en"})
+index.put(["a"], [[1, 0]], [{"lang": "en", "text": "E1234"}])
 cluster.sql("CREATE TABLE lake.wiki.pages AS SELECT 'a' AS key, 'A' AS title")
 lake.put("export.txt", "Report\\n\\ncity;amount\\nKöln;1,5\\n".encode("cp1252"))
 for path in ("raw/clicks/1.parquet", "events/year=2026/1.parquet"):

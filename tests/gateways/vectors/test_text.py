@@ -279,15 +279,17 @@ def test_the_background_indexes_texts_and_removes_old_files(connect, volume, mon
     metadata = [{"text": f"w{number}"} for number in range(1100)]
     index.put(map(str, range(1100)), np.random.default_rng(0).normal(size=(1100, 2)), metadata)
 
-    def is_done():
-        paths = files(volume, "_indices/")
-        has_ivf, folders = any(".idx" in it for it in paths), {it.split("/")[3] for it in paths}
-        return has_ivf and len(folders) == 2 and len(files(volume, "_versions/")) == 1
+    def has_settled(segments):
+        folders = {it.split("/")[3] for it in files(volume, "_indices/")}
+        return len(folders) == segments and len(files(volume, "_versions/")) == 1
 
-    wait_for("the maintenance", is_done, WAIT_S)
-    assert [it.num_rows_indexed for it in download(volume, tmp_path).describe_indices()] == [
-        1100
-    ] * 2
+    # The text index starts with an empty segment, and the IVF index has one of its own.
+    wait_for("the indexing", lambda: has_settled(3), WAIT_S)
+    described = download(volume, tmp_path).describe_indices()
+    assert [it.num_rows_indexed for it in described] == [1100, 1100]
+    monkeypatch.setattr(maintenance, "RETENTION_S", 0.0)
+    index.optimize()
+    assert has_settled(2)
     assert keys_of(connect().query(text="w77")) == ["77"]
 
 
