@@ -70,6 +70,7 @@ def live(daemons, tmp_path_factory):
             volume.delete("garbage")
             marks = {FUNCTION_PROPERTY: "work", SOURCE_PROPERTY: "jobs"}
             cluster.topic("fn.work", create=True, properties=marks)
+            cluster.topic("events", create=True, table="data.default.events")
             try:
                 with repeating(traffic(cluster, Storage(channel, local.key, "data"))):
                     yield SimpleNamespace(
