@@ -10,6 +10,14 @@ import holdfast
 from bench.embedding import Embedder
 
 SOURCE = os.environ["SOURCE"]
+UPSERT = """
+MERGE INTO documents AS old
+USING (VALUES (?, ?, ?, ?, ?)) AS new (volume, path, sha256, bytes, passages)
+ON old.volume = new.volume AND old.path = new.path
+WHEN MATCHED AND new.passages = 0 THEN DELETE
+WHEN MATCHED AND old.sha256 <> new.sha256 THEN UPDATE SET *
+WHEN NOT MATCHED AND new.passages > 0 THEN INSERT *
+"""
 PASSAGE_BYTES = 800
 model = Embedder()  # It is loaded once, not for each event.
 
@@ -62,15 +70,5 @@ def update(cluster: holdfast.Cluster, path: str) -> None:
     )
     vectors.delete_matching(where | {"passage": {"$gte": len(spans)}})
 
-    digest, its_rows = (
-        hashlib.sha256(content).hexdigest(),
-        "documents WHERE volume = ? AND path = ?",
-    )
-    known = cluster.sql(f"SELECT sha256 FROM {its_rows}", [SOURCE, path], volume="lake")
-    if known["sha256"].to_pylist() == [digest]:
-        return
-    if known.num_rows:
-        cluster.sql(f"DELETE FROM {its_rows}", [SOURCE, path], volume="lake")
-    if spans:
-        row = [SOURCE, path, digest, len(content), len(spans)]
-        cluster.sql("INSERT INTO documents VALUES (?, ?, ?, ?, ?)", row, volume="lake")
+    row = [SOURCE, path, hashlib.sha256(content).hexdigest(), len(content), len(spans)]
+    cluster.sql(UPSERT, row, volume="lake")

@@ -173,9 +173,9 @@ def test_spark_reads_the_table_of_a_topic(served, url, library, new_name, tmp_pa
     columns = "id, user.name, user.age, tags[1], `log.level`, price, string(_record_value)"
     query = f"SELECT {columns} FROM main.db.events ORDER BY _record_offset"
     assert run_spark(served, url, {"main": name}, [query], tmp_path) == [
-        "row [1,ada,null,b,info,null,null]",
-        'row [null,null,null,null,null,null,{"id": "two"}]',
-        "row [3,null,36,null,null,1.5,null]",
-        "row [null,null,null,null,null,null,plain]",
+        "row 1,ada,null,b,info,null,null",
+        'row null,null,null,null,null,null,{"id": "two"}',
+        "row 3,null,36,null,null,1.5,null",
+        "row null,null,null,null,null,null,plain",
     ]
     library.delete_topic(name)
