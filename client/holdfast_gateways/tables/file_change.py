@@ -20,6 +20,12 @@ from holdfast_gateways.tables.snapshots import (
 )
 
 _MERGED_MANIFESTS_MIN = 100
+_BLIND = "holdfast.blind-append"
+
+
+def is_blind(snapshot: Snapshot) -> bool:
+    """Returns whether a snapshot is known to add its rows whichever ones the table has."""
+    return snapshot.summary is not None and snapshot.summary[_BLIND] == "true"
 
 
 class FileChange:
@@ -65,7 +71,7 @@ class FileChange:
         is_enabled = properties.flag(self._metadata, properties.MERGE_ENABLED, True)
         return small if is_enabled and len(small) >= least else set()
 
-    def write(self, is_append: bool) -> Snapshot:
+    def write(self, is_append: bool, is_blind: bool) -> Snapshot:
         """Writes the manifests and their list."""
         metadata, spec_id = self._metadata, self._metadata.default_spec_id
         manifests = self.writer.manifests(
@@ -86,5 +92,5 @@ class FileChange:
             metadata.next_sequence_number(),
             manifests + self._kept,
             Operation.APPEND if is_append else operation,
-            counts.build(),
+            counts.build() | ({_BLIND: "true"} if is_blind else {}),
         )

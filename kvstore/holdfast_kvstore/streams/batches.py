@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+import time
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -128,7 +129,10 @@ def inspect(partition: int, batch: Data) -> tuple[Data, Summary, Contents]:
     try:
         timestamp_min, timestamp_max, lacks_key = inspect_batch(batch, limit)
     except RecordsTooLargeError:
-        return batch, summary, Contents(2**63 - 1, lacks_key=False)
+        timestamp_min, timestamp_max, lacks_key = 2**63 - 1, summary.timestamp_max, False
+        first_ms = Header._make(HEADER.unpack_from(batch)).first_timestamp
+        if timestamp_max < first_ms:  # A time that is too low would hide it from searches.
+            timestamp_max = max(first_ms, time.time_ns() // 1_000_000)
     except RecordsError as error:
         raise _invalid(f"is malformed: {error}") from None
     if timestamp_max != summary.timestamp_max:

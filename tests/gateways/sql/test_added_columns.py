@@ -60,6 +60,7 @@ def test_other_changes_of_columns_are_refused(sql, volume, limited):
         "ADD COLUMN n INT AFTER id": "but not AFTER",
         "ADD COLUMN id.n INT": "nested field",
         "ADD COLUMN n INT, ADD COLUMN m INT": r"ADD COLUMNS \(",
+        'ADD COLUMN "#file" INT': "start with #",
         "ADD COLUMN n": "type",
         "ADD COLUMN n INTERVAL": "interval",
         "ADD COLUMNS (n INT, n INT)": "name n",

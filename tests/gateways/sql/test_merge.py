@@ -11,7 +11,9 @@ from adbc_driver_flightsql import DatabaseOptions, dbapi
 
 import holdfast
 from holdfast.errors import InvalidArgument, NotFound, PermissionDenied, Unsupported
+from holdfast_gateways.sql.worker.commits import commit
 from holdfast_gateways.tables import Warehouse
+from holdfast_gateways.tables.data_files import write_data_files
 from tests.support.sql.serving import rows
 
 UPSERT = "WHEN MATCHED THEN UPDATE SET * WHEN NOT MATCHED THEN INSERT *"
@@ -192,6 +194,20 @@ def test_concurrent_upserts_store_each_key_once(sql, volume):
         counts = threads.map(lambda key: sql(statement, key, 1), sorted([1, 2, 3] * 3))
         assert list(counts) == [[(1,)]] * 9
     assert read_by_pyiceberg(volume) == [(1, 3), (2, 3), (3, 3)]
+
+
+def test_an_upsert_follows_a_blind_append_and_no_other(sql, volume):
+    sql("CREATE TABLE t (id INT, n INT)")
+    for append, follows in [
+        (lambda: sql("INSERT INTO t VALUES (1, 1)"), True),
+        (lambda: sql(ONE_ROW, 2, 1), False),
+        (lambda: (table := table_of(volume)).append(table.scan().to_arrow()), False),
+    ]:
+        table = table_of(volume)
+        row = pa.Table.from_pylist([{"id": 9, "n": 9}], table.schema().as_arrow())
+        files = write_data_files(table.metadata, table.io, row)
+        append()
+        assert (commit(table.transaction(), files, is_upsert=True) is not None) == follows
 
 
 def test_a_prepared_merge_runs_for_each_row_of_parameters(sql, gateway, served, volume):

@@ -9,6 +9,7 @@ import pytest
 
 import holdfast
 from holdfast import Record
+from holdfast_kvstore.streams.batches import seal
 from tests.support.rounds import draw_seed, rounds
 
 EPOCH = datetime.fromtimestamp(0, UTC)
@@ -185,3 +186,16 @@ def test_random_filters_agree_with_filtering_all_records(topic, scan):
         found, _ = scan(" UNION ALL ".join(selects), *parameters)
         expected = [(it.partition, it.offset) for *_, test in sides for it in records if test(it)]
         assert sorted(found) == sorted(expected), (f"HOLDFAST_SEED={seed}", selects, parameters)
+
+
+def test_a_batch_that_states_no_time_and_is_too_large_to_check_is_found(topic, scan, library):
+    now_ms = time.time_ns() // 1_000_000
+    topic.produce(b"old", timestamp_ms=now_ms - DAY_MS, partition=0)
+    records = [Record(b" " * 200_000, timestamp_ms=now_ms - it) for it in (DAY_MS, 0)]
+    batch = bytearray(holdfast.encode_batch(records, compression="zstd"))
+    batch[35:43] = b"\xff" * 8
+    seal(batch)
+    library.streams.append([(topic.name, 0, batch)])
+    topic.produce(b"new", partition=0)
+    recent = "timestamp BETWEEN now() - INTERVAL '1 hour' AND TIMESTAMP '9999-12-31 00:00:00'"
+    assert scan(f'SELECT "offset" FROM t WHERE {recent} ORDER BY 1')[0] == [(2,), (3,)]

@@ -106,7 +106,8 @@ class Call:
         """Returns the call."""
         name, arguments = self._name, self._arguments
         if name in _CLOCKS:
-            return times.pinned(self._built(arguments), self._conversions.now_ns)
+            clock, conversions = self._built(arguments), self._conversions
+            return times.pinned(clock, conversions.now_ns, conversions.has_distant)
         is_part = name in ("date_part", "datepart") and len(arguments) == 2
         if is_part and (total := times.total_of(str(arguments[0].value), arguments[1])):
             return total

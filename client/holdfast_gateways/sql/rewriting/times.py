@@ -160,13 +160,16 @@ def in_utc(time: Expression) -> Expression:
     return replace(cast(time, pa.timestamp(time.type.unit, "UTC")), value=time.value)
 
 
-def pinned(clock: Expression, now_ns: int) -> Expression:
+def pinned(clock: Expression, now_ns: int, has_distant: bool) -> Expression:
     """Replaces a call such as now() by its value.
 
     DataFusion reads the clock for each plan, so the plan that chooses what to read would have
     another time than the one that runs.
     """
-    if clock.has(is_timestamp):
+    if clock.has(is_timestamp) and has_distant:
+        text = f"arrow_cast({now_ns // 1000}, 'Timestamp(µs)')"
+        clock = replace(clock, type=pa.timestamp("us"))
+    elif clock.has(is_timestamp):
         text = f"arrow_cast({now_ns}, 'Timestamp(ns)')"
     elif clock.has(is_date):
         text = f"arrow_cast({now_ns // DAY_NS}, 'Date32')"

@@ -120,6 +120,8 @@ def _change_catalog(warehouse: Warehouse, name: Name, statement: Statement) -> N
 def _add_columns(scope: Scope, name: Name, statement: Statement) -> None:
     """Changes only the schema. Readers take a column that a file lacks for null."""
     fields = iceberg_schema(declared_schema(scope, statement.sql, is_added=True)).fields
+    if reserved := [it.name for it in fields if it.name[:1] in ("", "#")]:
+        raise InvalidArgument(f"a column's name cannot be empty or start with #: {reserved[0]!r}")
     for table in attempts(scope, name):
         update, names = table.update_schema(), {it.name for it in table.schema().fields}
         for field in fields:

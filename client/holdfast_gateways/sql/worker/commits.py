@@ -15,7 +15,7 @@ from pyiceberg.table.snapshots import Operation
 
 from holdfast_gateways.tables import VolumeFileIO, Warehouse
 from holdfast_gateways.tables.corrections import staged_in, table_of
-from holdfast_gateways.tables.file_change import FileChange
+from holdfast_gateways.tables.file_change import FileChange, is_blind
 from holdfast_gateways.tables.history import main_branch, operation_of
 from holdfast_gateways.tables.snapshots import (
     on_main,
@@ -44,7 +44,7 @@ def commit(
     added: Sequence[DataFile],
     removed: Collection[DataFile] | None = (),
     sets_all_rows: bool = False,
-    is_merge: bool = False,
+    is_upsert: bool = False,
 ) -> TableMetadata | None:
     """Commits one snapshot. Returns the new metadata, or None after a conflict.
 
@@ -53,8 +53,8 @@ def commit(
         added: The new files.
         removed: The files that they replace, or None for all.
         sets_all_rows: Whether an append of another writer is a conflict, as when all files go.
-        is_merge: Whether the rows depend on which ones the table lacks. An append is then a
-            conflict too, but the snapshot itself is one if it removes nothing.
+        is_upsert: Whether it adds rows because the table lacks them. An append is then a conflict
+            too, unless it is known to be blind, and so could as well have come later.
     """
     table, (redefinition, required) = table_of(transaction), staged_in(transaction)
     base, warehouse, io = table.metadata, table.catalog, table.io
@@ -62,7 +62,7 @@ def commit(
     # Files are replaced only after appends and compactions, and all rows only after compactions.
     allowed = [Operation.APPEND, Operation.REPLACE] if removed else []
     is_append = removed is not None and not removed and not sets_all_rows
-    if sets_all_rows or is_merge or removed is None:
+    if sets_all_rows or is_upsert or removed is None:
         allowed = [Operation.REPLACE]
     # In other columns the rows would be nulls, and in other partitions they would be pruned.
     required += (*_layout_of(base), u.AssertTableUUID(uuid=base.table_uuid))
@@ -75,7 +75,7 @@ def commit(
         if len(change.gone) < len(set(removed or ())):
             break  # They have been compacted.
         if added or (allowed and base.current_snapshot()):
-            updates += on_main(change.write(is_append))
+            updates += on_main(change.write(is_append, is_blind=is_append and not is_upsert))
         if not updates:
             return metadata
         try:
@@ -89,19 +89,21 @@ def commit(
             break
         time.sleep(RANDOM.uniform(0, 0.02 * attempt))
         table = warehouse.load_table(table.name())
-        if not _may_follow(base, table.metadata, allowed):
+        if not _may_follow(base, table.metadata, allowed, is_upsert):
             break
     return None
 
 
-def _may_follow(base: TableMetadata, new: TableMetadata, allowed: Collection[Operation]) -> bool:
+def _may_follow(
+    base: TableMetadata, new: TableMetadata, allowed: Collection[Operation], allows_blind: bool
+) -> bool:
     """Returns whether the layout is the same, and new snapshots are of `allowed` kinds, if any."""
     if new.table_uuid != base.table_uuid or _layout_of(new) != _layout_of(base):
         return False
     for snapshot in main_branch(new):
         if snapshot.snapshot_id == base.current_snapshot_id:
             return True
-        if operation_of(snapshot) not in allowed:
+        if operation_of(snapshot) not in allowed and not (allows_blind and is_blind(snapshot)):
             break
     return not allowed
 

@@ -53,10 +53,12 @@ def change_rows(
     for table in attempts(scope, name):
         target, transaction, count = Target(scope, table), table.transaction(), 0
         query = Query(scope, statement, target=target.source).bind(values)
+        is_upsert = False
         with FileWriter(scope, transaction) as writer:
             for batch in query.batches(query.schema()):
                 if is_merge:
                     count += _merge(batch, target, writer)
+                    is_upsert |= bool(pc.any(pc.equal(batch[ACTION], "INSERT")).as_py())
                     continue
                 count += batch.num_rows
                 target.mark(batch[FILE].to_numpy(), batch[ROW].to_numpy())
@@ -68,7 +70,7 @@ def change_rows(
         if not count:
             return Outcome(0)
         removed = target.marked_files()
-        if committed := commit(transaction, files, removed, is_merge=is_merge):
+        if committed := commit(transaction, files, removed, is_upsert=is_upsert):
             return outcome_of(count, committed) if removed else Outcome(count)
         writer.discard()
     raise kept_changing()

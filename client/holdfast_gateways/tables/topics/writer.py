@@ -160,7 +160,7 @@ class _Table:
         if schema_id != metadata.current_schema_id:
             metadata = updated(metadata, state.metadata_location, updates)
         change = FileChange(metadata, state.io, files, ())
-        snapshot = on_main(change.write(is_append=True))
+        snapshot = on_main(change.write(is_append=True, is_blind=True))
         is_applied = self._warehouse.commit_on(self._name, state, [*updates, *snapshot]) is not None
         if not is_applied:
             change.writer.discard()
