@@ -198,6 +198,7 @@ def test_concurrent_upserts_store_each_key_once(sql, volume):
 
 def test_an_upsert_follows_a_blind_append_and_no_other(sql, volume):
     sql("CREATE TABLE t (id INT, n INT)")
+    sql("INSERT INTO t VALUES (0, 0)")
     for append, follows in [
         (lambda: sql("INSERT INTO t VALUES (1, 1)"), True),
         (lambda: sql(ONE_ROW, 2, 1), False),
