@@ -19,6 +19,7 @@ WHEN MATCHED AND old.sha256 <> new.sha256 THEN UPDATE SET *
 WHEN NOT MATCHED AND new.passages > 0 THEN INSERT *
 """
 PASSAGE_BYTES = 800
+ATTEMPTS_MAX = 5
 model = Embedder()  # It is loaded once, not for each event.
 
 
@@ -48,16 +49,31 @@ def index(event: holdfast.Event, context: holdfast.FunctionContext) -> None:
         return
     below = "SELECT DISTINCT path FROM documents WHERE volume = ? AND starts_with(path, ?)"
     for path in cluster.sql(below, [SOURCE, event.path], volume="lake")["path"].to_pylist():
-        if not cluster.volume(SOURCE).exists(path):
+        if not read(cluster, path):
             update(cluster, path)
 
 
-def update(cluster: holdfast.Cluster, path: str) -> None:
-    """Makes the vectors and the row of a document match it. A deleted document has neither."""
+def read(cluster: holdfast.Cluster, path: str) -> bytes:
+    """Returns the content of a document, which is empty if the path no longer names a file."""
     try:
-        content = cluster.volume(SOURCE).get(path)
-    except holdfast.NotFound:
-        content = b""
+        return cluster.volume(SOURCE).get(path)
+    except (holdfast.NotFound, holdfast.IsADirectory, holdfast.NotADirectory):
+        return b""
+
+
+def update(cluster: holdfast.Cluster, path: str) -> None:
+    """Indexes a document until it is unchanged: another worker may handle its folder meanwhile."""
+    content = read(cluster, path)
+    for _ in range(ATTEMPTS_MAX):
+        store(cluster, path, content)
+        stored, content = content, read(cluster, path)
+        if content == stored:
+            return
+    raise holdfast.Busy(f"{path} keeps changing while it is indexed: retry")
+
+
+def store(cluster: holdfast.Cluster, path: str, content: bytes) -> None:
+    """Makes the vectors and the row of a document match it. An empty document has neither."""
     spans, vectors = passages(content), cluster.vector_index("lake", "passages")
     where = {"volume": SOURCE, "path": path, "folder": path.partition("/")[0]}
     vectors.put(

@@ -40,7 +40,7 @@ class VectorIndex:
 
     def info(self) -> VectorIndexInfo:
         """Returns the settings. Raises NotFound if the index has been deleted."""
-        return self._store.read(lambda version: version.mount.info)
+        return self._store.read(lambda version: _with_current_settings(version).mount.info)
 
     @property
     def dimension(self) -> int:
@@ -136,7 +136,7 @@ class VectorIndex:
             vector: A list or an array of numbers.
             top_k: The most results, up to 1,000.
             text: Words, of which any may match, in up to 1,024 characters. A string searches all
-                metadata keys that have text search. A mapping has the words for each key to search.
+                `searchable_keys`. A mapping has the words for each key to search.
             filter: Conditions on metadata, in the syntax of Amazon S3 Vectors. They are applied
                 before the search.
             with_data, with_metadata: Whether the results have these fields.
@@ -156,10 +156,10 @@ class VectorIndex:
                 None if filter in (None, {}) else FilterParser(info.non_filterable).parse(filter)
             )
             if checked is None:
-                texts = values.checked_query_texts(text, info)
+                texts = values.checked_query_texts(text, info, version.searchable_keys)
                 hits = text_search(version, texts, int(top_k), matches)
             elif text is not None:
-                texts = values.checked_query_texts(text, info)
+                texts = values.checked_query_texts(text, info, version.searchable_keys)
                 hits = hybrid_search(version, checked, texts, int(top_k), matches)
             else:
                 addresses, distances = Search(version, checked, int(top_k), matches).run()
@@ -178,7 +178,8 @@ class VectorIndex:
             index.add_text_search({"text": "en", "product": None})
 
         If other work keeps the index busy, this is completed in the background: see
-        `searchable_keys`. Releases before 0.4.0 cannot open an index that has text search.
+        `searchable_keys`. After an error that a retry cannot fix, such as QuotaExceeded, the new
+        keys are removed again. Releases before 0.4.0 cannot open an index that has text search.
 
         Args:
             languages: For each key, the language by whose rules words are reduced to their stems,
@@ -209,7 +210,7 @@ class VectorIndex:
 
     def searchable_keys(self) -> builtins.list[str]:
         """Returns those metadata keys of `info().text_search` that are ready for queries."""
-        return self._store.read(lambda version: version.searchable_keys)
+        return self._store.read(lambda version: _with_current_settings(version).searchable_keys)
 
     def list(self, *, with_data: bool = False, with_metadata: bool = True) -> Iterator[Vector]:
         """Yields all vectors, by key. One that exists throughout is yielded exactly once."""
@@ -252,3 +253,9 @@ class VectorIndex:
 
     def __repr__(self) -> str:
         return f"<VectorIndex {self.name!r} in {self.volume!r}>"
+
+
+def _with_current_settings(version: Version) -> Version:
+    """Raises Expired if the settings have changed. Other calls notice that with the next commit."""
+    version.mount.check_files([])
+    return version

@@ -85,17 +85,20 @@ class VectorIndexes(ABC):
             "text_search": text_search,
         }
         wanted: dict[str, Any] = {key: value for key, value in given.items() if value is not None}
-        index = VectorIndex(self._index_store(volume, name), volume, name)
+        index = VectorIndex(store := self._index_store(volume, name), volume, name)
+        # Only text search can change, so the other settings need no request of their own.
+        cached = partial(store.read, lambda version: version.mount.info)
+        read_info = cached if text_search is None else index.info
         if create and not exist_ok:
             self._create_index(volume, name, wanted)
         try:
-            info = index.info()
+            info = read_info()
         except NotFound:
             if not create:
                 raise
             with suppress(AlreadyExists):
                 self._create_index(volume, name, wanted)
-            info = index.info()
+            info = read_info()
         for setting, value in wanted.items():
             actual = getattr(info, setting)
             if set(actual) != set(value) if setting == "non_filterable" else actual != value:

@@ -54,6 +54,8 @@ class Mount:
         self.id = secrets.token_hex(12)
         self.volume, self.directory, self.info = volume, directory, info
         self.settings_etag = etag
+        self.is_removing_text = False
+        """Whether the settings have the format for text search, but no searchable key."""
         self.is_retired = False
         self.may_delete = True
         """Until the cluster denies it. Asking again would fill the audit log."""

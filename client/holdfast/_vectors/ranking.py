@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 
 from holdfast._vectors.filters import Filter
 from holdfast._vectors.search import Search, address_map
-from holdfast._vectors.text import columns_of
+from holdfast._vectors.text import columns_of, folded
 from holdfast._vectors.version import Addresses, Version
 from holdfast.errors import FailedPrecondition
 
@@ -81,7 +81,7 @@ def _scores(
     found = version.dataset.scanner(
         ["_score"],
         # Lance would parse a plain string, and take quotes for a phrase.
-        full_text_query=MatchQuery(text, columns_of(version.mount.info)[key]),
+        full_text_query=MatchQuery(folded(text), columns_of(version.mount.info)[key]),
         limit=limit,
         with_row_id=True,
         prefilter=True,

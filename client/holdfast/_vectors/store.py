@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -49,6 +50,7 @@ _OPTIMIZE_WAIT_S = 3600.0
 _BACKOFF = Backoff(1.0, 600.0)
 """Between two passes of maintenance, so that each finds many writes."""
 _FAILURES_MAX = 8
+_ATTEMPTS_MAX = 64
 _BACKLOG = 128
 """Small unindexed fragments at which a write first merges them."""
 _SMALL_ROWS_MAX = FRAGMENT_ROWS_MAX // 8
@@ -90,6 +92,8 @@ class Store:
     def __init__(self, open_volume: Callable[[], Volume], directory: str) -> None:
         self._open_volume, self._directory = open_volume, directory
         self._state: _State | None = None
+        self._settings_etag = ""
+        """That of the settings that were last read."""
         self._may_write, self._has_deleted = True, False
         self._refreshing, self._writing, self._maintaining = Lock(), Lock(), Lock()
         self._queue = WriteQueue(_WAIT_S)
@@ -108,10 +112,20 @@ class Store:
 
     def read(self, action: Callable[[Version], Result]) -> Result:
         """Calls `action` with the newest version, and again if its files went meanwhile."""
-        for _ in range(2):
-            with suppress(Corrupt, Expired):
-                return self._read(action)
-        return self._read(action)
+        return self._retry(partial(self._read, action))
+
+    def _retry(self, call: Callable[[], Result]) -> Result:
+        """Makes three attempts, and starts counting again whenever the settings have changed."""
+        etag, failures = self._settings_etag, 0
+        for _ in range(_ATTEMPTS_MAX):
+            try:
+                return call()
+            except (Expired, Corrupt):  # Nothing was committed.
+                failures = failures + 1 if etag == self._settings_etag else 1
+                etag = self._settings_etag
+                if failures == 3:
+                    raise
+        raise Busy("other writers keep changing the settings of the index: retry")
 
     def _read(self, action: Callable[[Version], Result]) -> Result:
         state = self._current()
@@ -137,12 +151,14 @@ class Store:
         volume = self._open_volume()
         try:
             with volume.open(self._directory + SETTINGS_FILE) as file:
-                info = decode_settings(self._directory + SETTINGS_FILE, file.read(1 << 16))
-                etag = file.entry.etag  # type: ignore[attr-defined]
+                content = file.read(1 << 16)
+                self._settings_etag = etag = file.entry.etag  # type: ignore[attr-defined]
         except NotFound:
             raise missing(volume.name, self._directory) from None
         self._may_write &= not volume.is_snapshot
+        info = decode_settings(self._directory + SETTINGS_FILE, content)
         mount = Mount(volume, self._directory, info, etag)
+        mount.is_removing_text = not info.text_search and "text_search" in json.loads(content)
         return self._advance(_State(Version(mount, None), *(Dataset(mount) for _ in range(3))))
 
     def _advance(self, state: _State) -> _State:
@@ -180,13 +196,12 @@ class Store:
             with suppress(HoldfastError):
                 self.optimize(fully=False, wait_s=0)
                 self.clean(0)
-        for attempt in range(3):
-            try:
-                self._queue.submit(write := prepare(), self._commit)
-                break
-            except (Expired, Corrupt):  # Nothing was committed.
-                if attempt == 2:
-                    raise
+
+        def attempt() -> Write:
+            self._queue.submit(write := prepare(), self._commit)
+            return write
+
+        write = self._retry(attempt)
         self._schedule()
         return write
 
@@ -228,7 +243,8 @@ class Store:
                 with suppress(HoldfastError, Conflict):
                     maintenance.merge(state.writer, state.version, backlog)
                 state = self._current()
-            if state.version.mount.info != batch[0].info:
+            checked = batch[0].info  # The checks of a write do not depend on text search.
+            if replace(state.version.mount.info, text_search=checked.text_search) != checked:
                 raise Expired(f"{self._directory} was replaced during the call")
             self._write(state, batch, deadline_s)
 
@@ -263,23 +279,39 @@ class Store:
 
     def change_text_search(self, change: Callable[[_Languages], _Languages]) -> None:
         """Changes the settings, and then the dataset, or leaves that to the background if busy."""
-        for _ in range(_FAILURES_MAX):
-            mount = self._current().version.mount
-            with suppress(Expired, ConditionFailed):
-                mount.check_files([])
-                info = replace(mount.info, text_search=change(mount.info.text_search))
-                if info != mount.info:
-                    path, content = self._directory + SETTINGS_FILE, encode_settings(info)
-                    mount.volume.put(path, content, if_match=mount.settings_etag)
-                    mount.retire()
-                break
-        else:
-            raise Busy("other writers keep changing the settings of the index: retry")
+        added = self._change_settings(change)
         try:
             with suppress(Busy), _holding(self._maintaining, _WAIT_S):
-                self._repeat(maintenance.configure_text, needs_pause=True)
+                self._configure_text()
+        except HoldfastError as error:
+            if added and not error.retryable:  # The background would fail in the same way.
+                with suppress(HoldfastError):
+                    self.change_text_search(lambda now: {k: now[k] for k in now if k not in added})
+            raise
         finally:
             self._schedule()
+
+    def _change_settings(self, change: Callable[[_Languages], _Languages]) -> set[str]:
+        """Returns the added keys. Earlier releases stay locked out while text columns remain."""
+        for _ in range(_FAILURES_MAX):
+            with suppress(Expired, ConditionFailed):
+                version = self._current().version
+                mount, present = version.mount, version.mount.info.text_search
+                mount.check_files([])
+                info = replace(mount.info, text_search=change(present))
+                may_have_text = bool(present or version.text_columns)
+                if info != mount.info or (mount.is_removing_text and not may_have_text):
+                    path = self._directory + SETTINGS_FILE
+                    content = encode_settings(info, may_have_text=may_have_text)
+                    mount.volume.put(path, content, if_match=mount.settings_etag)
+                    mount.retire()
+                return info.text_search.keys() - present.keys()
+        raise Busy("other writers keep changing the settings of the index: retry")
+
+    def _configure_text(self) -> None:
+        """Makes the dataset follow the settings, and then the format of the settings follow it."""
+        self._repeat(maintenance.configure_text, needs_pause=True)
+        self._change_settings(dict)
 
     # ------------------------------------------------------------------------ maintenance
 
@@ -294,8 +326,8 @@ class Store:
             state = self._current()
             with state.reader.use():
                 is_pending = state.version.is_text_pending
-            if is_pending:
-                self._repeat(maintenance.configure_text, needs_pause=True)
+            if is_pending or state.version.mount.is_removing_text:
+                self._configure_text()
                 self._repeat(partial(maintenance.index_text, fully=fully), needs_pause=False)
 
     def _repeat(self, step: Callable[[Dataset, Version], None], *, needs_pause: bool) -> None:

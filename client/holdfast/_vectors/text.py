@@ -10,6 +10,7 @@ import json
 import re
 from collections.abc import Sequence
 from typing import Any
+from unicodedata import normalize
 
 import pyarrow as pa
 
@@ -17,6 +18,9 @@ from holdfast._vectors.manifests import TOKENIZER
 from holdfast._vectors.values import LANGUAGES, VectorIndexInfo
 
 COLUMN = re.compile(r"text_([a-z]+)_((?:[0-9a-f]{2})+)")
+_WORD_BYTES_LIMIT = 128
+_IGNORED_MARKS = re.compile(r"(?<=[\u03b1-\u03c9])[\u0300-\u036f]+|(?<=i)\u0307")
+"""Greek accents and the dot of the Turkish capital I. Lance removes only Latin accents."""
 
 
 def columns_of(info: VectorIndexInfo) -> dict[str, str]:
@@ -31,7 +35,16 @@ def analyzer_of(column: str) -> dict[str, Any]:
     """Returns the options of a column's index. Stop words are kept, and BM25 discounts them."""
     stemmer = LANGUAGES.get(column.split("_")[1])
     stemming = {"stem": bool(stemmer), "language": stemmer or "English"}
-    return {"base_tokenizer": TOKENIZER, "remove_stop_words": False, **stemming}
+    words = {"base_tokenizer": TOKENIZER, "max_token_length": _WORD_BYTES_LIMIT}
+    return {"remove_stop_words": False, **words, **stemming}
+
+
+def folded(text: str) -> str:
+    """Returns a text or a query in NFKC, with its case folded. Stored columns depend on this."""
+    # NFKC would join the trademark sign to its word, and split a vowel of the Thai dictionary.
+    decomposed = normalize("NFKD", text.replace("\u2122", " ")).casefold()
+    composed = normalize("NFKC", _IGNORED_MARKS.sub("", decomposed))
+    return composed.replace("\u0e4d\u0e32", "\u0e33")
 
 
 def texts_of(metadata: pa.Array | pa.ChunkedArray, columns: Sequence[str]) -> pa.RecordBatch:
@@ -44,4 +57,4 @@ def texts_of(metadata: pa.Array | pa.ChunkedArray, columns: Sequence[str]) -> pa
 
 def _text_of(value: object) -> str | None:
     items = value if isinstance(value, list) else [value]
-    return "\n".join(item for item in items if isinstance(item, str)) or None
+    return folded("\n".join(item for item in items if isinstance(item, str))) or None

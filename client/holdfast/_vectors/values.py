@@ -83,12 +83,12 @@ class VectorIndexInfo:
         object.__setattr__(self, "text_search", checked_text_search(self.text_search))
 
 
-def encode_settings(info: VectorIndexInfo) -> bytes:
-    """Returns the content of `SETTINGS_FILE`."""
+def encode_settings(info: VectorIndexInfo, *, may_have_text: bool = False) -> bytes:
+    """Returns the content of `SETTINGS_FILE`. `may_have_text` is about the dataset's columns."""
     fields = asdict(info)
-    if not info.text_search:
+    if not (has_text := info.text_search or may_have_text):
         del fields["text_search"]
-    return json.dumps({"format": _TEXT_FORMAT if info.text_search else _FORMAT, **fields}).encode()
+    return json.dumps({"format": _TEXT_FORMAT if has_text else _FORMAT, **fields}).encode()
 
 
 def decode_settings(path: str, content: bytes) -> VectorIndexInfo:
@@ -143,14 +143,14 @@ def checked_text_search(languages: Any) -> dict[str, str | None]:
     return dict(languages)
 
 
-def checked_query_texts(text: Any, info: VectorIndexInfo) -> dict[str, str]:
+def checked_query_texts(text: Any, info: VectorIndexInfo, ready: list[str]) -> dict[str, str]:
     """Returns the query for each metadata key that is to be searched. Raises InvalidArgument."""
     if not info.text_search:
         raise InvalidArgument(
             "the index has no text search: add it for a metadata key, with add_text_search or "
             "UpdateMetadataConfiguration"
         )
-    texts = dict.fromkeys(info.text_search, text) if isinstance(text, str) else text
+    texts = dict.fromkeys(ready or info.text_search, text) if isinstance(text, str) else text
     if not (isinstance(texts, Mapping) and texts):
         raise InvalidArgument("a query's text must be a string, or map metadata keys to strings")
     for key, query in texts.items():

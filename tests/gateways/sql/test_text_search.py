@@ -28,9 +28,16 @@ def test_text_and_hybrid_search(sql, library, volume):
         *([0.0, 1.0], "red", '{"n": {"$ne": 2}}'),
     )
     assert found == [("a", 1 / 61 + 1 / 62, 1), ("c", 1 / 61, 0)]
+    for call in (
+        f"TEXT_SEARCH({where}, 'fox', NULL, NULL, 'title')",
+        f"Vector_Search({where}, '[1, 1]', 1)",
+        f"HYBRID_SEARCH({where}, '[1, 1]', '42', 1)",
+    ):
+        assert sql(f"SELECT key FROM {call}") == [("b",)]
     for call, message in (
         (f"text_search({where})", "VOLUME, INDEX, TEXT"),
         (f"hybrid_search({where}, [1, 0], NULL)", "not NULL"),
+        (f"hybrid_search({where}, 'null', 'fox')", "not NULL"),
         (f"text_search({where}, 7)", "strings"),
         (f"text_search({where}, 'a', 5, NULL, 'n')", "'n' has no text search"),
     ):
@@ -72,5 +79,26 @@ def test_the_demo_forgets_deleted_and_shortened_documents(gateway, library, volu
         assert after("delete", "old/") == {"a.md": 1, "old/c.md": 3}
         volume.delete("a.md")
         assert after("delete", "a.md") == after("put", "a.md") == {"old/c.md": 3}
+
+        for event_path in ("a.md", ""):  # A folder replaces a file.
+            volume.put("a.md", b"short")
+            after("put", "a.md")
+            volume.delete("a.md")
+            volume.put("a.md/x.txt", b"x")
+            assert after("delete", event_path) == {"old/c.md": 3}
+            volume.delete("a.md/", recursive=True)
+        volume.delete("old/", recursive=True)
+        volume.put("old", b"A file replaces a folder.")
+        assert after("delete", "old/") == {}
+
+        def embed_while_the_folder_is_deleted(texts):
+            model.embed = embed
+            volume.delete("new/", recursive=True)
+            after("delete", "new/")
+            return embed(texts)
+
+        embed, model.embed = model.embed, embed_while_the_folder_is_deleted
+        volume.put("new/d.md", b"short")
+        assert after("put", "new/d.md") == {}
     finally:
         library.delete_volume("lake", force=True)

@@ -151,6 +151,79 @@ def test_languages_and_odd_texts(connect):
     assert index.query([1, 0], text="dogs", filter={"absent": 1}) == []
 
 
+def test_case_and_unicode_forms_do_not_matter(connect):
+    index = connect(dimension=2, text_search={"text": "fr"})
+    queries = {"se\u0301curite\u0301": "SÉCURITÉ", "İstanbul": "istanbul", "Ελλάδα": "ΕΛΛΑΔΑ"}
+    queries |= {"ΟΔΟΣ": "οδος", "ｶﾀｶﾅ": "カタカナ", "Acme™": "acme", "ฉันทำงานที่บ้าน": "ทำงาน"}
+    queries |= {"достопримечательности": "Достопримечательности"}
+    put(index, **{text: text for text in queries})
+    for _ in ("read whole", "indexed"):
+        for text, query in queries.items():
+            assert keys_of(index.query(text=query)) == keys_of(index.query(text=text)) == [text]
+        index.optimize()
+
+
+def test_warm_clients_see_a_pending_key_and_search_the_others(connect, volume, library):
+    put(connect(dimension=2, text_search={"text": None}), old="word")
+    key = library.keys.create(actions=["read", "list"])
+    reader, other = connect(key=key.token), connect(key=key.token)
+    path = DIRECTORY + "index.json"
+    settings, languages = json.loads(volume.get(path)), {"text": None, "title": None}
+    volume.put(path, json.dumps(settings | {"text_search": languages}).encode())
+    volume.snapshot("building")
+    assert reader.info().text_search == languages
+    building = connect(f"{volume.name}@building")
+    assert keys_of(building.query(text="word")) == ["old"]
+    assert building.query([1, 0], text="word")[0].text_scores.keys() == {"text"}
+    with pytest.raises(holdfast.FailedPrecondition, match="still being built"):
+        building.query(text={"title": "word"})
+    volume.put(path, json.dumps(settings | {"text_search": {}}).encode())
+    assert other.searchable_keys() == []
+
+
+def test_text_search_that_exceeds_the_quota_is_not_added(connect, volume):
+    index = connect(dimension=2, non_filterable=["text"])
+    put(index, old=random.Random(0).randbytes(15_000).hex(" ", 4))
+    settings = volume.get(DIRECTORY + "index.json")
+    volume.update(quota_bytes=sum(it.size for it in volume.list(recursive=True)) + 1000)
+    with pytest.raises(holdfast.QuotaExceeded):
+        index.add_text_search({"text": None})
+    assert index.info().text_search == {}
+    assert volume.get(DIRECTORY + "index.json") == settings
+
+
+def test_the_format_stays_2_until_the_text_columns_are_gone(connect, volume, monkeypatch):
+    index = connect(dimension=2, text_search={"text": None})
+    put(index, old="word")
+
+    def interrupted(*_):
+        raise holdfast.Unavailable("the connection has ended")
+
+    with monkeypatch.context() as patches:
+        patches.setattr(dataset.Dataset, "configure_text", interrupted)
+        with pytest.raises(holdfast.Unavailable):
+            index.remove_text_search(["text"])
+        assert json.loads(volume.get(DIRECTORY + "index.json"))["format"] == 2
+    connect().optimize()
+    assert json.loads(volume.get(DIRECTORY + "index.json"))["format"] == 1
+
+
+def test_a_put_outlasts_several_changes_of_text_search(connect, volume, monkeypatch):
+    index, original = connect(dimension=2), dataset.Dataset.replace
+    put(index, early="word")
+    path, names = DIRECTORY + "index.json", list("abcd")
+    settings = json.loads(volume.get(path)) | {"format": 2}
+
+    def interrupted(*arguments):
+        if names:
+            volume.put(path, json.dumps(settings | {"text_search": {names.pop(): None}}).encode())
+        return original(*arguments)
+
+    monkeypatch.setattr(dataset.Dataset, "replace", interrupted)
+    put(index, late="word")
+    assert not names and keys_of(index.list()) == ["early", "late"]
+
+
 def test_bad_input_names_its_cause_and_changes_nothing(connect, volume):
     index = connect(dimension=2, non_filterable=["text"])
     put(index, kept="word")

@@ -37,12 +37,13 @@ def search(scope: Scope, function: str, arguments: Sequence[Any]) -> Source:
     names = FUNCTIONS[function]
     required = names[: names.index("top_k")]
     given = dict(zip(names, arguments, strict=False))
+    given["vector"] = vector = _parsed(given.get("vector"))
     if len(arguments) > len(names) or any(given.get(name) is None for name in required):
         raise InvalidArgument(
             f"write {function}({', '.join(names).upper()}), where the arguments before TOP_K are "
             "required and not NULL"
         )
-    vector, condition = _parsed(given.get("vector")), _parsed(given.get("filter"))
+    top_k, condition = given.get("top_k"), _parsed(given.get("filter"))
     text, key = given.get("text"), given.get("metadata_key")
     if not (isinstance(text, str | None) and isinstance(key, str | None)):
         raise InvalidArgument(f"the TEXT and METADATA_KEY of {function} must be strings")
@@ -50,7 +51,7 @@ def search(scope: Scope, function: str, arguments: Sequence[Any]) -> Source:
     index = scope.cluster.vector_index(given["volume"], given["index"])
 
     def rows(bounds: Sequence[Bound]) -> Rows:
-        for it in index.query(vector, given.get("top_k", 10), **options):
+        for it in index.query(vector, 10 if top_k is None else top_k, **options):
             metadata = json.dumps(it.metadata, ensure_ascii=False)
             yield {"key": it.key, "score": it.score, "distance": it.distance, "metadata": metadata}
 

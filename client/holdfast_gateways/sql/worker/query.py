@@ -6,6 +6,7 @@ bounds with which those sources then choose what to read.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import date
@@ -38,6 +39,7 @@ from holdfast_gateways.sql.worker.planner import Planner
 
 _HELD_BYTES_MAX = 4 << 20
 _TABLE_FUNCTIONS = ("generate_series", "range", "vector_search")
+_SEARCHES = re.compile("|".join(vectors.FUNCTIONS), re.IGNORECASE | re.ASCII)
 
 
 class _Lookup(catalog.CatalogProviderList, catalog.CatalogProvider, catalog.SchemaProvider):
@@ -91,8 +93,9 @@ class Query:
         session = scope.engine.session(config.with_information_schema(False), scope.job.attempt)
         self._context = with_added_functions(session)
         self._context.register_catalog_provider_list(_Lookup(self._table))
-        for function in vectors.FUNCTIONS:
-            self._context.register_udtf(udtf(partial(self._search, function), function))
+        # DataFusion does not fold the name of a table function, so each spelling is registered.
+        for spelling in {*vectors.FUNCTIONS, *_SEARCHES.findall(statement.sql)}:
+            self._context.register_udtf(udtf(partial(self._search, spelling.lower()), spelling))
         self._planner = Planner(self._context, statement, {})
         # The session refers back to this object from Rust, where Python cannot see the cycle.
         scope.held.callback(self.__dict__.clear)
