@@ -19,6 +19,13 @@ from holdfast_gateways.tables.corrections import write_files
 
 _BOUND_BYTES_MAX = 4096
 """Arrow writes no bounds for a row group with a longer value."""
+_TEXTS = (pa.string(), pa.large_string(), pa.binary(), pa.large_binary())
+_PATH_VALUE_BYTES_MAX = 64
+"""Escaping can triple a partition's value, and a path has at most 1,024 bytes."""
+_WITHOUT_PARTITIONS_IN_PATHS = {
+    TableProperties.OBJECT_STORE_ENABLED: "true",
+    TableProperties.WRITE_OBJECT_STORE_PARTITIONED_PATHS: "false",
+}
 _PYTHON_DAYS = range(-719_162, 2_932_897)
 """The years 1 to 9999. pyiceberg converts bounds to Python's dates."""
 
@@ -29,17 +36,26 @@ def write_data_files(metadata: TableMetadata, io: FileIO, rows: pa.Table) -> lis
     stored = sanitize_column_names(schema)
     columns = [rows[field.name] for field in schema.fields]
     unbounded = set(_without_sound_bounds(schema.as_struct(), columns))
+    own: dict[str, str] = {}
     for field in metadata.spec().fields:
         is_float = schema.find_type(field.source_id) in (FloatType(), DoubleType())
         if is_float and field.source_id in unbounded and field.transform == IdentityTransform():
             raise InvalidArgument(f"the partition column {field.name!r} cannot hold NaN")
+        name = schema.find_column_name(field.source_id)
         if isinstance(field.transform, TruncateTransform):
-            _check_truncation(rows, schema.find_column_name(field.source_id), field.transform.width)
-    counted = {
+            _check_truncation(rows, name, field.transform.width)
+        if name in rows.column_names and field.transform == IdentityTransform():
+            values = rows[name]
+            if is_float:  # pyiceberg would put each zero into the partitions of both signs.
+                unsigned = pc.add(values, pa.scalar(0, values.type))
+                rows = rows.set_column(rows.column_names.index(name), rows.field(name), unsigned)
+            elif values.type in _TEXTS and _longest(values) > _PATH_VALUE_BYTES_MAX:
+                own |= _WITHOUT_PARTITIONS_IN_PATHS
+    own |= {
         f"{TableProperties.METRICS_MODE_COLUMN_CONF_PREFIX}.{stored.find_column_name(it)}": "counts"
         for it in unbounded
     }
-    metadata = metadata.model_copy(update={"properties": metadata.properties | counted})
+    metadata = metadata.model_copy(update={"properties": metadata.properties | own})
     return write_files(metadata, rows, io)
 
 
@@ -63,12 +79,18 @@ def _without_sound_bounds(struct: StructType, columns: list[pa.ChunkedArray]) ->
             yield field.field_id
 
 
+def _longest(texts: pa.ChunkedArray) -> int:
+    return int(pc.max(pc.binary_length(texts)).as_py() or 0)
+
+
 def _has_sound_bounds(values: pa.ChunkedArray) -> bool:
     kind = values.type
     if pa.types.is_floating(kind):
         return not pc.any(pc.is_nan(values)).as_py()
-    if kind in (pa.string(), pa.large_string(), pa.binary(), pa.large_binary()):
-        return bool(pc.max(pc.binary_length(values)).as_py() <= _BOUND_BYTES_MAX)
+    if kind in _TEXTS:
+        # To cut an upper bound, pyiceberg would raise this character to a surrogate.
+        has_last = pc.any(pc.match_substring(values, "\ud7ff")).as_py()
+        return _longest(values) <= _BOUND_BYTES_MAX and not has_last
     if pa.types.is_date32(kind) or pa.types.is_timestamp(kind):
         per_day = 1 if pa.types.is_date32(kind) else 86_400_000_000
         return all(it.value // per_day in _PYTHON_DAYS for it in pc.min_max(values).values())

@@ -263,8 +263,7 @@ class Caller:
 
     # ------------------------------------------------------------------------ volumes
 
-    def rules_on(self, volume: str) -> list[Rule]:
-        """Returns those of the key's rules that cover a volume."""
+    def _rules_on(self, volume: str) -> list[Rule]:
         if self.site and volume != self._site_volume:
             return []
         return [
@@ -277,7 +276,7 @@ class Caller:
         """Returns whether the key is valid for a volume and its snapshots."""
         if (self.key is None and not self.site) or name == self._covered_volume:
             return True
-        if is_covered := bool(self.rules_on(name)):
+        if is_covered := bool(self._rules_on(name)):
             self._covered_volume = name
         return is_covered
 
@@ -287,7 +286,7 @@ class Caller:
 
     def rights_in(self, name: str) -> VolumeRights:
         """Returns what the key may do in a volume or snapshot."""
-        return self._rights_of(self.rules_on(name.partition("@")[0]))
+        return self._rights_of(self._rules_on(name.partition("@")[0]))
 
     def rights_in_id(self, reader: Reader, volume_id: int) -> VolumeRights:
         """As `rights_in`, for a volume that the caller goes on to open. Raises NotFound."""

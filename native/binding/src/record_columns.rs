@@ -31,13 +31,18 @@ pub struct RecordColumns(Option<records::RecordColumns>);
 #[pymethods]
 impl RecordColumns {
     #[new]
-    fn new(fields: Option<Field>, bytes_max: usize, expanded_bytes_max: usize) -> Self {
+    #[pyo3(signature = (fields, bytes_max, expanded_bytes_max, rows_max=None, refusal=None))]
+    fn new(
+        fields: Option<Field>,
+        bytes_max: usize,
+        expanded_bytes_max: usize,
+        rows_max: Option<usize>,
+        refusal: Option<String>,
+    ) -> Self {
         let (fields, bytes_max) = (fields.map(Column::from), bytes_max.min(BYTES_MAX));
-        Self(Some(records::RecordColumns::new(
-            fields,
-            bytes_max,
-            expanded_bytes_max,
-        )))
+        let mut columns = records::RecordColumns::new(fields, bytes_max, expanded_bytes_max);
+        (columns.rows_max, columns.refusal) = (rows_max.unwrap_or(usize::MAX), refusal);
+        Self(Some(columns))
     }
 
     fn add(

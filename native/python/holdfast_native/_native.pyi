@@ -1072,9 +1072,17 @@ class RecordColumns:
     """Gathers the records of batches in columns. With `fields`, it splits JSON values into them.
 
     A field has a name, a type, a precision, a scale, whether it is required, and its children.
+    With `refusal`, each value stays as bytes, and that is its error.
     """
 
-    def __new__(cls, fields: _Field | None, bytes_max: int, expanded_bytes_max: int) -> Self: ...
+    def __new__(
+        cls,
+        fields: _Field | None,
+        bytes_max: int,
+        expanded_bytes_max: int,
+        rows_max: int | None = None,
+        refusal: str | None = None,
+    ) -> Self: ...
     def add(self, data: Buffer, partition: int, start: int, end: int) -> int | None:
         """Returns the offset of the first record for which there is no room, if any."""
     def finish(self) -> list[_Column]:

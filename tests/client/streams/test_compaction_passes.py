@@ -123,6 +123,22 @@ def test_the_least_lag_holds_although_merges_join_old_and_new_records(leader):
         assert offsets(topic) == list(range(max(0, number - 5), number + 1))
 
 
+def test_a_merge_after_the_survey_makes_no_new_record_cleanable(leader):
+    """The hold of a topic's table works like this lag, so the table would lack the records."""
+    topic = leader.topic(cleanup_policy="compact", min_compaction_lag_ms=HOUR_MS)
+    for _ in range(3):
+        topic.produce("value", key="key")
+        leader.wait(1000)
+    leader.wait(HOUR_MS - 3000)
+    assert leader.step()
+    leader.merge()
+    assert topic.describe().segments == 1
+    leader.settle(0)
+    assert offsets(topic) == [0, 1, 2]
+    leader.settle()
+    assert offsets(topic) == [2]
+
+
 def test_a_tombstone_stays_for_its_retention_and_while_it_is_the_last_record(leader):
     topic = leader.topic(cleanup_policy="compact", delete_retention_ms=HOUR_MS)
     topic.produce_many([Record(b"1", b"a"), Record(None, b"a"), Record(None, b"b")])

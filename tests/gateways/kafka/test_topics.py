@@ -111,9 +111,16 @@ def test_a_table_is_a_setting_that_is_listed_only_while_it_is_set(wire, library,
     assert alter(wire, topic, name, "events") == ErrorCode.invalid_config
     assert alter(wire, topic, name, "no-volume.db.events") == ErrorCode.invalid_config
     assert not alter(wire, topic, name, table)
-    key_id = library.topic(topic).describe().table_progress.access_key
+    first_key = library.topic(topic).describe().table_progress.access_key
     assert not alter(wire, topic, name, table)
-    assert not alter(wire, topic, "iceberg.commit.interval.ms", "500")
+    key_id = library.topic(topic).describe().table_progress.access_key
+    assert key_id != first_key
+    configs = [
+        {"name": name, "value": table},
+        {"name": "iceberg.commit.interval.ms", "value": "500"},
+    ]
+    resources = [{"resource_type": 2, "resource_name": topic, "configs": configs}]
+    assert not ask(wire, "AlterConfigs", 2, resources=resources).responses[0].error_code
     info = library.topic(topic).describe()
     assert (info.table, info.table_interval_ms) == (table, 500)
     assert info.table_progress.access_key == key_id and described(wire, topic)[name] == table

@@ -79,6 +79,8 @@ MISFITS = {
     '{"o.i": 1}': "the full name of another column",
     '{"1": 1, "_1": 1}': "the full name of another column",
     '{"_record_offset": 1}': "reserved",
+    '{"_deleted": true}': "reserved",
+    '{"__filename": "a"}': "reserved",
     '{"": 1}': "needs a name",
     '{"d":' * 17 + "1" + "}" * 17: "nested deeper than 16",
     json.dumps({f"f{it}": 1 for it in range(1000)}): "would exceed 1000 columns",
@@ -106,13 +108,24 @@ def test_a_record_that_does_not_fit_is_kept_and_changes_no_column(pair):
     assert not any(it["_record_error"] for it in rows[len(MISFITS) :])
 
 
+def test_a_record_that_does_not_fit_widens_no_column(pair):
+    pair.produce({"n": 1}, '{"n": 1.5, "x": NaN}', {"n": 2**60})
+    pair.write()
+    assert pair.fields() == [{"n": 1}, {}, {"n": 2**60}]
+
+
 DECLARED = {
     # The type, a value that fits, what it becomes, and values that do not fit.
     "small": (pa.int32(), "-2147483648", -(2**31), ["2147483648", "true"]),
     "half": (pa.float32(), "0.5", 0.5, ["16777217", "1e39"]),
     "money": (pa.decimal128(5, 2), "-1.5e1", Decimal(-15), ["0.001", "1000", '"1.-5"', '""']),
     "quoted": (pa.decimal128(38, 1), '"0.10"', Decimal("0.1"), ['"1e38"', '"-"']),
-    "day": (pa.date32(), '"1969-12-31"', date(1969, 12, 31), ['"2026-02-30"', "20260101"]),
+    "day": (
+        pa.date32(),
+        '"1969-12-31"',
+        date(1969, 12, 31),
+        ['"2026-02-30"', '"0000-01-01"', "20260101"],
+    ),
     "clock": (pa.time64("us"), '"01:02:03.5"', time(1, 2, 3, 500_000), ['"01:02:03+01:00"']),
     "naive": (
         pa.timestamp("us"),
@@ -124,7 +137,7 @@ DECLARED = {
         pa.timestamp("us", "UTC"),
         '"1960-01-02T03:04:05.123456789+01:00"',
         datetime(1960, 1, 2, 2, 4, 5, 123_456, UTC),
-        ['"2026-01-02T03:04:05"', "1700000000"],
+        ['"2026-01-02T03:04:05"', "1700000000", '"0001-01-01T00:00:00+01:00"'],
     ),
     "id": (pa.uuid(), f'"{uuid.UUID(int=258)}"', uuid.UUID(int=258), ['"1-2-3-4-5"']),
     "labels": (pa.map_(pa.string(), pa.int64()), '{"a": 1}', [("a", 1)], ['{"a": 1, "a": 2}']),

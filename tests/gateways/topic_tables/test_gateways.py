@@ -1,5 +1,6 @@
 """Gateways write the tables by themselves, with the rights of the key that asked for them."""
 
+import pyarrow as pa
 import pytest
 
 import holdfast
@@ -91,6 +92,17 @@ def test_a_key_with_a_prefix_writes_only_there(collecting_cluster, cluster, new_
     (of_topic, of_volume) = next(it for it in cluster.keys.list() if it.id == own).rules
     assert (of_topic.topics, of_topic.actions) == ((name,), ("read",))
     assert of_volume.prefixes == ("db/",) and "manage" not in of_volume.actions
+
+
+def test_a_table_cannot_lead_its_writer_out_of_its_namespace(cluster, new_name):
+    pair = TopicTable(cluster, name := new_name(), table="")
+    pair.declare(pa.schema([("n", pa.int64())]), properties={"write.data.path": f"s3://{name}/hr"})
+    pair.produce({"n": 1})
+    pair.topic.configure(table=pair.name)
+    assert "may not write 'hr/" in pair.problem() and not pair.warehouse.volume.exists("hr")
+    pair.topic.configure(table=f"{name}.outer.inner.events")
+    pair.catch_up()
+    assert pair.warehouse.load_table("outer.inner.events").scan().count() == 1
 
 
 def test_a_refused_setting_leaves_nothing(cluster):

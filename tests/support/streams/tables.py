@@ -29,7 +29,7 @@ class TopicTable:
 
     def write(self, memory_bytes=2 << 30):
         """Runs one pass, as a gateway's worker does."""
-        claim = self.topic.name, self.progress().access_key
+        claim = self.topic.name, self.progress().access_key, 0
         return write_table(memory_bytes, self.cluster, claim)
 
     def declare(self, schema, **options):

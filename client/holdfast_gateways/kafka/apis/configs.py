@@ -118,6 +118,8 @@ async def alter(call: Call, request: Request, *, resets: bool = False) -> Respon
         changes |= dict.fromkeys(present) if resets else settings.pending_of(topic)
         changes |= {it.name: _altered(it, DEFAULTS | present) for it in resource.configs}
         arguments = settings.arguments_of(changes, topic)
+        if resets and arguments.get("table") == topic.table:
+            del arguments["table"]  # This request repeats all settings, and asks for no new key.
         if not request.validate_only:
             cluster.streams.configure(topic.name, **arguments)
 

@@ -148,9 +148,6 @@ def arguments_of(
             arguments["properties"][name] = str(parse(name, text))
         elif name in DEFINITIONS:
             arguments["properties"][name] = ""
-    progress = topic.table_progress if topic else None
-    if topic and progress and not progress.problem and arguments.get("table") == topic.table:
-        del arguments["table"]  # Tools send all settings again, which must not replace its key.
     present = {name: getattr(topic, name) for name in SETTINGS if topic}
     check_settings(present | {name: arguments[name] for name in SETTINGS if name in arguments})
     return arguments

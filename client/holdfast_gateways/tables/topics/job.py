@@ -20,6 +20,7 @@ from holdfast_kvstore.streams.settings import table_path
 from holdfast_proto import streams_pb2 as pb
 
 _POLL_S = 0.5
+_PASS_S_MAX = 120.0
 _REFUSED_S = 10.0
 """After the cluster has refused the token, or if it is too old to have such tables."""
 _KEYS_MAX = 16_384
@@ -39,7 +40,7 @@ class TopicTables(Job):
         self._client = gateway.connect_as_gateway(DEADLINE_S)
         self._metrics, self._maintainer, limits = gateway.metrics, maintainer, maintainer.limits
         write = partial(write_table, limits.memory_bytes)
-        self._runner = PassRunner(write, gateway.upstream, limits.memory_bytes, limits.time_s)
+        self._runner = PassRunner(write, gateway.upstream, limits.memory_bytes, _PASS_S_MAX)
         self._keys: LruCache[str, tuple[str, str]] = LruCache(_KEYS_MAX)
         """Tenants and secrets by key id. Each lookup is audited, so there is one per key."""
 
@@ -82,10 +83,11 @@ class TopicTables(Job):
             return failure("Unauthenticated", _SECRET_RETIRED)
         self._keys.put(key_id, (tenant, secret))
         key = token_of(key_id, secret)
-        outcome = self._runner.run(tenant, key, [topic.name, key_id], lambda: self.is_stopping)
+        claim = topic.name, key_id, topic.table_progress.failures
+        outcome = self._runner.run(tenant, key, claim, lambda: self.is_stopping)
         if outcome.get("error") == "Unauthenticated":
             return failure("Unauthenticated", _KEY_ENDED)
-        if outcome.get("rows"):
+        if outcome.get("rows") or "error" in outcome:  # A failure can leave orphaned files.
             self._maintainer.note(tenant, key, table_path(topic.settings.table))
         return outcome
 

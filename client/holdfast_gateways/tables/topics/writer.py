@@ -10,7 +10,8 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from typing import Any
 
 from pyiceberg import exceptions as iceberg
 from pyiceberg.manifest import DataFile
@@ -19,12 +20,17 @@ from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.typedef import Identifier
 
 from holdfast import Cluster, TopicInfo
-from holdfast.errors import FailedPrecondition, HoldfastError
-from holdfast_gateways.tables.data_files import write_data_files
+from holdfast.errors import (
+    FailedPrecondition,
+    HoldfastError,
+    PermissionDenied,
+    QuotaExceeded,
+    StorageFull,
+)
 from holdfast_gateways.tables.file_change import FileChange
 from holdfast_gateways.tables.namespaces import ATTEMPTS_MAX
 from holdfast_gateways.tables.passes import Outcome
-from holdfast_gateways.tables.snapshots import delete_files, on_main
+from holdfast_gateways.tables.snapshots import on_main
 from holdfast_gateways.tables.topics.arrays import Column
 from holdfast_gateways.tables.topics.columns import (
     RECORD_SCHEMA,
@@ -32,8 +38,9 @@ from holdfast_gateways.tables.topics.columns import (
     rows_of,
     value_fields,
 )
+from holdfast_gateways.tables.topics.files import PassFiles, UnwritableError
 from holdfast_gateways.tables.updates import updated
-from holdfast_gateways.tables.warehouse import TableState, Warehouse, without_code
+from holdfast_gateways.tables.warehouse import TableState, Warehouse
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.randomness import RANDOM
 from holdfast_kvstore.streams.limits import EXPANDED_BYTES_MAX
@@ -41,18 +48,22 @@ from holdfast_kvstore.streams.settings import table_path
 from holdfast_native import RecordColumns
 
 _ROWS_BYTES_MAX = 128 << 20
+_ROWS_MIN, _ROWS_MAX = 16, 1 << 22
 _FETCH_BYTES = 4 << 20
 _READ_S = 10.0
 """A pass then commits what it has, so that it ends well within its claim."""
 
 
-def write_table(memory_bytes: int, cluster: Cluster, claim: Sequence[str]) -> Outcome:
+def write_table(memory_bytes: int, cluster: Cluster, claim: Sequence[Any]) -> Outcome:
     """Returns the offsets that the table has afterwards, and the number of new rows.
+
+    Rows that cannot be written are halved, until the first ones can, or one is left. That is
+    kept as bytes.
 
     Args:
         memory_bytes: What the process may use.
         cluster: A client with the table's key.
-        claim: The name of the topic, and the id of that key.
+        claim: The name of the topic, the id of that key, and how many passes have just failed.
     """
     topic = cluster.streams.describe(claim[0])
     if topic.table_progress is None or topic.table_progress.access_key != claim[1]:
@@ -60,26 +71,41 @@ def write_table(memory_bytes: int, cluster: Cluster, claim: Sequence[str]) -> Ou
     volume, *name = table_path(topic.table)
     table = _Table(Warehouse(cluster.volume(volume)), tuple(name), topic)
     base, bytes_max = table.open(), min(_ROWS_BYTES_MAX, memory_bytes // 16)
-    gathered = RecordColumns(value_fields(base.metadata.schema()), bytes_max, EXPANDED_BYTES_MAX)
-    offsets = table.offsets_in(base.metadata)
-    problem = _read(cluster, topic, offsets, gathered)
-    columns = list(map(Column._make, gathered.finish()))
-    if (rows := len(columns[0].valid)) and not table.append(base, columns, offsets):
-        return {"offsets": table.offsets_in(table.open().metadata)}
+    # A pass that was killed for its memory or its time must not be repeated as it was.
+    rows_max, reason = max(_ROWS_MIN, _ROWS_MAX >> 2 * claim[2]), None
+    fields, order = value_fields(base.metadata.schema()), list(range(topic.partitions))
+    RANDOM.shuffle(order)
+    while True:
+        gathered = RecordColumns(fields, bytes_max, EXPANDED_BYTES_MAX, rows_max, reason)
+        offsets = table.offsets_in(base.metadata)
+        problem = _read(cluster, topic, order, offsets, gathered)
+        columns = list(map(Column._make, gathered.finish()))
+        try:
+            if (rows := len(columns[0].valid)) and not table.append(base, columns, offsets):
+                return {"offsets": table.offsets_in(table.open().metadata)}
+            break
+        except UnwritableError as error:
+            if reason is not None:
+                raise FailedPrecondition(f"the table cannot be written: {error}") from None
+            rows_max = max(1, error.rows // 2)
+            reason = f"the value cannot be written: {error}"[:1000] if error.rows == 1 else None
     outcome = {"offsets": offsets, "rows": rows}
     return outcome | {"error": problem.code, "reason": problem.message} if problem else outcome
 
 
 def _read(
-    cluster: Cluster, topic: TopicInfo, offsets: list[int], gathered: RecordColumns
+    cluster: Cluster,
+    topic: TopicInfo,
+    order: list[int],
+    offsets: list[int],
+    gathered: RecordColumns,
 ) -> HoldfastError | None:
     """Advances `offsets`. A partition that cannot be read does not hold up the others."""
-    ends, problem = {it.partition: it.end_offset for it in topic.ranges}, None
+    ends, problem = {it: topic.ranges[it].end_offset for it in order}, None
     for each in topic.ranges:
         offsets[each.partition] = max(offsets[each.partition], each.start_offset)
     end_s = time.monotonic() + _READ_S
     while time.monotonic() < end_s and (behind := [it for it in ends if offsets[it] < ends[it]]):
-        RANDOM.shuffle(behind)
         wanted = [(topic.name, it, offsets[it], _FETCH_BYTES) for it in behind]
         for partition, fetched in zip(behind, cluster.streams.fetch(wanted), strict=True):
             if isinstance(fetched, HoldfastError):
@@ -89,6 +115,7 @@ def _read(
             elif fetched.topic_id != topic.id:
                 return None
             elif fetched.data:
+                ends[partition] = ends.pop(partition)  # The others come first in the next fetch.
                 start, end = offsets[partition], fetched.next_offset
                 first_left = gathered.add(fetched.data, partition, start, end)
                 offsets[partition] = end if first_left is None else first_left
@@ -140,31 +167,43 @@ class _Table:
             updates.append(u.AddSchemaUpdate.model_validate({"schema": schema}))
             updates.append(u.SetCurrentSchemaUpdate.model_validate({"schema-id": -1}))
             metadata = updated(metadata, base.metadata_location, updates)
-        rows = rows_of(schema, self._topic.name, columns)
-        files = write_data_files(without_code(metadata), base.io, rows)
-        state = base
-        for attempt in range(ATTEMPTS_MAX):
-            if self._commit(state, updates, files, metadata.current_schema_id):
-                return True
-            time.sleep(RANDOM.uniform(0, 0.02 * attempt))
-            state = self.open()
-            if self._basis(state.metadata) != self._basis(base.metadata):
-                break
-        delete_files(base.io, [it.file_path for it in files])
+        rows, io = rows_of(schema, self._topic.name, columns), PassFiles(base.io)
+        with ExitStack() as failed:
+            failed.callback(io.discard)
+            files, state = io.write(metadata, rows), base
+            for attempt in range(ATTEMPTS_MAX):
+                if self._commit(state, updates, files, failed):
+                    return True
+                time.sleep(RANDOM.uniform(0, 0.02 * attempt))
+                state = self.open()
+                if self._basis(state.metadata) != self._basis(base.metadata):
+                    break
         return False
 
     def _commit(
-        self, state: TableState, updates: list[u.TableUpdate], files: list[DataFile], schema_id: int
+        self,
+        state: TableState,
+        updates: list[u.TableUpdate],
+        files: list[DataFile],
+        failed: ExitStack,
     ) -> bool:
+        """Keeps `failed` from deleting any file, unless the commit has certainly not applied."""
         metadata = state.metadata
-        if schema_id != metadata.current_schema_id:
+        if len(updates) > 1:  # It gets new columns.
             metadata = updated(metadata, state.metadata_location, updates)
         change = FileChange(metadata, state.io, files, ())
+        failed.callback(change.writer.discard)
         snapshot = on_main(change.write(is_append=True, is_blind=True))
-        is_applied = self._warehouse.commit_on(self._name, state, [*updates, *snapshot]) is not None
-        if not is_applied:
-            change.writer.discard()
-        return is_applied
+        undo = failed.pop_all()
+        try:
+            if self._warehouse.commit_on(self._name, state, [*updates, *snapshot]) is not None:
+                return True
+        except (QuotaExceeded, StorageFull, PermissionDenied):
+            failed.push(undo)
+            raise
+        change.writer.discard()
+        failed.push(undo)
+        return False
 
     def _basis(self, metadata: TableMetadata) -> tuple[object, ...]:
         """Returns all that the rows of a pass depend on."""

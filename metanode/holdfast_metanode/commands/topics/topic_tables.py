@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from holdfast_kvstore.errors import HoldfastError, InvalidArgument
+from holdfast_kvstore.functions import used_offsets
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams.settings import settings_of, table_path
 from holdfast_metanode.commands.operation import declare
@@ -23,7 +24,8 @@ from holdfast_proto import streams_pb2 as pb
 
 _CLAIM_MS = 30_000
 """After this long, another gateway takes over from one that has not reported."""
-_RETRY_MS = 10_000
+_RETRY_MS, _RETRY_MS_MAX = 5000, 160_000
+_FAILURES_MAX = 32
 _PROBLEM_CHARACTERS_MAX = 1000
 
 
@@ -70,7 +72,7 @@ def set_table(change: Change, log: TopicLog, command: records.TopicCommand, befo
     if topic.settings.table:
         progress = topic.table_progress
         progress.access_key = command.table_key.info.id or progress.access_key
-        progress.problem = ""
+        progress.problem, progress.failures = "", 0
         _measure_lag(change, log)
         table_progress.queue_at(change.writer, topic, change.now_ms)
 
@@ -109,8 +111,11 @@ def report_table(change: Change, report: pb.TableReport) -> records.Result:
             log.compact_by(number, now_ms)
     progress.problem = report.problem[:_PROBLEM_CHARACTERS_MAX]
     _measure_lag(change, log)
-    due_ms = now_ms + _RETRY_MS if report.problem else 0
-    if progress.behind_since_ms and not report.problem:
+    progress.failures = min(progress.failures + 1, _FAILURES_MAX) if report.problem else 0
+    due_ms = 0
+    if report.problem:
+        due_ms = now_ms + min(_RETRY_MS << progress.failures - 1, _RETRY_MS_MAX)
+    elif progress.behind_since_ms:
         due_ms = max(now_ms, progress.behind_since_ms + settings_of(topic).table_interval_ms)
     table_progress.queue_at(change.writer, topic, due_ms)
     log.save()
@@ -127,6 +132,8 @@ def _measure_lag(change: Change, log: TopicLog) -> None:
         if offset < partition.end_offset and (
             first := next(topics.segments(change.reader, topic.id, number, offset), None)
         ):
-            progress.lag_records += partition.end_offset - max(offset, first.start_offset)
+            progress.lag_records += used_offsets(
+                offset, partition.end_offset, partition.restore_gaps
+            )
             times_ms.append(first.first_appended_at_ms)
     progress.behind_since_ms = min(times_ms, default=0)

@@ -140,9 +140,11 @@ class _Pass:
             await self._propose(pb.CompactSegments(end=end))
 
     async def _compact(self, cleaner: Cleaner, cleanable_offset: int) -> AsyncIterator[None]:
-        while not cleaner.is_full and (
-            page := self._page(cleaner.indexed_offset, cleanable_offset)
-        ):
+        while not cleaner.is_full:
+            # A merge since the survey may have joined cleanable segments with newer ones.
+            page = self._page(cleaner.indexed_offset, cleanable_offset)
+            if not (page := [it for it in page if it.end_offset <= cleanable_offset]):
+                break
             await self._with_data(page, cleaner.index)
             yield
         offset = failures = 0

@@ -10,27 +10,34 @@ from holdfast_metanode.state.access import Caller
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
-_NOT_PASSED_ON = (Action.MANAGE, Action.AUDIT)
+_MARKER = ".namespace.json"
 
 
 def new_table_key(
     secret: Secret, caller: Caller, topic: str, table: str, now_ms: int
 ) -> records.AccessKeyRecord:
-    """Returns a key that reads the topic, and has the caller's rights on the table's volume.
+    """Returns a key that reads the topic, and writes the table's namespace.
 
-    It ends with the caller's access key, or with the role that has issued that.
+    It gets no further, because whoever can change the table decides where its files go. It ends
+    with the caller's access key, or with the role that has issued that.
     Raises InvalidArgument and PermissionDenied.
     """
     volume, *namespace, _ = table_path(table)
     caller.require_topic(topic, Action.READ)
     caller.require_volume(volume)
-    needed = Action.READ, Action.LIST, Action.WRITE
-    caller.rights_in(volume).require("/".join(namespace) + "/", *needed, exact=True)
-    rules = [ns.AccessScope(topics=[topic], actions=[Action.READ])]
-    for rule in caller.rules_on(volume):
-        actions = [it for it in rule.actions if it not in _NOT_PASSED_ON]
-        if actions:
-            rules.append(ns.AccessScope(volumes=[volume], prefixes=rule.prefixes, actions=actions))
+    rights, directory = caller.rights_in(volume), "/".join(namespace) + "/"
+    rights.require(directory, Action.READ, Action.LIST, Action.WRITE, exact=True)
+    deletes = [it for it in (Action.DELETE, Action.DELETE_CURRENT) if rights.allows(it, directory)]
+    actions = [Action.READ, Action.LIST, Action.WRITE, *deletes[:1]]
+    # The markers of the outer namespaces let it create an inner one.
+    markers = ["/".join([*namespace[:it], _MARKER]) for it in range(1, len(namespace))]
+    prefixes = [
+        it for it in (directory, *markers) if all(rights.allows(one, it) for one in actions)
+    ]
+    rules = [
+        ns.AccessScope(topics=[topic], actions=[Action.READ]),
+        ns.AccessScope(volumes=[volume], prefixes=prefixes, actions=actions),
+    ]
     info = ns.AccessKeyInfo(
         id=access_keys.new_key_id(),
         description=f"writes the table of topic {topic}",

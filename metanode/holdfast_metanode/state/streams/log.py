@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from itertools import islice, takewhile
 
 from holdfast_kvstore.errors import Busy, FailedPrecondition
+from holdfast_kvstore.functions import used_offsets
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams.batches import summarize
 from holdfast_kvstore.streams.settings import (
@@ -139,9 +140,12 @@ class TopicLog:
         self.trim_by(number, self._change.now_ms)
 
     def _start_at(self, partition: pb.PartitionRecord, offset: int) -> None:
-        if self.topic.settings.table:
-            missed = offset - max(partition.start_offset, partition.table_offset)
-            self.topic.table_progress.missed_records += max(0, missed)
+        first_lacking = max(partition.start_offset, partition.table_offset)
+        if self.topic.settings.table and first_lacking < offset:
+            progress = self.topic.table_progress
+            missed = used_offsets(first_lacking, offset, partition.restore_gaps)
+            progress.missed_records += missed
+            progress.lag_records -= min(missed, progress.lag_records)
         partition.start_offset = max(partition.start_offset, offset)
 
     def trim_by(self, number: int, due_ms: int) -> None:

@@ -96,6 +96,8 @@ pub struct Column {
     pub(super) added_by: Option<usize>,
     /// The record from which its type was inferred.
     pub(super) typed_by: Option<usize>,
+    /// The record that has turned its integers into doubles.
+    pub(super) widened_by: Option<usize>,
 }
 
 impl Column {
@@ -111,6 +113,7 @@ impl Column {
             children,
             added_by: None,
             typed_by: None,
+            widened_by: None,
         }
     }
 
@@ -158,6 +161,12 @@ impl Column {
 
     /// Removes the columns and the types that come from a record which did not fit.
     pub(super) fn forget(&mut self, record: usize) {
+        if self.widened_by.take_if(|it| *it == record).is_some() {
+            self.kind = Kind::Long;
+            for value in self.values.as_chunks_mut().0 {
+                *value = (f64::from_le_bytes(*value) as i64).to_le_bytes();
+            }
+        }
         if self.typed_by == Some(record) {
             (self.kind, self.typed_by, self.children) = (Kind::Unknown, None, Vec::new());
             self.offsets.truncate(1);

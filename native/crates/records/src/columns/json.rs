@@ -13,6 +13,20 @@ const DEPTH_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 255;
 /// The columns that describe the record itself have names that start with this.
 const RESERVED_PREFIX: &str = "_record_";
+/// Spark or pyarrow give these names to columns of their own, and then cannot read the table.
+const RESERVED_NAMES: [&str; 11] = [
+    "_file",
+    "_pos",
+    "_partition",
+    "_deleted",
+    "_spec_id",
+    "_row_id",
+    "_last_updated_sequence_number",
+    "__filename",
+    "__batch_index",
+    "__fragment_index",
+    "__last_in_fragment",
+];
 /// What a null or a value counts as, besides its text.
 pub(super) const CELL_BYTES: usize = 8;
 
@@ -120,7 +134,7 @@ impl Reader<'_> {
             (_, kind) => {
                 let number = self.json.known_number_bytes(peek)?;
                 if kind == Kind::Long && column.typed_by.is_some() && !is_integer(number) {
-                    widen(column);
+                    widen(column, self.record);
                 }
                 ("a number", push_number(column, number))
             }
@@ -237,7 +251,8 @@ fn check_name(name: &str, depth: usize) -> Result<(), Misfit> {
         let problem = format!("needs a name of 1 to {NAME_BYTES_MAX} bytes of printable text");
         return Err(Misfit::of(problem));
     }
-    match depth == 0 && name.to_lowercase().starts_with(RESERVED_PREFIX) {
+    let name = name.to_lowercase();
+    match depth == 0 && (name.starts_with(RESERVED_PREFIX) || RESERVED_NAMES.contains(&&*name)) {
         true => Err(Misfit::of("has a name that is reserved")),
         false => Ok(()),
     }

@@ -30,6 +30,10 @@ pub struct RecordColumns {
     field_count: usize,
     room: usize,
     expanded_bytes_max: usize,
+    /// It takes no more records than this.
+    pub rows_max: usize,
+    /// If set, no value is read as JSON, and this is the error of each.
+    pub refusal: Option<String>,
 }
 
 impl RecordColumns {
@@ -53,6 +57,8 @@ impl RecordColumns {
             fields,
             room: bytes_max,
             expanded_bytes_max,
+            rows_max: usize::MAX,
+            refusal: None,
         }
     }
 
@@ -118,19 +124,24 @@ impl RecordColumns {
 
     fn take_room(&mut self, bytes: usize) -> bool {
         let needed = RECORD_BYTES + CELL_BYTES * self.field_count + bytes;
-        let has_room = needed <= self.room || self.offset.len() == 0;
+        let rows = self.offset.len();
+        let has_room = (needed <= self.room && rows < self.rows_max) || rows == 0;
         self.room = self.room.saturating_sub(needed);
         has_room
     }
 
     fn add_record(&mut self, partition: i32, offset: u64, record: &Record<'_>) -> bool {
-        let (rows, mut reason) = (self.offset.len(), None);
+        let (rows, mut reason) = (self.offset.len(), self.refusal.clone());
+        let bytes = record.bytes.len() + 3 * CELL_BYTES * record.headers().count();
+        if rows >= self.rows_max {
+            return false;
+        }
         let json = record
             .value
             .map(|it| it.strip_prefix(BYTE_ORDER_MARK).unwrap_or(it));
         let object = json.filter(|it| it.trim_ascii_start().starts_with(b"{"));
-        if let (Some(fields), Some(object)) = (&mut self.fields, object) {
-            let others = RECORD_BYTES + record.bytes.len() - object.len();
+        if let (Some(fields), Some(object), None) = (&mut self.fields, object, &reason) {
+            let others = RECORD_BYTES + bytes - object.len();
             let room = self.room.saturating_sub(others);
             match read_object(fields, object, room, self.field_count) {
                 Ok(left) => {
@@ -156,7 +167,7 @@ impl RecordColumns {
                 }
             }
         }
-        let has_room = self.take_room(record.bytes.len() + reason.as_ref().map_or(0, String::len));
+        let has_room = self.take_room(bytes + reason.as_ref().map_or(0, String::len));
         if has_room {
             self.end_row(partition, offset, record, reason.as_deref());
         }

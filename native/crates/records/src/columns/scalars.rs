@@ -7,6 +7,8 @@ use super::column::{Column, Kind};
 const EXACT_DOUBLE_MAX: u64 = 1 << 53;
 const EXACT_FLOAT_MAX: u64 = 1 << 24;
 const MICROS: i64 = 1_000_000;
+/// The years 1 to 9999, which all readers can represent.
+const SECONDS: std::ops::Range<i64> = -62_135_596_800..253_402_300_800;
 
 pub(super) fn is_integer(number: &[u8]) -> bool {
     !number.iter().any(|it| matches!(it, b'.' | b'e' | b'E'))
@@ -49,7 +51,9 @@ pub(super) fn push_text(column: &mut Column, text: &str) -> Option<()> {
             column.push(&value.to_le_bytes());
         }
         Kind::Date => {
-            let date = Date::parse_bytes_rfc3339(bytes).ok()?;
+            let date = Date::parse_bytes_rfc3339(bytes)
+                .ok()
+                .filter(|it| it.year > 0)?;
             column.push(&(date.timestamp().div_euclid(86_400) as i32).to_le_bytes());
         }
         Kind::Time => {
@@ -64,6 +68,7 @@ pub(super) fn push_text(column: &mut Column, text: &str) -> Option<()> {
                 _ => at.time.tz_offset.is_some(),
             };
             let value = at.timestamp_tz() * MICROS + i64::from(at.time.microsecond);
+            let fits = fits && SECONDS.contains(&at.timestamp_tz());
             column.push(&fits.then_some(value)?.to_le_bytes());
         }
         Kind::Uuid => {
@@ -77,14 +82,14 @@ pub(super) fn push_text(column: &mut Column, text: &str) -> Option<()> {
 }
 
 /// Turns a column of integers into one of doubles, if all of them stay exact.
-pub(super) fn widen(column: &mut Column) {
+pub(super) fn widen(column: &mut Column, record: usize) {
     let (values, _) = column.values.as_chunks_mut();
     let is_exact = |it: &[u8; 8]| i64::from_le_bytes(*it).unsigned_abs() <= EXACT_DOUBLE_MAX;
     if values.iter().all(is_exact) {
         for value in values {
             *value = (i64::from_le_bytes(*value) as f64).to_le_bytes();
         }
-        column.kind = Kind::Double;
+        (column.kind, column.widened_by) = (Kind::Double, Some(record));
     }
 }
 
