@@ -53,7 +53,7 @@ def measure(rounds: int, count: int = RECORDS) -> list[Figure]:
             rounds,
         )
     beside = {
-        name: f"{1000 * statistics.median(it.seconds for it in samples):.0f} ms"
+        name: f"{1000 * statistics.median(1 / it.rate for it in samples):.0f} ms"
         for name, samples in (("recent", pairs.ours), ("whole", pairs.limit))
     }
     ratios = [1 / it for it in pairs.rate_ratios()]
