@@ -24,6 +24,7 @@ from holdfast.errors import (
     HoldfastError,
     InvalidArgument,
     Unavailable,
+    Unsupported,
 )
 from holdfast_kvstore.checks import check_deadline, check_integer, check_text
 from holdfast_kvstore.errors import from_wire
@@ -44,6 +45,7 @@ _OPTIONS = (
     ("grpc.http2.max_pings_without_data", 0),
 )
 _MESSAGE_BYTES = 4 << 20
+_BOUND_BYTES_MAX = 16 << 10
 _PARALLEL_MAX = 16
 _DEADLINE_S = 86_400.0
 _ANNOUNCEMENT_S = 5.0
@@ -237,14 +239,35 @@ class _Call:
         query = pb.CommandStatementQuery(query=sql)
         command = flight.pack("CommandStatementQuery", query)
         if parameters:
+            row = _row_of(parameters)
+            if info := self._start_bound(channel, sql, row):
+                return info
             body = flight.pack("ActionCreatePreparedStatementRequest", query)
             action = pb.Action(type="CreatePreparedStatement", body=body)
             (reply,) = self._call(channel, "DoAction", [action])
             _, prepared = flight.unpack(pb.Result.FromString(reply).body)
-            messages = _bound(parameters)
+            messages = list(flight.encode(row.schema, [row]))
             messages[0].flight_descriptor.CopyFrom(_descriptor(_prepared_query(prepared)))
             (reply,) = self._call(channel, "DoPut", messages)
             command = _prepared_query(pb.PutResult.FromString(reply).app_metadata)
+        return self._info(channel, command)
+
+    def _start_bound(
+        self, channel: grpc.Channel, sql: str, row: pa.RecordBatch
+    ) -> pb.FlightInfo | None:
+        """Sends small parameters with the statement. Returns None if it must be prepared."""
+        if row.nbytes > _BOUND_BYTES_MAX:
+            return None
+        stream = b"".join([row.schema.serialize(), row.serialize()])
+        command = pb.CommandBoundStatement(query=sql, parameters=stream)
+        try:
+            return self._info(channel, flight.pack(flight.BOUND_STATEMENT, command))
+        except Unsupported as error:
+            if flight.BOUND_STATEMENT not in error.message:
+                raise
+            return None  # The gateway is of an earlier release.
+
+    def _info(self, channel: grpc.Channel, command: bytes) -> pb.FlightInfo:
         (reply,) = self._call(channel, "GetFlightInfo", [_descriptor(command)])
         return pb.FlightInfo.FromString(reply)
 
@@ -294,14 +317,13 @@ def _prepared_query(result: bytes) -> bytes:
     return flight.pack("CommandPreparedStatementQuery", handle)
 
 
-def _bound(parameters: Sequence[Any]) -> list[pb.FlightData]:
+def _row_of(parameters: Sequence[Any]) -> pa.RecordBatch:
     import pyarrow as pa
 
     try:
-        batch = pa.record_batch({f"${it}": [value] for it, value in enumerate(parameters, 1)})
+        return pa.record_batch({f"${it}": [value] for it, value in enumerate(parameters, 1)})
     except (pa.ArrowException, OverflowError) as error:
         raise InvalidArgument(f"a parameter has no SQL type: {error}") from None
-    return list(flight.encode(batch.schema, [batch]))
 
 
 @contextmanager

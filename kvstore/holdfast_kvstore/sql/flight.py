@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
 SERVICE = "arrow.flight.protocol.FlightService"
+BOUND_STATEMENT = "CommandBoundStatement"
 NO_SCHEMA_HEADER = "holdfast-no-schema"
 """The client takes the schema from the result, so `GetFlightInfo` need not plan the query."""
 VOLUME_HEADER = "holdfast-volume"

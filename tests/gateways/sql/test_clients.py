@@ -248,3 +248,9 @@ def test_the_console_turns_only_so_many_values_into_text(served, gateway):
     assert (flags["row_count"], len(flags["rows"]), flags["spreadsheet"]) == (2_000_000, 200, None)
     cell = "SELECT array_agg(value > 0) FROM range(2000000)"
     assert "select fewer" in query(400, statement=cell)["message"]
+
+
+def test_parameters_reach_a_gateway_that_takes_them_only_in_a_prepared_statement(sql, monkeypatch):
+    assert sql("SELECT ?, length(?)", 1, "x" * 100_000) == [(1, 100_000)]
+    monkeypatch.setattr("holdfast_kvstore.sql.flight.BOUND_STATEMENT", "CommandOfALaterRelease")
+    assert sql("SELECT ? + 1", 1) == [(2,)]

@@ -55,6 +55,14 @@ def _get(descriptor, metadata=()):
     return lambda cell: _rows(cell, ticket(cell, descriptor, metadata), metadata)
 
 
+def _bound(sql, value):
+    row = pa.record_batch({"$1": [value]})
+    stream = b"".join([row.schema.serialize(), row.serialize()])
+    return _descriptor(
+        flight.BOUND_STATEMENT, pb.CommandBoundStatement(query=sql, parameters=stream)
+    )
+
+
 def statement(sql, metadata=()):
     return _get(_text(sql), metadata)
 
@@ -131,6 +139,7 @@ _ROWS = {
     ),
     "ActionCreatePreparedStatementRequest": Row(_prepare, *_OPENED),
     "CommandStatementQuery": Row(statement("SELECT 1"), "", "Query SELECT 1"),
+    "CommandBoundStatement": Row(_get(_bound("SELECT ?", 1)), "", "Query SELECT ?"),
     "CommandStatementUpdate": Row(
         lambda cell: _put(cell, _text(_INSERT, "CommandStatementUpdate")), _WRITE, *_COMMITTED
     ),

@@ -42,6 +42,7 @@ _WITH_TEXT = (
     "CommandStatementQuery",
     "CommandStatementUpdate",
     "ActionCreatePreparedStatementRequest",
+    flight.BOUND_STATEMENT,
 )
 _WITH_HANDLE = ("CommandPreparedStatementQuery", "CommandPreparedStatementUpdate")
 _INGEST = "CommandStatementIngest"
@@ -138,9 +139,15 @@ class FlightCall:
             return self._adopt(unseal(self._key, _HANDLE, handle))
         if name not in _WITH_TEXT:
             raise Unsupported(f"the command {name[:80]!r} is not supported")
-        job, sql = self._scope.job, pb.CommandStatementQuery.FromString(body).query
-        self._unrecorded = sql
-        return {"sql": sql, "volume": job.volume, "namespace": job.namespace, "parameters": ""}
+        job, command = self._scope.job, pb.CommandBoundStatement.FromString(body)
+        self._unrecorded = command.query
+        values = base64.b64encode(command.parameters).decode()
+        return {
+            "sql": command.query,
+            "volume": job.volume,
+            "namespace": job.namespace,
+            "parameters": values,
+        }
 
     def _adopt(self, request: Request) -> Request:
         """Makes short names mean what they meant when the statement was first seen."""
