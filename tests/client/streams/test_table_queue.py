@@ -58,8 +58,15 @@ def test_one_gateway_has_a_table_until_it_reports_or_its_claim_ends(world, topic
     assert lag(world) == (1, 30) and claim(world).id
     report(world, claimed, problem="the volume is full")
     assert topic.describe().table_progress.problem and not claim(world).id
-    world.wait(10_000)
-    report(world, claim(world), 1, 1)
+    world.wait(5000)
+    report(world, claim(world), problem="the volume is full")
+    world.wait(5000)
+    assert not claim(world).id
+    world.wait(5000)
+    topic.produce(b"c", partition=0)
+    report(world, claim(world), 2, 0, problem="the other partition cannot be read")
+    world.wait(5000)
+    report(world, claim(world), 2, 1)
     assert lag(world) == (0, 0) and not topic.describe().table_progress.problem
 
 

@@ -1,7 +1,11 @@
 """Inspects the files and results of vector indexes."""
 
+from contextlib import suppress
+
 import lance
 import numpy as np
+
+from holdfast.errors import NotFound
 
 DIRECTORY = ".vectors/books/"
 
@@ -17,7 +21,8 @@ def files(volume, folder=""):
 def download(volume, folder):
     for path in files(volume):
         (folder / path).parent.mkdir(parents=True, exist_ok=True)
-        (folder / path).write_bytes(volume.get(path))
+        with suppress(NotFound):  # Maintenance has just removed it.
+            (folder / path).write_bytes(volume.get(path))
     return lance.dataset(folder / DIRECTORY)
 
 

@@ -55,10 +55,8 @@ class TopicTables(Job):
             self._runner.close_if_idle()
             return _POLL_S
         key_id = topic.table_progress.access_key
-        outcome, report = (
-            self._pass(topic, key_id),
-            pb.TableReport(topic=topic.id, access_key=key_id),
-        )
+        outcome = self._pass(topic, key_id)
+        report = pb.TableReport(topic=topic.id, access_key=key_id)
         if not self.is_stopping:
             self._metrics.observe("write_topic_table", outcome.get("error", OK), None)
             report.offsets.extend(outcome.get("offsets", ()))

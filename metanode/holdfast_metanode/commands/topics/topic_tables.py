@@ -107,6 +107,7 @@ def report_table(change: Change, report: pb.TableReport) -> records.Result:
         partition = log.partition(number)
         if offset != partition.table_offset:
             partition.table_offset = min(offset, partition.end_offset)
+            progress.failures = 0  # A partition that cannot be read must not slow down the others.
             log.trim_by(number, now_ms)
             log.compact_by(number, now_ms)
     progress.problem = report.problem[:_PROBLEM_CHARACTERS_MAX]
