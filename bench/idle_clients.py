@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-import os
-import socket
-import struct
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
 
 import numpy as np
 
@@ -18,25 +13,13 @@ from bench.cpu import resident_kib
 from bench.figure import Bound, Figure
 from bench.pairs import SAMPLE_S, Pairs, Sample
 from bench.raw_peer import SEED
-from holdfast._meta.credentials import TenantCredential
-from holdfast._meta.metadata_methods import AUTHENTICATE
-from holdfast.local_cluster.waiting import wait_for
 from holdfast_datanode.host.machine_limits import raise_descriptor_limit
-from holdfast_kvstore.metadata.client import MetadataClient
-from holdfast_kvstore.settings.addresses import split_address
-from holdfast_native import crc32c
-from holdfast_proto import meta_pb2 as meta
+from tests.support.client.idle_clients import CONNECTIONS_PER_CLIENT, idle_clients
 
 CLIENTS = 5_000
-CONNECTIONS_PER_CLIENT = 2
 BLOCK_BYTES = 4 << 10
 """Small, so that a reactor's cost for each turn is not hidden behind copying."""
 BLOCKS = 16_384
-_PATIENCE_S = 120
-_HEADER = struct.Struct("<IBBHIIQQ")
-_CHECK = struct.Struct("<I4x")
-_HELLO = struct.Struct("<4sHHQ16sQ16sB3x140s")
-"""These three are as in docs/reference/formats.md."""
 
 
 def measure(pairs: int) -> list[Figure]:
@@ -67,49 +50,3 @@ def measure(pairs: int) -> list[Figure]:
     memory = {"each connection": f"{grown_kib / CLIENTS / CONNECTIONS_PER_CLIENT:.1f} KiB"}
     notes = found.rates_beside("GB/s", 1e-9) | memory
     return [Figure("get_beside_5000_idle_clients", "", found.rate_ratios(), Bound(0.9, 1), notes)]
-
-
-@contextmanager
-def idle_clients(local: holdfast.LocalCluster, count: int) -> Iterator[None]:
-    """Keeps the authenticated connections of so many clients open at the first data node."""
-
-    def node() -> meta.NodeInfo:
-        return local.admin.status().nodes[0]
-
-    credential, wanted = TenantCredential(local.tenant, local.key), count * CONNECTIONS_PER_CLIENT
-    with closing(MetadataClient([local.address], credential)) as metadata:
-        who = metadata.call(AUTHENTICATE, meta.AuthenticateRequest(), _PATIENCE_S)
-    target = node()
-    with ExitStack() as connections:
-        for _ in range(count):
-            hello = _hello(who, target.id)
-            for _ in range(CONNECTIONS_PER_CLIENT):
-                connection = connections.enter_context(_connect(target.tcp_address))
-                _authenticate(connection, hello)
-        wait_for("the idle connections", lambda: node().load.connections >= wanted, _PATIENCE_S)
-        yield
-        if (left := node().load.connections) < wanted:
-            raise RuntimeError(f"only {left} of {wanted} idle connections stayed open")
-    wait_for("their end", lambda: node().load.connections <= target.load.connections, _PATIENCE_S)
-
-
-def _connect(address: str) -> socket.socket:
-    connection = socket.create_connection(split_address(address))
-    # Closing resets it, because ports in TIME_WAIT would run out after a few pairs.
-    connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    return connection
-
-
-def _hello(who: meta.AuthenticateReply, node: int) -> bytes:
-    body = _HELLO.pack(b"HFBP", 1, 1, 0, who.cluster_id, node, os.urandom(16), 0, who.ticket.bytes)
-    header = _HEADER.pack(len(body), 1, 0, 0, 1, 1000 * _PATIENCE_S, 0, 0)
-    return header + _CHECK.pack(crc32c(header + body)) + body
-
-
-def _authenticate(connection: socket.socket, hello: bytes) -> None:
-    connection.sendall(hello)
-    header = connection.recv(_HEADER.size + _CHECK.size, socket.MSG_WAITALL)
-    body_bytes, _, _, status, *_ = _HEADER.unpack_from(header)
-    body = connection.recv(body_bytes, socket.MSG_WAITALL)
-    if status:
-        raise RuntimeError(f"the node has refused an idle client: {body!r}")

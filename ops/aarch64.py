@@ -14,6 +14,7 @@ import sys
 from pathlib import Path
 
 from ops import programs
+from ops.program_sources import MissingProgramError
 from ops.soft_roce.fault import RigError
 from ops.soft_roce.packages import install_missing
 
@@ -70,7 +71,7 @@ def main() -> int:
     try:
         install_missing(DEBIAN_PACKAGES, print)
         programs.install("cargo")
-    except (RigError, programs.MissingProgramError) as error:
+    except (RigError, MissingProgramError) as error:
         print(f"cannot set up the aarch64 toolchain: {error}", file=sys.stderr)
         return 1
     return cargo_test(options.crates, options.filters)

@@ -6,13 +6,14 @@ import json
 import lzma
 import os
 from array import array
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
+from matplotlib.figure import Figure as Picture
+
 import holdfast_native
-from bench.eviction.plot import draw
 from bench.figure import Bound, Figure
 
 # Block lists of Mooncake's published conversation trace, whole; `TRACE=path` takes another.
@@ -95,3 +96,27 @@ def _figure(at: HitRates) -> Figure:
     values = [rate / at.lru for rate in at.engine]
     name = f"hit_rate_vs_lru_{at.percent}pct"
     return Figure(name, "", values, BOUNDS.get(at.percent), beside)
+
+
+def draw(rates: Sequence[HitRates], path: Path) -> None:
+    """Writes a PNG of the hit rate by size, one line a policy."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    figure = Picture(figsize=(7, 4.5), layout="constrained")
+    axes = figure.subplots()
+    sizes = [at.percent for at in rates]
+    lines = {
+        "Belady (knows the future)": [at.belady for at in rates],
+        "Holdfast's engine": [sum(at.engine) / len(at.engine) for at in rates],
+        "LRU": [at.lru for at in rates],
+        "S3-FIFO": [at.s3fifo for at in rates],
+    }
+    for label, values in lines.items():
+        axes.plot(sizes, values, marker="o", label=label)
+    axes.set_xscale("log")
+    axes.set_xticks(sizes, [f"{size} %" for size in sizes])
+    axes.minorticks_off()
+    axes.set_xlabel("room, share of the trace's distinct blocks")
+    axes.set_ylabel("blocks found as prefix / blocks asked for")
+    axes.grid(alpha=0.3)
+    axes.legend()
+    figure.savefig(path, dpi=150)

@@ -14,8 +14,8 @@ from bench.figure import Figure
 from bench.pairs import PAIRS
 from bench.peers import sites, slow_link
 from bench.peers.gateways import agents, clones, exports, import_bucket, mount, s3, work_tree
+from bench.peers.isolation import enter_private_namespaces
 from bench.peers.kv import comparison as kv
-from bench.peers.servers import enter_private_namespaces
 from bench.peers.sql import busy_table, recent_records, tpch
 from bench.peers.streams import kafka, topic_table
 from bench.peers.vectors import million, puts

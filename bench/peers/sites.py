@@ -16,9 +16,9 @@ import holdfast
 from bench.bed import MIB
 from bench.figure import Bound, Figure
 from bench.pairs import Pairs, Sample, alternate
-from bench.sites.group import SiteGroup
-from bench.sites.proxy import DelayingProxy
 from holdfast_native import raw_fill
+from tests.support.sites.group import SiteGroup
+from tests.support.sites.proxy import DelayingProxy
 
 NBYTES = 1024 * MIB
 DELAY_S = 0.05

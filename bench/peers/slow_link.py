@@ -8,7 +8,7 @@ from random import Random
 import holdfast
 from bench.bed import MIB
 from bench.figure import Bound, Figure
-from bench.sites.group import SiteGroup
+from tests.support.sites.group import SiteGroup
 
 DELAY_S, BYTES_PER_S, RESET_S = 0.15, 125_000, 30.0
 """1 Mbit/s, with a round trip of 300 ms."""

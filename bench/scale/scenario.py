@@ -9,7 +9,6 @@ from typing import Any
 
 import numpy as np
 
-from bench.scale.cluster import REDUNDANCY, SimulatedCluster, node_fields, timed
 from holdfast_datanode.config import WorkersConfig
 from holdfast_kvstore.cluster.cluster_map import ClusterMap, absent
 from holdfast_kvstore.cluster.redundancy import Redundancy
@@ -17,6 +16,12 @@ from holdfast_kvstore.placement import imbalance, shares
 from holdfast_metanode.state.topology.moving import groups_to_move
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
+from tests.support.metanode.simulated_cluster import (
+    REDUNDANCY,
+    SimulatedCluster,
+    node_fields,
+    timed,
+)
 
 NODE_BYTES = 100 * 10**12
 _TENANTS_PER_VOLUME = 10

@@ -22,6 +22,9 @@ from holdfast_kvstore.errors import *
 from holdfast_kvstore.runtime.lazy_exports import lazy_exports as _lazy_exports
 
 _EXPORTS = {
+    "._access.keys": "AccessKey AccessKeys",
+    "._access.roles": "Role Roles TokenExchange",
+    "._access.rules": "AccessRule",
     "._cluster": "Cluster",
     "._connect": "connect",
     "._context": "Context",
@@ -62,9 +65,6 @@ _EXPORTS = {
     ),
     "._vectors.index": "VectorIndex",
     "._vectors.values": "Vector VectorIndexInfo",
-    "._volumes.access_keys": "AccessKeys",
-    "._volumes.access_rules": "AccessRule",
-    "._volumes.aio": "VolumeAio",
     "._volumes.batch": "VolumeBatch",
     "._volumes.data.pinned": "PinnedFile",
     "._volumes.differences": "Diff DiffPage Difference MergeReport",
@@ -82,11 +82,10 @@ _EXPORTS = {
     "._volumes.posix.values": "EntryRef FileRef FileStat FileWrite NameRef StagedData",
     "._volumes.prefetch": "PrefetchReport",
     "._volumes.reencoding": "Reencoding",
-    "._volumes.roles": "Role Roles TokenExchange",
     "._volumes.sharing": "Sharing SharingStatus SiteCopy",
     "._volumes.uploads": "Upload",
-    "._volumes.values": "AccessKey Change ChangePage CheckReport Entry ListPage Part VolumeInfo",
-    "._volumes.volume": "Volume",
+    "._volumes.values": "Change ChangePage CheckReport Entry ListPage Part VolumeInfo",
+    "._volumes.volume": "Volume VolumeAio",
     ".local_cluster": "DaemonProcess LocalCluster LocalLayout local",
     "holdfast_kvstore.reasons": "Reason",
     "holdfast_kvstore.segments": "Plane",
@@ -95,6 +94,9 @@ _EXPORTS = {
 """What is imported at its first use. Type checkers read the same names below."""
 
 if TYPE_CHECKING:
+    from holdfast._access.keys import AccessKey, AccessKeys
+    from holdfast._access.roles import Role, Roles, TokenExchange
+    from holdfast._access.rules import AccessRule
     from holdfast._cluster import Cluster
     from holdfast._connect import connect
     from holdfast._context import Context
@@ -156,9 +158,6 @@ if TYPE_CHECKING:
     )
     from holdfast._vectors.index import VectorIndex
     from holdfast._vectors.values import Vector, VectorIndexInfo
-    from holdfast._volumes.access_keys import AccessKeys
-    from holdfast._volumes.access_rules import AccessRule
-    from holdfast._volumes.aio import VolumeAio
     from holdfast._volumes.batch import VolumeBatch
     from holdfast._volumes.data.pinned import PinnedFile
     from holdfast._volumes.differences import Diff, Difference, DiffPage, MergeReport
@@ -191,11 +190,9 @@ if TYPE_CHECKING:
     )
     from holdfast._volumes.prefetch import PrefetchReport
     from holdfast._volumes.reencoding import Reencoding
-    from holdfast._volumes.roles import Role, Roles, TokenExchange
     from holdfast._volumes.sharing import Sharing, SharingStatus, SiteCopy
     from holdfast._volumes.uploads import Upload
     from holdfast._volumes.values import (
-        AccessKey,
         Change,
         ChangePage,
         CheckReport,
@@ -204,7 +201,7 @@ if TYPE_CHECKING:
         Part,
         VolumeInfo,
     )
-    from holdfast._volumes.volume import Volume
+    from holdfast._volumes.volume import Volume, VolumeAio
     from holdfast.local_cluster import DaemonProcess, LocalCluster, LocalLayout, local
     from holdfast_kvstore.reasons import Reason
     from holdfast_kvstore.segments import Plane

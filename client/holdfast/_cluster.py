@@ -6,13 +6,15 @@ import atexit
 import contextlib
 import os
 import weakref
-from concurrent.futures import Future
 from threading import Lock
 from typing import Any
 
+from holdfast._access.keys import AccessKeys
+from holdfast._access.roles import Roles
 from holdfast._functions.registry import Functions
 from holdfast._functions.triggers import Triggers
 from holdfast._kv.space import Space
+from holdfast._lazy_session import LazySession, sessions
 from holdfast._map_watch import join_all
 from holdfast._meta.audit.log import AuditLog
 from holdfast._meta.gateway_client import GatewayInfo
@@ -28,39 +30,29 @@ from holdfast._meta.metadata_methods import (
     TENANT_ACTIVITY,
     TENANT_CACHE_REPORT,
 )
-from holdfast._session import Session, Target
+from holdfast._session import Target
 from holdfast._sql import SqlClient
 from holdfast._streams.streams import Streams
 from holdfast._streams.topic import Topic
 from holdfast._vectors.indexes import VectorIndexes
-from holdfast._volumes.access_keys import AccessKeys
 from holdfast._volumes.namespace import Namespace, set_audit_level, volume_request
 from holdfast._volumes.reencoding import set_redundancy
-from holdfast._volumes.roles import Roles
 from holdfast._volumes.sharing import Sharing
 from holdfast._volumes.values import VolumeInfo, info_of
 from holdfast._volumes.volume import Volume
 from holdfast.errors import (
-    Closed,
-    DeadlineExceeded,
     FailedPrecondition,
     HoldfastError,
     InvalidArgument,
 )
 from holdfast_kvstore.checks import check_deadline, check_integers, check_lookup_name, check_text
-from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.objects.names import split_volume_name
 from holdfast_proto import activity_pb2, cache_pb2, gateway_pb2
 from holdfast_proto import meta_pb2 as pb
 
 _clusters: weakref.WeakSet[Cluster] = weakref.WeakSet()
-_sessions: weakref.WeakSet[Session] = weakref.WeakSet()
-"""Sessions to close at interpreter exit. A space can outlive its cluster object."""
 _ABANDONED_S = 5.0
 """How long interpreter exit waits for the threads of cluster objects that were never closed."""
-_CALLS_TO_CONNECT = 3
-"""The longest time that connecting can take, as a multiple of the metadata timeout."""
-_CLOSED = "this cluster object is closed: connect again"
 
 
 def _check_space_texts(**arguments: str | None) -> None:
@@ -69,7 +61,7 @@ def _check_space_texts(**arguments: str | None) -> None:
             check_text(f"{what} of a space", text)
 
 
-class Cluster(SqlClient, VectorIndexes):
+class Cluster(LazySession, SqlClient, VectorIndexes):
     """A thread-safe connection to one cluster as one tenant. `connect` creates it.
 
     Close it, or use it as a context manager. Otherwise it is closed when the last reference to it,
@@ -80,15 +72,10 @@ class Cluster(SqlClient, VectorIndexes):
     """
 
     def __init__(self, target: Target) -> None:
-        super().__init__()
-        self._target = target
-        self._lock = Lock()
-        self._session: Session | None = None
+        LazySession.__init__(self, target)
+        VectorIndexes.__init__(self)
         self._shared: Namespace | None = None
         self._streams: Streams | None = None
-        self._attempt: Future[None] | None = None
-        """The connection attempt in progress, if any."""
-        self._closed = False
         _clusters.add(self)
 
     def space(
@@ -404,66 +391,11 @@ class Cluster(SqlClient, VectorIndexes):
             self._closed = True
             session, self._session, self._shared, self._streams = self._session, None, None, None
         if session is not None:
-            _sessions.discard(session)
+            sessions.discard(session)
             session.close(seconds)
 
     def _key(self) -> str:
         return self._target.credential.key or self._live().role_key()
-
-    def _live(self) -> Session:
-        session = self._session
-        if session is not None:
-            session.check_usable()
-            return session
-        return self._connected()
-
-    def _connected(self) -> Session:
-        """Connects, or waits for the thread that is connecting. The lock is not held meanwhile, so
-        `close` never has to wait for it.
-        """
-        while True:
-            with self._lock:
-                if self._closed:
-                    raise Closed(_CLOSED)
-                if self._session is not None:
-                    return self._session
-                others = self._attempt
-                if others is None:
-                    mine = self._attempt = Future[None]()
-            if others is None:
-                return self._connect(mine)
-            try:
-                failure = others.exception(_CALLS_TO_CONNECT * self._target.timeouts.metadata_s)
-            except TimeoutError:
-                with self._lock:
-                    if self._attempt is others:  # an interrupt may have ended its thread too early
-                        self._attempt = None
-                raise DeadlineExceeded(
-                    "timed out waiting for another thread to connect: check that a metadata node "
-                    "is reachable"
-                ) from None
-            if isinstance(failure, HoldfastError):
-                raise from_wire(*to_wire(failure))  # a copy: each thread has its own trace
-
-    def _connect(self, attempt: Future[None]) -> Session:
-        try:
-            session = Session(self._target)
-        except BaseException as error:
-            with self._lock:
-                self._attempt = None
-            attempt.set_exception(error)
-            raise
-        with self._lock:
-            self._attempt = None
-            closed = self._closed
-            if not closed:
-                self._session = session
-                _sessions.add(session)
-        attempt.set_result(None)
-        if closed:
-            session.close(0)
-            raise Closed(_CLOSED)
-        return session
 
     def __enter__(self) -> Cluster:
         return self
@@ -479,7 +411,7 @@ class Cluster(SqlClient, VectorIndexes):
 def _close_all() -> None:
     for cluster in list(_clusters):
         cluster._close_vector_indexes(_ABANDONED_S)
-    for session in list(_sessions):
+    for session in list(sessions):
         with contextlib.suppress(HoldfastError):
             session.close(session.timeouts.close_s)
     join_all(_ABANDONED_S)
@@ -490,7 +422,7 @@ def _free_locks_in_child() -> None:
     for cluster in list(_clusters):
         cluster._lock, cluster._attempt = Lock(), None
         VectorIndexes.__init__(cluster)
-    for session in list(_sessions):
+    for session in list(sessions):
         session.completions.free_in_child()
 
 

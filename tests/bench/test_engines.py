@@ -10,8 +10,7 @@ import pytest
 
 from bench.engines import pinned_model
 from bench.engines.decode import tokens_per_s
-from bench.engines.first_token import Round
-from bench.engines.plot import draw
+from bench.engines.first_token import Round, draw
 from bench.engines.resident import Answer
 
 GB = 1e9

@@ -7,11 +7,11 @@ from contextlib import ExitStack
 import pytest
 
 import holdfast
-from bench.idle_clients import idle_clients
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_datanode.host.machine_limits import raise_descriptor_limit
 from tests.support.client.blocks import check_blocks, keys, put_blocks
 from tests.support.client.command_runner import run_with
+from tests.support.client.idle_clients import idle_clients
 from tests.support.datanode.process_rig import ProcessRig
 from tests.support.monitored_cluster import scrape
 from tests.support.patience import PATIENT

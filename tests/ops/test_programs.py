@@ -7,14 +7,15 @@ import tarfile
 
 import pytest
 
-from ops import programs
+from ops import program_sources, programs
+from ops.program_sources import CondaForge, Extra, MissingProgramError
 
 
 @pytest.fixture
 def path(tmp_path, monkeypatch):
     """The only folder on PATH, on a machine where nothing has been installed."""
-    monkeypatch.setattr(programs, "FOLDER", tmp_path / "programs")
-    monkeypatch.setattr(programs, "CHANNEL", (tmp_path / "channel").as_uri())
+    monkeypatch.setattr(program_sources, "FOLDER", tmp_path / "programs")
+    monkeypatch.setattr(program_sources, "CHANNEL", (tmp_path / "channel").as_uri())
     monkeypatch.setenv("PATH", str(tmp_path))
     return tmp_path
 
@@ -57,13 +58,13 @@ def test_a_failed_installation_does_not_count_as_installed(path):
     version = programs.PROGRAMS["rclone"][1].version
     publish(path / "channel", "rclone", version).write_bytes(b"cut short")
     assert programs.main(["rclone"]) == 1
-    with pytest.raises(programs.MissingProgramError, match=r"python -m ops\.programs rclone"):
+    with pytest.raises(MissingProgramError, match=r"python -m ops\.programs rclone"):
         programs.find("rclone")
 
 
 def test_the_default_tests_need_nothing_of_debian_but_the_optional_programs():
     sources = {name: it for name, (group, it) in programs.PROGRAMS.items() if group == "test"}
-    portable = (programs.CondaForge, programs.Extra)
+    portable = (CondaForge, Extra)
     elsewhere = [name for name, it in sources.items() if not isinstance(it, portable)]
     assert elsewhere == list(programs.OPTIONAL)
 

@@ -54,7 +54,9 @@ def test_no_path_of_one_machine_is_named() -> None:
 
 
 def test_python_tests_wait_for_conditions_instead_of_sleeping() -> None:
-    assert lines_matching(SLEEP, {".py"}, "tests/") == []
+    """The one exception waits for nothing: it is the latency of a simulated link."""
+    (found,) = lines_matching(SLEEP, {".py"}, "tests/")
+    assert found.startswith("tests/support/sites/proxy.py")
 
 
 def test_lock_files_name_no_registry_host() -> None:

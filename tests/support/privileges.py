@@ -15,6 +15,7 @@ from typing import NoReturn
 import pytest
 
 from ops import programs
+from ops.program_sources import MissingProgramError
 
 _PROBE_S = 60
 
@@ -52,7 +53,7 @@ def require_program(name: str) -> Path:
     assert name in programs.OPTIONAL, f"everyone can install {name}: use ops.programs.find"
     try:
         return programs.find(name)
-    except programs.MissingProgramError as error:
+    except MissingProgramError as error:
         lacking(str(error))
 
 

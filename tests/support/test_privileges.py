@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ops import programs
+from ops import program_sources
 from tests.support import privileges
 
 TESTS = Path(__file__).parents[1]
@@ -29,8 +29,8 @@ def test_the_reason_is_a_skip_and_in_ci_a_failure(
 ):
     monkeypatch.setenv("CI", ci)
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
-    monkeypatch.setattr(programs, "_on_path", lambda name: None)
-    monkeypatch.setattr(programs, "FOLDER", tmp_path)
+    monkeypatch.setattr(program_sources, "_on_path", lambda name: None)
+    monkeypatch.setattr(program_sources, "FOLDER", tmp_path)
     with pytest.raises(OUTCOMES, match=reason) as caught:
         require(argument)
     assert caught.type is outcome

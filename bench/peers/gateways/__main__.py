@@ -9,7 +9,7 @@ from statistics import median
 from bench.peers.gateways import mount, s3
 from bench.peers.gateways.store import HOLDFAST, rate_text
 from bench.peers.gateways.stores import MOUNTABLE
-from bench.peers.servers import enter_private_namespaces
+from bench.peers.isolation import enter_private_namespaces
 
 _BYTE_LOADS = ("put_large", "get_large", "write", "read")
 

@@ -31,7 +31,7 @@ from bench.peers.gateways.work_tree import (
     path_of,
     seconds_of,
 )
-from bench.peers.servers import enter_private_namespaces
+from bench.peers.isolation import enter_private_namespaces
 
 AGENTS, STEPS, FILES_PER_COMMIT, SELECTS = 16, 3, 10, 20
 PERIOD_S = 10

@@ -25,7 +25,7 @@ from bench.peers.gateways.store import (
     in_turns,
 )
 from bench.peers.gateways.stores import STORES, ScopedHoldfast
-from bench.peers.servers import START_TIMEOUT_S
+from tests.support.servers import START_TIMEOUT_S
 
 SMALL_BYTES, SMALL_CONNECTIONS = 4 << 10, 64
 LARGE_BYTES, LARGE_CONNECTIONS = 64 << 20, 4

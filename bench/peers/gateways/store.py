@@ -19,7 +19,7 @@ import numpy as np
 from bench.cpu import cpu_seconds
 from bench.figure import Bound, Figure
 from bench.peers.gateways.s3_client import Endpoint
-from bench.peers.servers import start_server
+from tests.support.servers import start_server
 
 BUCKET = "bench"
 HOLDFAST = "holdfast"

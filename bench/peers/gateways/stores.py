@@ -17,9 +17,9 @@ import tomli_w
 import holdfast
 from bench.peers.gateways.s3_client import REGION, Endpoint
 from bench.peers.gateways.store import BUCKET, HOLDFAST, TIMEOUT_S, UNSYNCED, MountableStore, Store
-from bench.peers.servers import is_listening
 from holdfast.local_cluster.layout import free_ports
 from ops.programs import find
+from tests.support.servers import is_listening
 
 _SEAWEED_WARM_UP_S = 16
 """For three heartbeats after its election, the master refuses to assign space."""

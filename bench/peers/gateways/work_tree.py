@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import importlib.metadata
 import os
 import subprocess
 import sys
 import tempfile
 import threading
 import time
-import zipfile
 from collections import defaultdict
 from pathlib import Path
 from random import Random
@@ -19,6 +17,7 @@ from typing import Any
 from bench.figure import Bound, Figure
 from bench.peers.gateways.store import TIMEOUT_S
 from bench.peers.gateways.stores import Holdfast
+from tests.support.fuse.numpy_wheel import make_wheel
 
 FILES, FILES_PER_DIRECTORY = 2400, 15
 ROUNDS_MAX = 5
@@ -70,19 +69,6 @@ def make_repository(root: Path) -> None:
         path.write_text(" ".join(random.choices(words, k=int(2 ** random.uniform(8, 16)) // 7)))
     for command in ("init -q", "add .", "commit -qm files", "gc -q"):
         seconds_of("git", *command.split(), directory=root)
-
-
-def make_wheel(folder: Path) -> Path:
-    """Packs the installed numpy again, so that no network is needed."""
-    numpy = importlib.metadata.distribution("numpy")
-    lines = (numpy.read_text("WHEEL") or "").splitlines()
-    tag = next(line.removeprefix("Tag: ") for line in lines if line.startswith("Tag: "))
-    wheel = folder / f"numpy-{numpy.version}-{tag}.whl"
-    with zipfile.ZipFile(wheel, "w", zipfile.ZIP_DEFLATED) as archive:
-        for file in numpy.files or ():
-            if file.suffix != ".pyc" and file.parts[0] != "..":
-                archive.write(Path(str(file.locate())), str(file))
-    return wheel
 
 
 def clone(source: Path, target: Path) -> float:

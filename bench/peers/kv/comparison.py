@@ -17,7 +17,7 @@ import numpy as np
 from bench.figure import Bound, Figure
 from bench.pairs import sample_seconds
 from bench.peers.folders import PEERS, ROOT
-from bench.peers.servers import HUGE_PAGES
+from tests.support.servers import HUGE_PAGES
 
 OURS, SAME_HOST = "Holdfast", "Holdfast on one host"
 STORES = {

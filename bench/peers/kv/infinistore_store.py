@@ -9,7 +9,7 @@ from pathlib import Path
 import infinistore
 
 from bench.peers.kv.store import CAPACITY_BYTES, Buffer
-from bench.peers.servers import free_port, is_listening, start_server
+from tests.support.servers import free_port, is_listening, start_server
 
 # The server exempts itself from the OOM killer, which needs a privilege that a benchmark lacks.
 _SERVER = "import infinistore.server as s; s.prevent_oom = lambda: None; s.main()"

@@ -19,7 +19,7 @@ from lmcache.v1.protocol import (
 )
 
 from bench.peers.kv.store import Buffer
-from bench.peers.servers import free_port, is_listening, start_server
+from tests.support.servers import free_port, is_listening, start_server
 
 
 class LMCacheServer:

@@ -12,7 +12,7 @@ from typing import Any
 from mooncake.store import MooncakeDistributedStore
 
 from bench.peers.kv.store import CAPACITY_BYTES, Buffer
-from bench.peers.servers import free_port, is_listening, start_server
+from tests.support.servers import free_port, is_listening, start_server
 
 _STAGING_BYTES = 16 << 20
 

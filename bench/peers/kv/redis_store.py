@@ -9,7 +9,7 @@ import redis
 
 from bench.peers.folders import PEERS
 from bench.peers.kv.store import Buffer
-from bench.peers.servers import free_port, is_listening, start_server
+from tests.support.servers import free_port, is_listening, start_server
 
 _TIMEOUT_S = 60
 

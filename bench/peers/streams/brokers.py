@@ -7,8 +7,8 @@ from typing import Any
 
 import holdfast
 from bench.peers.gateways.store import TIMEOUT_S, Node
-from bench.peers.servers import free_port, is_listening
 from ops.programs import find
+from tests.support.servers import free_port, is_listening
 
 Settings = dict[str, Any]
 

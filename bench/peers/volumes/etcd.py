@@ -10,8 +10,8 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 
 from bench.pairs import Sample
 from bench.peers.folders import PEERS
-from bench.peers.servers import start_server
 from holdfast.local_cluster.layout import free_ports
+from tests.support.servers import start_server
 
 MEMBERS = 3
 _TIMEOUT_S = 60

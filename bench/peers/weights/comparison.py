@@ -24,7 +24,7 @@ from bench.peers.gateways.s3 import Bed
 from bench.peers.gateways.s3_client import REGION, Endpoint, Request, send
 from bench.peers.gateways.store import BUCKET, HOLDFAST, TIMEOUT_S, Measurement, compare, in_turns
 from bench.peers.gateways.stores import Minio
-from bench.peers.servers import HUGE_PAGES
+from tests.support.servers import HUGE_PAGES
 
 BOUND = Bound(1.5, 3)
 SHARDS, LAYERS_PER_SHARD = 4, 2

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from threading import Event
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 import numpy as np
 import numpy.typing as npt
@@ -17,9 +17,6 @@ from holdfast._gpu.tiles import Layout, Runs
 from holdfast._memory.segments import DeviceSegments, GpuReport, Segments
 from holdfast.errors import HoldfastError
 from holdfast_native import KeyStatus
-
-if TYPE_CHECKING:
-    from holdfast._gpu.piece import Piece
 
 Places = npt.NDArray[np.int64]
 """Positions of blocks among the keys of a call."""
@@ -99,8 +96,6 @@ class Transfer:
         self.error: HoldfastError | None = None
         """What the call raises instead of returning results."""
         self.stopped: Failure | None = None
-        self.pieces: list[Piece] = []
-        """Those in flight."""
         self.begun = 0
         """The blocks before this place are or were in a piece, or were given up."""
         self.direct_blocks = 0

@@ -49,7 +49,8 @@ class TransferQueue:
         self._route = route
         self._stop_at_miss = stop_at_miss
         self._lock = RLock()
-        self._transfers: set[Transfer] = set()
+        self._transfers: dict[Transfer, list[Piece]] = {}
+        """The transfers that have not ended, each with its pieces in flight."""
         self._waiting: dict[Transfer, None] = {}
         """Those that wait for staging memory, in the order of their turns."""
         self._stalled: set[Transfer] = set()
@@ -78,7 +79,7 @@ class TransferQueue:
                 request.segments._native.acquire()
             except NativeError as error:
                 raise translated(error) from error
-            self._transfers.add(transfer)
+            self._transfers[transfer] = []
             # Only a staged get can use the staging memory before the caller's work has ended.
             if not transfer.is_ready() and (request.is_put or request.may_go_direct):
                 self._stall(transfer)
@@ -189,7 +190,7 @@ class TransferQueue:
             if offset is None:
                 return  # The next in turn gets a whole piece: many small ones would cost more.
             piece = Piece(transfer, count, self._route, offset)
-            transfer.pieces.append(piece)
+            self._transfers[transfer].append(piece)
             transfer.begun += count
             del self._waiting[transfer]
             if transfer.left:
@@ -238,7 +239,7 @@ class TransferQueue:
         self._stalled.remove(transfer)
         if transfer.left:
             self._waiting[transfer] = None
-        for piece in transfer.pieces:
+        for piece in self._transfers[transfer]:
             if piece.is_parked:
                 piece.is_parked = False
                 self._runnable.put(piece)
@@ -247,7 +248,7 @@ class TransferQueue:
         """Gives up every block that is not settled. The worker ends a piece that is running."""
         transfer.stopped = transfer.stopped or failure
         transfer.give_up_rest(failure)
-        for piece in [it for it in transfer.pieces if not it.is_running]:
+        for piece in [it for it in self._transfers.get(transfer, ()) if not it.is_running]:
             if piece.call is not None:
                 piece.call.cancel()
             self._end(piece, failure)
@@ -261,7 +262,7 @@ class TransferQueue:
         piece.steps.close()
         piece.has_ended, piece.call = True, None
         self.staging.give_back(piece.offset)
-        transfer.pieces.remove(piece)
+        self._transfers[transfer].remove(piece)
         transfer.statuses[piece.places] = piece.statuses
         transfer.reasons.update(piece.reasons)
         good_blocks = piece.good_blocks
@@ -276,8 +277,8 @@ class TransferQueue:
         if transfer.left:
             return
         self._waiting.pop(transfer, None)
-        if not transfer.pieces and transfer in self._transfers:
-            self._transfers.remove(transfer)
+        if transfer in self._transfers and not self._transfers[transfer]:
+            del self._transfers[transfer]
             self._stalled.discard(transfer)
             self.direct_blocks += transfer.direct_blocks
             self.staged_blocks += transfer.staged_blocks

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, Protocol, cast
+from typing import Any, Final, Protocol
 
 import numpy as np
 import numpy.typing as npt
@@ -17,9 +17,6 @@ from holdfast_kvstore.segments import Plane
 from holdfast_native import NativeError
 from holdfast_native import Region as NativeRegion
 from holdfast_native import Segments as NativeSegments
-
-if TYPE_CHECKING:
-    from holdfast._memory.region import Region
 
 Indices = layout.Indices
 _Part = tuple[NativeRegion, int, int, int, int, int]
@@ -88,7 +85,7 @@ class Segments:
             native = NativeSegments(parts, checked.indices.data)
         except NativeError as error:
             raise translated(error) from error
-        regions = cast("list[Region]", [plane.region for plane in checked.planes])
+        regions: list[Any] = [plane.region for plane in checked.planes]
         if any(region._is_on_device for region in regions):
             return DeviceSegments(native, parts, checked.indices, list(dict.fromkeys(regions)))
         return cls(native)
@@ -135,12 +132,13 @@ class DeviceSegments(Segments):
         native: NativeSegments,
         parts: Sequence[_Part],
         indices: npt.NDArray[np.int64],
-        regions: Sequence[Region],
+        regions: Sequence[Any],
     ) -> None:
         super().__init__(native)
         self.parts = parts
         self.indices = indices
         self.regions = regions
+        """The `Region` of each plane, without repetitions."""
         self.stream: int | None = None
         self._stream_owner: object = None
         """A library destroys its stream with the last reference."""
@@ -173,7 +171,7 @@ BlockMemory = Segments | _Dlpack | _CudaArray
 
 
 def _native_region(plane: Plane) -> NativeRegion:
-    region: Region | object = plane.region
+    region = plane.region
     native = getattr(region, "_native", None)
     if not isinstance(native, NativeRegion):
         raise InvalidArgument(

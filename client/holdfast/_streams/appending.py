@@ -14,8 +14,8 @@ from holdfast._meta import metadata_methods as methods
 from holdfast._streams.values import Appended, AppendedWithTime, PipelinedBatch, error_of
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.transfer import Transfer
-from holdfast._volumes.leases import RENEW_AT, Lease, now_s
 from holdfast._volumes.namespace import Namespace
+from holdfast._volumes.slice_leases import RENEW_AT, SliceLease, now_s
 from holdfast._volumes.spares import Shape
 from holdfast.errors import HoldfastError, InvalidArgument, NotFound
 from holdfast_kvstore.checks import check_integer
@@ -75,7 +75,7 @@ class StagedBatches:
         self._count = count
         self._failed: dict[int, HoldfastError] = {}
         self._parts: list[_Part] = []
-        self._lease: Lease | None = None
+        self._lease: SliceLease | None = None
         self._began_s = now_s()
         self._is_committed = False
 
@@ -119,7 +119,7 @@ class Appender:
             else:
                 operation.inline = b"".join([it.data for it in batches])
         if large:
-            lease = staged._lease = self._namespace.leases.hold((), now_s())
+            lease = staged._lease = self._namespace.slice_leases.hold((), now_s())
             try:
                 self._allocate(large, lease)
                 self._put([part for part in large if part.error is None], lease)
@@ -168,9 +168,9 @@ class Appender:
                 results.update(dict.fromkeys(part.indices, part.error))
         return [results[index] for index in range(staged._count)]
 
-    def _allocate(self, parts: list[_Part], lease: Lease) -> None:
+    def _allocate(self, parts: list[_Part], lease: SliceLease) -> None:
         """Gives each part a write secret or an error."""
-        oldest_s = now_s() - self._namespace.leases.grace_s * RENEW_AT
+        oldest_s = now_s() - self._namespace.slice_leases.grace_s * RENEW_AT
         for part in parts:
             try:
                 topic = self._topic(part.operation.path)
@@ -191,7 +191,7 @@ class Appender:
                 part.secret, part.spaces = outcome.slices[0], outcome.spaces or part.spaces
         lease.slices = [slices.slice_id_of(part.secret) for part in parts if part.secret]
 
-    def _put(self, parts: list[_Part], lease: Lease) -> None:
+    def _put(self, parts: list[_Part], lease: SliceLease) -> None:
         with ExitStack() as stack:
             transfers = []
             for part in parts:

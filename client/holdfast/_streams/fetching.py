@@ -16,12 +16,12 @@ from holdfast._streams.values import Fetched, error_of
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Layout, Range, Reader
 from holdfast._volumes.data.transfer import Transfer
-from holdfast._volumes.leases import Lease, now_s
 from holdfast._volumes.namespace import Namespace
+from holdfast._volumes.slice_leases import SliceLease, now_s
 from holdfast.errors import Corrupt, HoldfastError
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.objects import extents
-from holdfast_kvstore.objects.extents import Extent
+from holdfast_kvstore.objects.extents import FileExtent
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
 from holdfast_kvstore.runtime.buffers import uncleared
 from holdfast_kvstore.runtime.waiting import interruptible, off_loop
@@ -222,7 +222,7 @@ def _bounded(nbytes: int) -> int:
 
 def _ask(
     namespace: Namespace, request: pb.FetchRequest, wait_s: float
-) -> tuple[pb.FetchReply, Lease]:
+) -> tuple[pb.FetchReply, SliceLease]:
     """Returns the first reply with a segment or an error, or the last one."""
     end_s, request.knows_fitted = monotonic() + wait_s, True
     while True:
@@ -232,19 +232,19 @@ def _ask(
         # A member of an earlier release waits for a second at most.
         is_over = monotonic() > end_s - _EARLY_S
         if is_over or any(it.segments or it.HasField("error") for it in reply.items):
-            namespace.leases.grace_s = reply.grace_ms / 1000
+            namespace.slice_leases.grace_s = reply.grace_ms / 1000
             # Segments that are dropped or merged meanwhile stay readable for the grace period.
-            return reply, Lease(namespace.leases, (), began_s)
+            return reply, SliceLease(namespace.slice_leases, (), began_s)
 
 
 def _read_large(
-    namespace: Namespace, items: Sequence[pb.FetchReply.Item], lease: Lease
+    namespace: Namespace, items: Sequence[pb.FetchReply.Item], lease: SliceLease
 ) -> list[memoryview | HoldfastError]:
     """As `_read`, without a copy and in few gets, if each item has one large segment or none.
 
     Returns nothing otherwise, and if a chunk is lost.
     """
-    wanted: dict[tuple[tuple[int, ...], int], list[tuple[int, Extent]]] = defaultdict(list)
+    wanted: dict[tuple[tuple[int, ...], int], list[tuple[int, FileExtent]]] = defaultdict(list)
     for index, item in enumerate(items):
         for segment in item.segments:
             if len(item.segments) > 1 or segment.bytes < _LARGE_BYTES:
@@ -282,7 +282,7 @@ def _read_large(
 def _read(
     namespace: Namespace,
     items: Sequence[pb.FetchReply.Item],
-    lease: Lease,
+    lease: SliceLease,
     *,
     is_retry: bool = False,
 ) -> list[memoryview | HoldfastError]:

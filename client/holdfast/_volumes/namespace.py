@@ -16,9 +16,9 @@ from holdfast._meta import metadata_methods as methods
 from holdfast._meta.audit.origin import CLIENT_ADDRESS, CLIENT_HOPS
 from holdfast._session import Session
 from holdfast._volumes.batcher import Operation, Outcome, checked, outcome_of, route_of
-from holdfast._volumes.leases import Lease, Leases
 from holdfast._volumes.sites.local import LocalSite
 from holdfast._volumes.sites.router import VOLUME_CALLS, Router
+from holdfast._volumes.slice_leases import SliceLease, SliceLeases
 from holdfast._volumes.spares import Spares
 from holdfast._volumes.values import POLL_S
 from holdfast.errors import HoldfastError
@@ -36,7 +36,7 @@ _WAIT_S_MAX = 20.0
 """Of one read that waits. A longer wait takes several, so that a member that hangs is noticed."""
 _WAITING_READS_MAX = 256
 """Each has a connection. Further followers poll, and share batches."""
-OWN_LEASE: ContextVar[int] = ContextVar("own_lease", default=0)
+OWN_SUBTREE_LEASE: ContextVar[int] = ContextVar("own_lease", default=0)
 """The id of a lease on a subtree, which the operations of this context do not recall."""
 
 
@@ -75,7 +75,7 @@ class Namespace(LocalSite):
         self.session.check_usable()
         return self.router.read_all(_with_caller(operations))
 
-    def allocate(self, lease: Lease, operations: Sequence[ns.WriteOperation]) -> list[Outcome]:
+    def allocate(self, lease: SliceLease, operations: Sequence[ns.WriteOperation]) -> list[Outcome]:
         """As `write_all`, for the allocation of slices that `lease` will hold."""
         self.session.check_usable()
         for operation in operations:
@@ -86,10 +86,10 @@ class Namespace(LocalSite):
                 lease.place(outcome.slices, outcome.spaces)
         return outcomes
 
-    def leases_of(self, volume: int) -> Leases:
+    def slice_leases_of(self, volume: int) -> SliceLeases:
         """Returns the leases at the site that serves a volume or snapshot."""
         home = self.router.home_of(volume)
-        return self.leases if home is None else home.leases
+        return self.slice_leases if home is None else home.slice_leases
 
     def write(self, operation: ns.WriteOperation) -> ns.OperationResult:
         """Applies one change, or raises its error."""
@@ -193,7 +193,7 @@ def _with_caller(operations: Sequence[Operation]) -> Sequence[Operation]:
     if address := CLIENT_ADDRESS.get():
         for operation in operations:
             operation.client_address = address
-    if lease := OWN_LEASE.get():
+    if lease := OWN_SUBTREE_LEASE.get():
         for operation in operations:
             operation.lease = lease
     return operations

@@ -34,7 +34,7 @@ class Spare(NamedTuple):
     secret: bytes
     allocated_at_s: float
     spaces: Sequence[int]
-    """See `Lease.place`."""
+    """See `SliceLease.place`."""
 
 
 class Spares:

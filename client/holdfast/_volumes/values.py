@@ -1,12 +1,11 @@
-"""The values that calls on volumes and access keys return."""
+"""The values that calls on volumes return."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, fields, make_dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
-from holdfast._volumes.access_rules import AccessRule
 from holdfast._volumes.reencoding import Reencoding, reencoding_of
 from holdfast_kvstore.objects.export_marks import UNFINISHED_IMPORT
 from holdfast_proto import namespace_pb2 as ns
@@ -65,15 +64,11 @@ class Entry:
         return self.mtime_ns / 1e9
 
 
-_DraftEntry = make_dataclass("_DraftEntry", [each.name for each in fields(Entry)], slots=True)
-"""Has the layout of `Entry`, whose frozen constructor took a sixth of the time of a batched put."""
-
-
 def entry_of(named: ns.NamedInode) -> Entry:
     """Converts an entry of a response."""
     inode = named.inode
     kind, metadata = _KINDS[inode.kind], inode.metadata
-    entry: Entry = _DraftEntry(
+    return Entry(
         named.path,
         kind,
         inode.content_bytes if kind == "directory" else inode.size,
@@ -89,8 +84,6 @@ def entry_of(named: ns.NamedInode) -> Entry:
         inode.target,
         dict(metadata) if metadata else {},
     )
-    entry.__class__ = Entry
-    return entry
 
 
 @dataclass(frozen=True, slots=True)
@@ -251,31 +244,3 @@ class CheckReport:
     def ok(self) -> bool:
         """Whether nothing is wrong."""
         return not self.problem_count
-
-
-@dataclass(frozen=True, slots=True)
-class AccessKey:
-    """A key within a tenant. Only `AccessKeys.create` and `derive` return the secret."""
-
-    id: str
-    description: str
-    volumes: tuple[str, ...]
-    prefixes: tuple[str, ...]
-    spaces: tuple[str, ...]
-    actions: tuple[str, ...]
-    created_at_ms: int
-    expires_at_ms: int
-    """0 means never."""
-    secret: str = field(default="", repr=False)
-    token: str = field(default="", repr=False)
-    """The id and secret in one string, for `connect(key=...)` and as a bearer token."""
-    topics: tuple[str, ...] = ()
-    groups: tuple[str, ...] = ()
-    rules: tuple[AccessRule, ...] = ()
-    """At least one. If there are several, the key's own lists of names and actions are empty."""
-    last_used_at_ms: int = field(default=0, compare=False)
-    """To within a minute. 0 means that no use is known."""
-    role: str = ""
-    """The name of the role that has issued it or its parent, if any."""
-    subject: str = ""
-    """The subject of the token for which that role has issued it."""

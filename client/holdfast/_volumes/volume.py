@@ -1,10 +1,9 @@
-"""An open volume: its listings, change log, uploads, snapshots and clones."""
+"""An open volume: its uploads, snapshots and clones, and the asyncio form of its calls."""
 
 from __future__ import annotations
 
-import base64
 import builtins
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from functools import cached_property, partial
 from typing import Any, Literal, Unpack
 
@@ -12,12 +11,12 @@ from holdfast._kv.space import Space
 from holdfast._memory.region import Region
 from holdfast._meta import metadata_methods as methods
 from holdfast._volumes import differences
-from holdfast._volumes.aio import VolumeAio
+from holdfast._volumes.aio import awaitable
 from holdfast._volumes.batch import VolumeBatch
 from holdfast._volumes.check import check_volume
 from holdfast._volumes.differences import Diff, DiffPage, MergeReport, Side, checked_paths
-from holdfast._volumes.files import Files
-from holdfast._volumes.namespace import set_audit_level, volume_request
+from holdfast._volumes.listings import Listings
+from holdfast._volumes.namespace import Namespace, set_audit_level, volume_request
 from holdfast._volumes.objects.listing import archived_versions
 from holdfast._volumes.objects.objects import Objects
 from holdfast._volumes.operations import Attributes, write_operation
@@ -29,27 +28,21 @@ from holdfast._volumes.uploads import Upload, scan_uploads
 from holdfast._volumes.values import (
     FOLLOW_S,
     Change,
-    ChangePage,
     CheckReport,
     Entry,
-    ListPage,
     VolumeInfo,
-    entry_of,
     info_of,
     oldest_first,
 )
 from holdfast.errors import FailedPrecondition, InvalidArgument, NotFound, Unsupported
-from holdfast_kvstore.checks import check_integer, check_text, checked_ms
+from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.metadata.calls import Method
 from holdfast_kvstore.objects.limits import PAGE_MAX
 from holdfast_kvstore.objects.names import check_volume_name, encode_prefix
 from holdfast_proto import namespace_pb2 as ns
 
-_CURSOR_BYTES_MAX = 64 << 10
-"""Renaming a directory can make paths longer than any that a caller may pass."""
 
-
-class Volume(Files):
+class Volume(Listings):
     """A tree of files, or a read-only snapshot of one. `Cluster.volume` returns it.
 
         volume = cluster.volume("datasets", create=True)
@@ -139,61 +132,6 @@ class Volume(Files):
             record = self._namespace.call(methods.DESCRIBE_VOLUME, self._request())
             return self._namespace.space(record.spaces[-1])
 
-    # ------------------------------------------------------------------------ listing
-
-    def list(
-        self, prefix: str = "", *, recursive: bool = False, start_after: str = ""
-    ) -> Iterator[Entry]:
-        """Yields the entries whose paths start with `prefix`, in byte order, as S3 does.
-
-        An entry that exists throughout the listing is yielded exactly once.
-
-        Args:
-            prefix: Such as "a/" for the content of the directory "a".
-            recursive: Descend into directories. Only those that were made with `mkdir` are then
-                yielded themselves.
-            start_after: Leave out the paths up to and including this one.
-        """
-        page = self.list_page(prefix, recursive=recursive, start_after=start_after)
-
-        def entries(page: ListPage) -> Iterator[Entry]:
-            yield from page.entries
-            while page.next_token is not None:
-                page = self.list_page(prefix, recursive=recursive, token=page.next_token)
-                yield from page.entries
-
-        return entries(page)
-
-    def list_page(
-        self,
-        prefix: str = "",
-        *,
-        recursive: bool = False,
-        start_after: str = "",
-        token: str | None = None,
-        limit: int = PAGE_MAX,
-    ) -> ListPage:
-        """Returns one page of `list`, of up to `limit` entries (at most 1,000).
-
-        `token` is the `next_token` of the page before, and takes the place of `start_after`.
-        """
-        encode_prefix(prefix)
-        check_integer("limit", limit, 1, PAGE_MAX)
-        check_text("start_after", start_after)
-        try:
-            cursor = (
-                base64.b64decode(token, b"-_", validate=True) if token else start_after.encode()
-            )
-        except (TypeError, ValueError):
-            raise InvalidArgument("the token is not one that a listing returned") from None
-        if len(cursor) > _CURSOR_BYTES_MAX:
-            raise InvalidArgument(f"start_after or token is longer than {_CURSOR_BYTES_MAX} bytes")
-        query = ns.ReadOperation(kind=ns.ReadOperation.LIST, volume=self._id, path=prefix)
-        query.recursive, query.cursor, query.limit = bool(recursive), cursor, limit
-        result = self._namespace.read(query)
-        following = base64.urlsafe_b64encode(result.cursor).decode()
-        return ListPage([entry_of(entry) for entry in result.entries], following or None)
-
     def undelete(
         self, path: str = "", *, since: float | None = None, select: Select | None = None
     ) -> int:
@@ -218,54 +156,6 @@ class Volume(Files):
         since_ns = None if since is None else unix_ns(since)
         wait_for_sweep(lambda: self.info().is_deleting)
         return undelete(self._namespace, self._id, path, since_ns, select)
-
-    # ------------------------------------------------------------------------ change log
-
-    def changes(self, after: int | None = None, *, follow: bool = False) -> Iterator[Change]:
-        """Yields the volume's changes in order.
-
-            for change in volume.changes(after=saved_position, follow=True):
-                print(change.kind, change.path)
-
-        Args:
-            after: The position of the last change that was seen, or `info().position` for only
-                new ones. By default, starts with the oldest change that is kept.
-            follow: Wait for further changes instead of ending.
-
-        Raises:
-            Expired: Changes behind `after` are no longer kept.
-        """
-        page = self.changes_page(after)
-
-        def changes(page: ChangePage) -> Iterator[Change]:
-            yield from page.changes
-            while page.more or follow:
-                page = self.changes_page(page.position, wait_s=FOLLOW_S if follow else 0)
-                yield from page.changes
-
-        return changes(page)
-
-    def changes_page(
-        self, after: int | None = None, *, limit: int = PAGE_MAX, wait_s: float = 0
-    ) -> ChangePage:
-        """Returns one page of `changes`, of up to `limit` changes (at most 1,000).
-
-        While there is no change behind `after`, it waits for up to `wait_s` (at most an hour).
-        """
-        checked_ms("wait_s", wait_s, 1000 * FOLLOW_S)
-        check_integer("limit", limit, 1, PAGE_MAX)
-        query = ns.ReadOperation(kind=ns.ReadOperation.CHANGES, volume=self._id, limit=limit)
-        if after is not None:
-            check_integer("after", after, 0, 2**63 - 1)
-            query.position = after
-        result = self._namespace.read_changes(query, wait_s)
-        changes = [
-            Change(
-                c.position, c.kind, c.path, c.source, c.etag, c.size, c.time_ms, c.inode, c.origin
-            )
-            for c in result.changes
-        ]
-        return ChangePage(changes, result.position, result.more, result.restored_position)
 
     # ------------------------------------------------------------------------ multipart uploads
 
@@ -486,3 +376,69 @@ class Volume(Files):
 
     def __repr__(self) -> str:
         return f"<Volume {self.name!r}: {self.redundancy}>"
+
+
+class VolumeAio:
+    """`await volume.aio.put(...)`: the calls of `Volume`, with the same arguments.
+
+    `list` and `changes` are asynchronous iterators, and the calls of `volume.batch` are named
+    `put_many` and so on. Calls run on the caller's event loop, and share batches. Only a call with
+    a file object, an iterator or a GPU array gets a thread, because those may block.
+
+    Cancelling a call that has begun waits for its end, so nothing uses its memory afterwards. A
+    wait for changes ends at once.
+    """
+
+    def __init__(self, volume: Volume, namespace: Namespace) -> None:
+        self.get = awaitable(namespace, volume.get)
+        self.read_into = awaitable(namespace, volume.read_into)
+        self.stat = awaitable(namespace, volume.stat)
+        self.exists = awaitable(namespace, volume.exists)
+        self.put = awaitable(namespace, volume.put)
+        self.write = awaitable(namespace, volume.write)
+        self.append = awaitable(namespace, volume.append)
+        self.truncate = awaitable(namespace, volume.truncate)
+        self.set_attributes = awaitable(namespace, volume.set_attributes)
+        self.mkdir = awaitable(namespace, volume.mkdir)
+        self.symlink = awaitable(namespace, volume.symlink)
+        self.link = awaitable(namespace, volume.link)
+        self.rename = awaitable(namespace, volume.rename)
+        self.copy = awaitable(namespace, volume.copy)
+        self.delete = awaitable(namespace, volume.delete)
+        self.undelete = awaitable(namespace, volume.undelete)
+        self.list_page = awaitable(namespace, volume.list_page)
+        self.changes_page = awaitable(namespace, volume.changes_page, may_idle=True)
+        self.put_many = awaitable(namespace, volume.batch.put)
+        self.get_many = awaitable(namespace, volume.batch.get)
+        self.stat_many = awaitable(namespace, volume.batch.stat)
+        self.delete_many = awaitable(namespace, volume.batch.delete)
+        self.info = awaitable(namespace, volume.info)
+        self.snapshot = awaitable(namespace, volume.snapshot)
+        self.clone = awaitable(namespace, volume.clone)
+        self.rollback = awaitable(namespace, volume.rollback)
+
+    async def list(
+        self, prefix: str = "", *, recursive: bool = False, start_after: str = ""
+    ) -> AsyncIterator[Entry]:
+        """See `Volume.list`."""
+        token = None
+        while True:
+            page = await self.list_page(
+                prefix, recursive=recursive, start_after=start_after, token=token
+            )
+            for entry in page.entries:
+                yield entry
+            if (token := page.next_token) is None:
+                return
+
+    async def changes(
+        self, after: int | None = None, *, follow: bool = False
+    ) -> AsyncIterator[Change]:
+        """See `Volume.changes`."""
+        while True:
+            page = await self.changes_page(after, wait_s=FOLLOW_S if follow else 0)
+            for change in page.changes:
+                yield change
+            if not page.more and not follow:
+                return
+            after = page.position

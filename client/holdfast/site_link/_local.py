@@ -16,8 +16,8 @@ from holdfast._meta.credentials import BearerCredential
 from holdfast._meta.tls import Tls, pems_of
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.transfer import Transfer
-from holdfast._volumes.leases import Lease, Leases, now_s
 from holdfast._volumes.namespace import Namespace
+from holdfast._volumes.slice_leases import SliceLease, SliceLeases, now_s
 from holdfast.errors import Busy, InvalidArgument
 from holdfast_kvstore.cluster.sites import LINK_TOKEN
 from holdfast_kvstore.metadata.client import MetadataClient
@@ -42,9 +42,9 @@ class LocalSite:
         self._imports = BoundedSemaphore(_IMPORTS_AT_ONCE)
         self._tenants: dict[str, Cluster] = {}
         self._clock = (0, now_s())
-        endless = Leases(lambda _: [])
+        endless = SliceLeases(lambda _: [])
         endless.grace_s = math.inf
-        self._no_lease = Lease(endless, (), 0)
+        self._no_lease = SliceLease(endless, (), 0)
 
     def close(self) -> None:
         """Ends the calls in progress."""

@@ -11,14 +11,14 @@ from threading import Event, Lock, Thread
 import grpc
 import structlog
 
-from holdfast._volumes.leases import now_s
+from holdfast._volumes.slice_leases import now_s
 from holdfast.errors import Busy, HoldfastError, PermissionDenied, Unauthenticated, Unavailable
 from holdfast.site_link._local import LocalSite
 from holdfast.site_link._window import CALLS_MAX, Grant, Window
 from holdfast_kvstore.cluster.sites import (
-    LEASE_MS,
     LINK_OPTIONS,
     PAGE_BYTES_MAX,
+    READ_LEASE_MS,
     checked_reply,
     link_credentials,
 )
@@ -38,7 +38,7 @@ _LOST_POLLS, _LOST_S = 3, 5.0
 """A site counts as unreachable once this many polls in a row have failed, over this much time."""
 _RETRY_S = 0.25
 _REFUSED_RETRY_S = 3.0
-_LEASE_S = 0.9 * LEASE_MS / 1000
+_READ_LEASE_S = 0.9 * READ_LEASE_MS / 1000
 """The rest allows for clocks that run at different rates."""
 _BULK_CONNECTIONS = 4
 _TRANSFERS = 16
@@ -168,7 +168,7 @@ class Peer:
         """Returns how the last poll went, and the traffic so far."""
         with self._lock:
             status = pb.LinkStatus.FromString(self._status.SerializeToString())
-        status.is_cut_off = not status.is_up and now_s() - self._heard_at_s > _LEASE_S
+        status.is_cut_off = not status.is_up and now_s() - self._heard_at_s > _READ_LEASE_S
         return status
 
     def check_reachable(self) -> None:
@@ -204,7 +204,10 @@ class Peer:
                 self._closed.wait(_RETRY_S)
                 continue
             deadline_s, self.serves_ranges = _next_deadline_s(began_s), reply.serves_ranges
-            self._leases, self._heard_at_s = (frozenset(reply.held), began_s + _LEASE_S), now_s()
+            self._leases, self._heard_at_s = (
+                (frozenset(reply.held), began_s + _READ_LEASE_S),
+                now_s(),
+            )
             self._note("", began_s)
             if reply.HasField("directory"):
                 directory, fetched_at_s = reply.directory, now_s()

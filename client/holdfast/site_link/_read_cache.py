@@ -7,7 +7,7 @@ from collections.abc import Collection
 from threading import Lock
 from typing import NamedTuple
 
-from holdfast._volumes.leases import now_s
+from holdfast._volumes.slice_leases import now_s
 from holdfast.errors import HoldfastError, NotFound
 from holdfast.site_link._peer import Peer
 from holdfast.site_link._snapshots import KnownSnapshots

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 
-from holdfast._volumes.leases import now_s
+from holdfast._volumes.slice_leases import now_s
 from holdfast.errors import Corrupt, Expired
 from holdfast.site_link._download import Download, call_like
 from holdfast.site_link._local import LocalSite

@@ -15,7 +15,7 @@ from holdfast_gateways.iceberg.operations import LEVEL_SEPARATOR, OPERATIONS, Ca
 from holdfast_gateways.runtime.client import Client
 from holdfast_gateways.runtime.metrics import is_fault
 from holdfast_gateways.tables import Warehouse
-from holdfast_gateways.tables.maintainer import TablePath, reporting_commits
+from holdfast_gateways.tables.commit_reports import TablePath, reporting_commits
 from holdfast_kvstore.runtime.request_metrics import OK
 
 

@@ -26,11 +26,13 @@ from holdfast_gateways.sql import worker_directories
 from holdfast_gateways.sql.protocol import (
     ATTEMPTS,
     DONE,
+    MEMORY_LIMIT,
     MESSAGE,
     NO_RETRY,
     RETRY,
     Job,
     QueryLimits,
+    out_of_memory,
     receive,
     send,
 )
@@ -51,7 +53,6 @@ _QUEUED_S_MAX = 30.0
 _QUEUE_CHECK_S = 0.1
 _KEPT_BYTES_MAX = 8 << 20
 _STOPPED = "the gateway has stopped"
-_MEMORY = {"limit": "memory"}
 
 
 def _work(upstream: Upstream, limits: QueryLimits, descriptor: int) -> None:
@@ -160,7 +161,11 @@ class WorkerPool:
                 return (yield from self._attempt(job, call))
             except QuotaExceeded as error:
                 job = replace(job, attempt=job.attempt + 1)
-                if error.details != _MEMORY or job.attempt == len(ATTEMPTS) or not call.rewind():
+                if (
+                    error.details != MEMORY_LIMIT
+                    or job.attempt == len(ATTEMPTS)
+                    or not call.rewind()
+                ):
                     raise
 
     def _attempt(self, job: Job, call: _Call) -> Generator[bytes, None, int]:
@@ -270,13 +275,3 @@ class WorkerPool:
         if worker.memory_bytes() > self._limits.memory_bytes:
             return out_of_memory(self._limits)
         return None
-
-
-def out_of_memory(limits: QueryLimits, detail: str = "") -> QuotaExceeded:
-    """Returns the error of a statement that exceeds the memory limit."""
-    error = QuotaExceeded(
-        f"the statement needs more memory than the limit of {limits.memory_bytes >> 20} MiB"
-        f"{detail}: filter it, add a LIMIT, or run it on Spark or Daft through the Iceberg catalog"
-    )
-    error.details = dict(_MEMORY)
-    return error

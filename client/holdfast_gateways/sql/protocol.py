@@ -13,7 +13,11 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
 
+from holdfast.errors import QuotaExceeded
+
 MESSAGE, PULL, DONE, RETRY, NO_RETRY = b"m", b"p", b"d", b"r", b"n"
+MEMORY_LIMIT = {"limit": "memory"}
+"""The details of an error after which a statement may run again, and spill."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,3 +90,13 @@ def send(connection: Connection, kind: bytes, payload: bytes = b"") -> None:
 def receive(connection: Connection) -> tuple[bytes, bytes]:
     """Returns the next frame. Raises EOFError or OSError if the other process has ended."""
     return connection.recv_bytes(), connection.recv_bytes()
+
+
+def out_of_memory(limits: QueryLimits, detail: str = "") -> QuotaExceeded:
+    """Returns the error of a statement that exceeds the memory limit."""
+    error = QuotaExceeded(
+        f"the statement needs more memory than the limit of {limits.memory_bytes >> 20} MiB"
+        f"{detail}: filter it, add a LIMIT, or run it on Spark or Daft through the Iceberg catalog"
+    )
+    error.details = dict(MEMORY_LIMIT)
+    return error

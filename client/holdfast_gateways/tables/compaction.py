@@ -35,7 +35,8 @@ from holdfast_gateways.tables.snapshots import (
     delete_files,
     on_main,
 )
-from holdfast_gateways.tables.warehouse import TableState, Warehouse, without_code
+from holdfast_gateways.tables.table_state import TableState
+from holdfast_gateways.tables.warehouse import Warehouse, without_code
 from holdfast_gateways.tables.yielding import IN_BACKGROUND
 
 _FILES_MIN = 8

@@ -18,7 +18,8 @@ from holdfast.errors import ConditionFailed, InvalidArgument, PermissionDenied, 
 from holdfast_gateways.tables import properties
 from holdfast_gateways.tables.entries import was_found
 from holdfast_gateways.tables.namespaces import ATTEMPTS_MAX
-from holdfast_gateways.tables.warehouse import TableState, Warehouse
+from holdfast_gateways.tables.table_state import TableState
+from holdfast_gateways.tables.warehouse import Warehouse
 
 
 def now_ms(state: TableState) -> float:

@@ -8,9 +8,6 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
 from dataclasses import asdict, dataclass, field
 from functools import partial
 from threading import Lock
@@ -23,35 +20,19 @@ from holdfast import Cluster
 from holdfast.errors import HoldfastError
 from holdfast_gateways.runtime.config import Upstream
 from holdfast_gateways.runtime.metrics import GatewayMetrics
+from holdfast_gateways.tables.commit_reports import TablePath
+from holdfast_gateways.tables.maintenance import maintain_table
 from holdfast_gateways.tables.passes import IDLE_S_MAX, Outcome, PassRunner, failure
+from holdfast_gateways.tables.warehouse import Warehouse
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.jobs import Job
 from holdfast_kvstore.runtime.request_metrics import OK
 
-TablePath = tuple[str, ...]
-"""The volume, the levels of the namespace, and the table."""
 _TABLES_PER_TENANT_MAX = 10_000
 _REST_FACTOR = 4
 """A table waits this many times as long as its last pass took."""
 _RETRIES_MAX = 5
-_LISTENER: ContextVar[Callable[[TablePath], None] | None] = ContextVar("commits", default=None)
 _LOG = structlog.get_logger("gateway")
-
-
-@contextmanager
-def reporting_commits(listener: Callable[[TablePath], None]) -> Iterator[None]:
-    """Calls `listener` for each table to which this thread commits."""
-    token = _LISTENER.set(listener)
-    try:
-        yield
-    finally:
-        _LISTENER.reset(token)
-
-
-def report_commit(table: TablePath) -> None:
-    """Tells the listener of this thread, if it has one."""
-    if listener := _LISTENER.get():
-        listener(table)
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,9 +139,6 @@ class Maintainer(Job):
 
 
 def _maintain(memory_bytes: int, cluster: Cluster, table: list[str]) -> Outcome:
-    # The warehouse imports this module.
-    from holdfast_gateways.tables import Warehouse, maintain_table
-
     try:
         warehouse, name = Warehouse(cluster.volume(table[0])), tuple(table[1:])
         return asdict(

@@ -26,7 +26,8 @@ from holdfast_gateways.tables.expiry import now_ms
 from holdfast_gateways.tables.metadata_files import METADATA_SUFFIXES
 from holdfast_gateways.tables.own_files import OwnFiles, entries_of, manifests_of, name_of
 from holdfast_gateways.tables.ownership import REGISTERED, UNREFERENCED
-from holdfast_gateways.tables.warehouse import TableState, Warehouse
+from holdfast_gateways.tables.table_state import TableState
+from holdfast_gateways.tables.warehouse import Warehouse
 
 _HEAD_BYTES = 4096
 _RELISTED_FILES_MAX = 1000

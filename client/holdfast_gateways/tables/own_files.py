@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pyiceberg.io import FileIO
 from pyiceberg.manifest import ManifestEntry, ManifestFile
@@ -13,9 +13,7 @@ from pyiceberg.table.snapshots import Snapshot
 from holdfast.errors import FailedPrecondition, HoldfastError, InvalidArgument
 from holdfast_gateways.tables.file_io import VolumeFileIO, _File
 from holdfast_gateways.tables.properties import folder_of
-
-if TYPE_CHECKING:
-    from holdfast_gateways.tables.warehouse import TableState
+from holdfast_gateways.tables.table_state import TableState
 
 _GENERATED_NAME = re.compile(
     r"(?!part-).*[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}.*\.(parquet|orc|avro|json|stats|puffin)"

@@ -9,12 +9,13 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from pydantic import ValidationError
 from pyiceberg import exceptions as iceberg
 from pyiceberg.typedef import Identifier
 
+from holdfast import Volume
 from holdfast.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -25,9 +26,7 @@ from holdfast.errors import (
 from holdfast_gateways.tables import properties
 from holdfast_gateways.tables.avro import FILE_BYTES_MAX, LocationReader
 from holdfast_gateways.tables.entries import Pointer, pointer_of
-
-if TYPE_CHECKING:
-    from holdfast_gateways.tables.warehouse import TableState, Warehouse
+from holdfast_gateways.tables.table_state import TableState
 
 REGISTERED = "metadata/holdfast-registered"
 """In a location: an empty file which says that several tables may share the location's files."""
@@ -44,10 +43,17 @@ UNREADABLE = (
 """What loading a table raises if it is gone, damaged or closed to the key."""
 
 
+class _Warehouse(Protocol):
+    volume: Volume
+
+    def visible_tables(self, name: Identifier, /) -> Iterable[Identifier]: ...
+    def state_of(self, name: Identifier) -> TableState: ...
+
+
 class Neighbors:
     """The other tables that the key can read, around a table's name and around its location."""
 
-    def __init__(self, warehouse: Warehouse, name: Identifier, state: TableState) -> None:
+    def __init__(self, warehouse: _Warehouse, name: Identifier, state: TableState) -> None:
         self._warehouse, self._state = warehouse, state
         names = {*warehouse.visible_tables(name)}
         with suppress(InvalidArgument, iceberg.NoSuchNamespaceError):

@@ -6,7 +6,6 @@ import gzip
 import uuid
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any
 
 import structlog
@@ -37,6 +36,7 @@ from holdfast.errors import (
 )
 from holdfast_gateways.tables import ownership
 from holdfast_gateways.tables import properties as settings
+from holdfast_gateways.tables.commit_reports import report_commit
 from holdfast_gateways.tables.corrections import iceberg_schema, version_of
 from holdfast_gateways.tables.entries import (
     Pointer,
@@ -47,7 +47,6 @@ from holdfast_gateways.tables.entries import (
 )
 from holdfast_gateways.tables.file_io import VolumeFileIO
 from holdfast_gateways.tables.history import within_count
-from holdfast_gateways.tables.maintainer import report_commit
 from holdfast_gateways.tables.metadata_files import (
     METADATA_SUFFIXES,
     encoded,
@@ -56,6 +55,7 @@ from holdfast_gateways.tables.metadata_files import (
 )
 from holdfast_gateways.tables.namespaces import ATTEMPTS_MAX, Namespaces
 from holdfast_gateways.tables.relocation import Relocation
+from holdfast_gateways.tables.table_state import TableState
 from holdfast_gateways.tables.updates import check_requirements, updated
 from holdfast_gateways.tables.yielding import Rebase
 
@@ -68,23 +68,6 @@ _NOT_APPLIED = (
     AlreadyExists,
 )
 _LOG = structlog.get_logger("gateway")
-
-
-@dataclass(frozen=True, slots=True)
-class TableState:
-    """One version of a table."""
-
-    metadata: TableMetadata
-    metadata_location: str
-    """Empty for a table that is only staged."""
-    io: VolumeFileIO
-    etag: str = ""
-    """Of the pointer."""
-
-    @property
-    def directory(self) -> str:
-        """The path of the table's location, with a final "/"."""
-        return self.io.path_of(self.metadata.location.rstrip("/")) + "/"
 
 
 class Warehouse(Namespaces):

@@ -14,7 +14,6 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Sequence
 from itertools import takewhile
-from typing import TYPE_CHECKING
 
 from pyiceberg.exceptions import CommitFailedException
 from pyiceberg.manifest import DataFile, ManifestContent, ManifestEntry, ManifestFile
@@ -27,9 +26,7 @@ from holdfast_gateways.tables.file_io import VolumeFileIO
 from holdfast_gateways.tables.history import main_branch, operation_of
 from holdfast_gateways.tables.own_files import OwnFiles, entries_of, manifests_of
 from holdfast_gateways.tables.snapshots import SnapshotWriter, can_write_spec, counts_of
-
-if TYPE_CHECKING:
-    from holdfast_gateways.tables.warehouse import TableState
+from holdfast_gateways.tables.table_state import TableState
 
 IN_BACKGROUND = "holdfast.background"
 """In the summary of a snapshot that background maintenance has made."""

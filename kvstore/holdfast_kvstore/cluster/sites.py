@@ -14,7 +14,7 @@ from holdfast_kvstore.security.bearer import TokenKind
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
-LEASE_MS = 4_000
+READ_LEASE_MS = 4_000
 """The life of a read lease without a renewal; equal at all sites."""
 FENCE_MS_MIN, FENCE_MS_MAX = 5_000, 86_400_000
 ABSENCE_MS = 10_000

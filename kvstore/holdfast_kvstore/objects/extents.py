@@ -15,7 +15,7 @@ _RECORD = struct.Struct("<QII16sBH")
 RECORD_BYTES = _RECORD.size
 
 
-class Extent(NamedTuple):
+class FileExtent(NamedTuple):
     """`length` bytes of a file from `offset` on, found at `slice_offset` of a slice."""
 
     offset: int
@@ -42,14 +42,14 @@ class Extent(NamedTuple):
         return [chunk_key(self.slice_id, index) for index in range(first, end)]
 
 
-def pack(extents: Iterable[Extent]) -> bytes:
+def pack(extents: Iterable[FileExtent]) -> bytes:
     """Returns the stored form."""
     return b"".join([_RECORD.pack(*extent) for extent in extents])
 
 
-def unpack(data: bytes) -> list[Extent]:
+def unpack(data: bytes) -> list[FileExtent]:
     """Reads the stored form."""
-    return list(map(Extent._make, _RECORD.iter_unpack(data)))
+    return list(map(FileExtent._make, _RECORD.iter_unpack(data)))
 
 
 def slice_ids(data: bytes) -> set[bytes]:
@@ -70,7 +70,7 @@ def refuse_fitted(data: bytes) -> None:
         )
 
 
-def clip(extents: Sequence[Extent], start: int, end: int) -> list[Extent]:
+def clip(extents: Sequence[FileExtent], start: int, end: int) -> list[FileExtent]:
     """Returns the parts of `extents` that lie from `start` to `end`."""
     if start >= end:
         return []
@@ -88,7 +88,9 @@ def clip(extents: Sequence[Extent], start: int, end: int) -> list[Extent]:
     return found
 
 
-def splice(extents: list[Extent], start: int, end: int, new: Sequence[Extent]) -> list[Extent]:
+def splice(
+    extents: list[FileExtent], start: int, end: int, new: Sequence[FileExtent]
+) -> list[FileExtent]:
     """Replaces what lies from `start` to `end` by `new`, in place. Returns `extents`."""
     first = bisect_right(extents, start, key=lambda extent: extent.end)
     last = bisect_left(extents, end, first, key=lambda extent: extent.offset)
@@ -98,18 +100,18 @@ def splice(extents: list[Extent], start: int, end: int, new: Sequence[Extent]) -
     return extents
 
 
-def moved(extents: Iterable[Extent], distance: int) -> list[Extent]:
+def moved(extents: Iterable[FileExtent], distance: int) -> list[FileExtent]:
     """Returns the extents at offsets that are larger by `distance`."""
     return [extent._replace(offset=extent.offset + distance) for extent in extents]
 
 
-def dead_bytes(extents: Sequence[Extent]) -> int:
+def dead_bytes(extents: Sequence[FileExtent]) -> int:
     """Returns how many bytes of the slices of `extents` are not used by them."""
     stored = {extent.slice_id: extent.slice_bytes for extent in extents}
     return max(0, sum(stored.values()) - sum(extent.length for extent in extents))
 
 
-def layout_digest(inline: bytes, extents: Sequence[Extent], start: int, end: int) -> bytes:
+def layout_digest(inline: bytes, extents: Sequence[FileExtent], start: int, end: int) -> bytes:
     """Identifies the content from `start` to `end`: slices never change, so equal digests mean
     equal bytes."""
     inline = inline[start:end]

@@ -9,7 +9,7 @@ from holdfast_kvstore.errors import InvalidArgument, QuotaExceeded
 from holdfast_kvstore.settings.addresses import split_address
 from holdfast_proto import gateway_pb2 as pb
 
-LEASE_MS = 5000
+GATEWAY_LEASE_MS = 5000
 """A gateway stays listed for this long after its last announcement."""
 _GATEWAYS_MAX = 1024
 _ANNOUNCEMENT_BYTES_MAX = 8192
@@ -37,7 +37,7 @@ class GatewayRegistry:
         self._leases = {name: it for name, it in self._leases.items() if it[1] > now_ms}
         if gateway.instance not in self._leases and len(self._leases) >= _GATEWAYS_MAX:
             raise QuotaExceeded(f"a cluster lists at most {_GATEWAYS_MAX} gateways")
-        self._leases[gateway.instance] = (announcement, now_ms + LEASE_MS)
+        self._leases[gateway.instance] = (announcement, now_ms + GATEWAY_LEASE_MS)
 
     def announcements(self, now_ms: int) -> list[pb.GatewayAnnouncement]:
         """Returns the last announcement of each running gateway, by protocol and address."""
@@ -48,6 +48,6 @@ class GatewayRegistry:
         """Returns the gateways of a protocol, in the order of their addresses."""
         return pb.GatewayList(
             gateways=[it.gateway for it in self.announcements(now_ms) if it.protocol == protocol],
-            is_complete=now_ms - leading_since_ms >= LEASE_MS,
-            lease_ms=LEASE_MS,
+            is_complete=now_ms - leading_since_ms >= GATEWAY_LEASE_MS,
+            lease_ms=GATEWAY_LEASE_MS,
         )

@@ -28,7 +28,7 @@ _NONCE = bytes(12)
 _VERSION = b"holdfast audit segment 1"
 
 
-class SegmentFiles:
+class AuditSegmentFiles:
     """Access to some segments, which outlasts the view. Leaving its context closes connections.
 
     Its calls block, and raise Unavailable. Its tickets expire by the Unix time `until_ms`.
@@ -81,7 +81,7 @@ class SegmentFiles:
         except NativeError as error:
             raise Unavailable(str(error)) from None
 
-    def __enter__(self) -> SegmentFiles:
+    def __enter__(self) -> AuditSegmentFiles:
         return self
 
     def __exit__(self, *exc_info: object) -> None:

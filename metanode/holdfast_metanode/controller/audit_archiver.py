@@ -11,7 +11,7 @@ from holdfast_kvstore.errors import Expired, HoldfastError, Unavailable
 from holdfast_kvstore.objects.slices import SLICE_ID_BYTES, size_class_for
 from holdfast_metanode.cluster import segment_files
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.cluster.segment_files import SegmentFiles
+from holdfast_metanode.cluster.segment_files import AuditSegmentFiles
 from holdfast_metanode.commands.audit.logs import archive_redundancy
 from holdfast_metanode.controller.audit_mover import AuditMover
 from holdfast_metanode.state import tables
@@ -142,7 +142,7 @@ class AuditArchiver:
         until_ms = member.clock.unix_ms() + self._grace_ms * 3 // 2
         await self._propose(begin)
         with member.machine.view() as view:
-            files = SegmentFiles(member, view, [segment], until_ms, begin.move.redundancy)
+            files = AuditSegmentFiles(member, view, [segment], until_ms, begin.move.redundancy)
             if (space := files.spaces.get(segment.slice)) is None:
                 raise Expired("the lease on the segment has ended")
             map_, owners = view.map(), space.spec.redundancy.owners
@@ -204,6 +204,6 @@ def _add_shares(reader: Reader, segment: audit.AuditSegment, actors: Counter[str
         segment.shares.add(account=account, bytes=share)
 
 
-def _write(files: SegmentFiles, segment: audit.AuditSegment, data: bytes) -> None:
+def _write(files: AuditSegmentFiles, segment: audit.AuditSegment, data: bytes) -> None:
     with files:
         files.write(segment, data)

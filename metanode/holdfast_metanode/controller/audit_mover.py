@@ -12,7 +12,7 @@ from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.errors import Corrupt, Expired
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.flash_room import room_bytes
-from holdfast_metanode.cluster.segment_files import SegmentFiles
+from holdfast_metanode.cluster.segment_files import AuditSegmentFiles
 from holdfast_metanode.commands.audit.logs import archive_redundancy
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.audit import archive
@@ -68,7 +68,7 @@ class AuditMover:
             room = room_bytes(view.map(), member.detector.loads(), redundancy)
             if room < archive.stored_bytes(segment) * redundancy.owners:
                 return _REST_S
-            files = SegmentFiles(member, view, [segment])
+            files = AuditSegmentFiles(member, view, [segment])
         # The scan reports a segment that is lost.
         with suppress(Corrupt, Expired):
             data = await asyncio.to_thread(_read, files, segment)
@@ -104,6 +104,6 @@ def _pools_to_leave(view: StateView) -> set[str]:
     return {name for name, it in owners.items() if it < wanted or (it > wanted and may_shrink)}
 
 
-def _read(files: SegmentFiles, segment: audit.AuditSegment) -> bytes:
+def _read(files: AuditSegmentFiles, segment: audit.AuditSegment) -> bytes:
     with files:
         return files.read_bytes(segment)

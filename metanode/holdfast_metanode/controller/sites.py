@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 
-from holdfast_kvstore.cluster.sites import ABSENCE_MS, LEASE_MS
+from holdfast_kvstore.cluster.sites import ABSENCE_MS, READ_LEASE_MS
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.sites.purges import ended_sharings
 from holdfast_metanode.state import levels, tables
@@ -57,7 +57,7 @@ class SiteJobs:
             recalled = [lease.serial for lease in read_leases(view.reader) if lease.is_recalled]
         now_ms = member.clock.monotonic_ms()
         self._seen_at_ms = {serial: self._seen_at_ms.get(serial, now_ms) for serial in recalled}
-        expired = [it for it, at_ms in self._seen_at_ms.items() if now_ms - at_ms > LEASE_MS]
+        expired = [it for it, at_ms in self._seen_at_ms.items() if now_ms - at_ms > READ_LEASE_MS]
         if expired and member.leads():
             command = pb.SiteCommand(release_leases=pb.Serials(serials=expired))
             await member.proposer.propose(records.Command(change_sites=command))

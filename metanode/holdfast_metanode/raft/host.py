@@ -20,7 +20,7 @@ from holdfast_metanode.commands.machine import Applied, StateMachine
 from holdfast_metanode.raft.applier import Applier
 from holdfast_metanode.raft.guard import LogGuard
 from holdfast_metanode.raft.interfaces import Jobs, Log, Network, RoleStatus, TurnReport
-from holdfast_metanode.raft.lease import Lease
+from holdfast_metanode.raft.lease import LeaderLease
 from holdfast_metanode.raft.queues import Inbox, Outbox, grouped
 from holdfast_metanode.raft.refusals import refusal_of
 from holdfast_metanode.raft.requests import (
@@ -127,11 +127,11 @@ class RaftHost:
         present = {*known.voters, *known.voters_outgoing, *known.learners, *known.learners_next}
         with machine.view() as view:
             self._former = view.former_members() - present
-        self._lease = Lease(config.raft.election_ticks, config.tick_ms)
+        self._lease = LeaderLease(config.raft.election_ticks, config.tick_ms)
         if recovered.term > 1:
             self._lease.promise(clock.monotonic_ms())
         self._are_members_current = False
-        """Whether all members keep the promises of `Lease` and know groups of writes."""
+        """Whether all members keep the promises of `LeaderLease` and know groups of writes."""
         self._note_level()
         self._campaign_if_alone()
         self._ticked_at_ms = clock.monotonic_ms()

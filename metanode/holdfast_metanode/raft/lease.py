@@ -21,7 +21,7 @@ _TRANSFER = b"CampaignTransfer"
 """Marks the request for a vote from a member that its leader has asked to take over."""
 
 
-class Lease:
+class LeaderLease:
     """One member's promise as a follower, and its lease as a leader. Times are monotonic."""
 
     def __init__(self, election_ticks: int, tick_ms: int) -> None:

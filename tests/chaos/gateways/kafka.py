@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from bench.peers.servers import is_listening
 from holdfast.local_cluster.layout import free_ports
 from tests.chaos.gateways.process import Gateway
+from tests.support.servers import is_listening
 
 _METADATA_DEADLINE = "2s"
 """Shorter than some elections, so that outcomes become unknown and producers send again."""

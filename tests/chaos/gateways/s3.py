@@ -12,9 +12,9 @@ from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError, EndpointConnectionError
 
 import holdfast
-from bench.peers.servers import is_listening
 from holdfast.local_cluster.layout import free_ports
 from tests.chaos.gateways.process import ROOT, VOLUME, CallFailed, Failure, Gateway, NotSent
+from tests.support.servers import is_listening
 
 PART_BYTES = 5 << 20
 _TIMEOUT_S = 120

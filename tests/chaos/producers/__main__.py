@@ -17,6 +17,7 @@ from unittest.mock import patch
 
 import holdfast
 from ops import programs
+from ops.program_sources import MissingProgramError
 from tests.chaos.__main__ import keep_logs
 from tests.chaos.producers.run import Run
 from tests.support.rounds import SECURE
@@ -39,7 +40,7 @@ def java_client() -> Path | None:
     try:
         programs.install("kafka-clients")
         return programs.find("kafka-clients")
-    except programs.MissingProgramError as error:
+    except MissingProgramError as error:
         print(f"the Java client is left out: {error}")
         return None
 

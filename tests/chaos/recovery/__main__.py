@@ -22,12 +22,12 @@ from random import Random
 from unittest.mock import patch
 
 import holdfast
-from bench.sites.group import SiteGroup
 from tests.chaos.history import Violation
 from tests.chaos.recovery import harmless, losses
 from tests.chaos.recovery.clock import ShiftedClock
 from tests.chaos.recovery.scene import AWAY, HOME, BrokenRuleError, Scene
 from tests.support.rounds import SECURE
+from tests.support.sites.group import SiteGroup
 
 Fault = Callable[[Scene, Random], None]
 

@@ -11,7 +11,6 @@ from pathlib import Path
 from threading import Event
 
 import holdfast
-from bench.sites.group import SiteGroup
 from holdfast.local_cluster.waiting import wait_for
 from tests.chaos.checker import Finding, check_history
 from tests.chaos.client import RecordingClient
@@ -21,6 +20,7 @@ from tests.chaos.recovery.model import Item, compare
 from tests.chaos.recovery.user import REPLICATED, User
 from tests.chaos.world import HEAL_DEADLINE_S
 from tests.support.patience import PATIENT
+from tests.support.sites.group import SiteGroup
 
 HOME, AWAY = "eu", "us"
 BLOCKS = SpaceSpec("mirror:3", 3)

@@ -22,11 +22,11 @@ from random import Random
 from threading import Event
 
 import holdfast
-from bench.sites.group import SiteGroup
 from tests.chaos.history import Violation
 from tests.chaos.sites import history, operator_faults
 from tests.chaos.sites.workload import VOLUME, SiteWorkload
 from tests.support.rounds import SECURE
+from tests.support.sites.group import SiteGroup
 
 SITES = ("eu", "us", "asia")
 DELAY_S = 0.025

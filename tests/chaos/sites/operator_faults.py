@@ -10,7 +10,6 @@ from contextlib import ExitStack
 from random import Random
 
 import holdfast
-from bench.sites.group import SiteGroup
 from tests.chaos.history import Violation
 from tests.chaos.sites.model import RuleError, VolumeModel, content_view, require, require_equal
 from tests.chaos.sites.reader import list_versions, read_content
@@ -24,6 +23,7 @@ from tests.chaos.sites.waiting import (
     retry,
 )
 from tests.chaos.sites.writer import Writer
+from tests.support.sites.group import SiteGroup
 
 SLOW_BYTES_PER_S = (125_000, 375_000)
 _NEWS_S = 8

@@ -10,11 +10,11 @@ from random import Random
 from typing import Any
 
 import holdfast
-from bench.sites.group import SiteGroup
 from tests.chaos.sites.model import VolumeModel, require, require_equal
 from tests.chaos.sites.reader import View, read_volume
 from tests.chaos.sites.waiting import DEADLINE_S, eventually, keep_checking, retry
 from tests.chaos.sites.writer import CHANGES, Writer
+from tests.support.sites.group import SiteGroup
 
 TENANT = "local"
 SPARE_NODE = 2

@@ -9,7 +9,6 @@ import pytest
 import typer.main
 
 import holdfast
-from bench.sites.group import SiteGroup
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.client.command_runner import runner
 from tests.support.client.sites import (
@@ -18,6 +17,7 @@ from tests.support.client.sites import (
     is_linked,
 )
 from tests.support.patience import PATIENT
+from tests.support.sites.group import SiteGroup
 
 _numbers = itertools.count()
 _get_command = cache(typer.main.get_command)

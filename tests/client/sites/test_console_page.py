@@ -4,11 +4,11 @@ import pytest
 from playwright.sync_api import expect
 
 import holdfast
-from bench.sites.group import SiteGroup
 from tests.support.client.sites import LAYOUT
 from tests.support.gateways.console_browser import chromium, console_page, log_in
 from tests.support.gateways.console_user import admin_token
 from tests.support.patience import PATIENT
+from tests.support.sites.group import SiteGroup
 
 pytestmark = [pytest.mark.process, pytest.mark.heavy]
 

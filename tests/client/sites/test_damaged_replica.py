@@ -3,12 +3,12 @@
 import pytest
 
 import holdfast
-from bench.sites.group import SiteGroup
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.client.sites import LAYOUT
 from tests.support.metanode.backups import FILES, check_files
 from tests.support.metanode.lost_disks import lose_disks
 from tests.support.patience import PATIENT
+from tests.support.sites.group import SiteGroup
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

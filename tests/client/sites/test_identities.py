@@ -7,7 +7,6 @@ from contextlib import ExitStack
 import pytest
 
 import holdfast
-from bench.sites.group import SiteGroup
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.client.sites import (
     LAYOUT,
@@ -18,6 +17,7 @@ from tests.support.client.sites import (
     wait_for_replica,
 )
 from tests.support.patience import PATIENT
+from tests.support.sites.group import SiteGroup
 
 pytestmark = pytest.mark.process
 FILES = {"file": random.Random(4).randbytes(200_000)}

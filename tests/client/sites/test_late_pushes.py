@@ -5,11 +5,11 @@ from contextlib import suppress
 import pytest
 
 import holdfast
-from bench.sites.group import SiteGroup
 from holdfast._volumes.data import writing
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.client.sites import HASTY, LAYOUT, is_linked
 from tests.support.patience import PATIENT
+from tests.support.sites.group import SiteGroup
 
 pytestmark = pytest.mark.process
 MIB = 1 << 20

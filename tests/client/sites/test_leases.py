@@ -3,10 +3,10 @@
 import pytest
 
 import holdfast
-from bench.sites.group import SiteGroup
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.client.sites import HASTY, LAYOUT, wait_for_lease
 from tests.support.patience import PATIENT
+from tests.support.sites.group import SiteGroup
 
 
 @pytest.mark.full

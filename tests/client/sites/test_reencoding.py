@@ -5,10 +5,10 @@ import random
 import pytest
 
 import holdfast
-from bench.sites.group import SiteGroup
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.client.sites import wait_for_replica
 from tests.support.patience import PATIENT
+from tests.support.sites.group import SiteGroup
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 MIB = 1 << 20

@@ -6,7 +6,6 @@ from contextlib import suppress
 import pytest
 
 import holdfast
-from bench.sites.group import SiteGroup
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.client.sites import (
     LAYOUT,
@@ -17,6 +16,7 @@ from tests.support.client.sites import (
 )
 from tests.support.metanode.backups import restore
 from tests.support.patience import PATIENT
+from tests.support.sites.group import SiteGroup
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

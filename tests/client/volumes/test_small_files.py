@@ -79,7 +79,7 @@ def test_appends_to_a_topic_use_a_fitted_class(client, monkeypatch):
 
 def test_the_leader_writes_fitted_classes_only_where_a_client_has():
     def segment(size_class):
-        extent = extents.Extent(0, 1, 0, bytes(16), size_class, 1)
+        extent = extents.FileExtent(0, 1, 0, bytes(16), size_class, 1)
         return streams_pb2.Segment(extent=extents.pack([extent]))
 
     topic, inline = streams_pb2.TopicRecord(redundancy="ec:4+2"), streams_pb2.Segment(inline=b"x")

@@ -24,7 +24,7 @@ class Rig:
             retain=lambda keys, _seconds, lease: self._call("retain", lease, keys),
             release=lambda keys, lease: self._call("release", lease, keys),
         )
-        self.leases = leases.Leases(connection, lambda _group, keys: [(handle, keys)])
+        self.leases = leases.KvLeases(connection, lambda _group, keys: [(handle, keys)])
 
     def take(self, count):
         return [self.calls.get(timeout=WAIT_S) for _ in range(count)]

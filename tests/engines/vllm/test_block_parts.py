@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 import holdfast
 from holdfast.engines._core.parts import part_keys
-from holdfast.engines.vllm.model.heads import Shard
+from holdfast.engines.vllm.model.heads import KvShard
 from holdfast.engines.vllm.worker import block_parts
 from holdfast.engines.vllm.worker.kv_memory import Page
 from tests.engines.core.test_connection import wrong_key
@@ -25,7 +25,7 @@ ARENA_MIB = 128
 def cut(layers, *, is_divisible=True):
     """Returns each stored shard with its pages."""
     pages = {0: layers}
-    whole = Shard(0, "label", {}, sum(page.nbytes for page in layers), True, 0)
+    whole = KvShard(0, "label", {}, sum(page.nbytes for page in layers), True, 0)
     whole = block_parts.with_parts(whole, pages, is_divisible=is_divisible)
     return [(shard, pages[shard.pages]) for shard in whole.cut or [whole]]
 

@@ -20,7 +20,7 @@ import numpy.typing as npt
 from holdfast._memory.region import Region
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
-from holdfast.engines.vllm.model.heads import Shard
+from holdfast.engines.vllm.model.heads import KvShard
 from holdfast.engines.vllm.scheduler.groups import KvGroup
 from holdfast.engines.vllm.scheduler.record import BoundaryState, Hashing
 from holdfast.engines.vllm.scheduler.scheduler_side import SchedulerSide
@@ -137,7 +137,7 @@ class Worker:
             for group in groups
         }
         wholes = [
-            Shard(
+            KvShard(
                 group.number,
                 f"tiny.r{rank}.g{group.number}",
                 {"rank": rank, "group": group.number},

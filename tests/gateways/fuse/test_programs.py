@@ -12,8 +12,8 @@ import numpy as np
 import pytest
 import safetensors.numpy
 
-from bench.peers.gateways.work_tree import make_wheel
 from tests.support.fuse.mounts import GIT, WAIT_S, Mount, python
+from tests.support.fuse.numpy_wheel import make_wheel
 from tests.support.rounds import FULL, rounds
 
 COUNTER = """

@@ -7,7 +7,6 @@ import random
 
 import pytest
 
-from bench.scale.cluster import SimulatedCluster, node_fields
 from holdfast_datanode.cluster.view import View
 from holdfast_kvstore.cluster.map_codec import diff_maps, encode_map, patch_map
 from holdfast_kvstore.errors import Corrupt, HoldfastError
@@ -15,6 +14,7 @@ from holdfast_metanode.cluster.updates import MapUpdates, NodeUpdates
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from tests.support.fake_native_node import FakeNode
+from tests.support.metanode.simulated_cluster import SimulatedCluster, node_fields
 from tests.support.rounds import draw_seed
 
 

@@ -12,7 +12,6 @@ import grpc
 import grpc.aio
 import pytest
 
-from bench.sites.proxy import DelayingProxy
 from holdfast.local_cluster.layout import free_ports
 from holdfast_kvstore.errors import Unavailable
 from holdfast_kvstore.runtime.jobs import Jobs
@@ -30,6 +29,7 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import RaftServicer, add_RaftServicer_to_server
 from tests.support.metanode.rig import MachineRig
+from tests.support.sites.proxy import DelayingProxy
 
 MEMBERS = range(2, 34)
 """As many streams to one listener: what happens to one in fifty happens in every run."""

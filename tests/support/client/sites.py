@@ -6,9 +6,9 @@ from contextlib import contextmanager, suppress
 import pytest
 
 import holdfast
-from bench.sites.group import SiteGroup
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.patience import PATIENT
+from tests.support.sites.group import SiteGroup
 
 LAYOUT = {"arena_mib": 128, "flash_mib": 512, "down_after_ms": 60_000}
 HASTY = holdfast.Timeouts(get_s=30, put_s=30, metadata_s=3, connect_s=10)

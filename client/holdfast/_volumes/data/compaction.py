@@ -16,7 +16,7 @@ from holdfast._volumes.batcher import checked
 from holdfast._volumes.data.reading import Layout, Reader
 from holdfast._volumes.data.writing import STREAM_BUFFER_BYTES, Stream, Writer
 from holdfast.errors import HoldfastError
-from holdfast_kvstore.objects.extents import Extent, layout_digest
+from holdfast_kvstore.objects.extents import FileExtent, layout_digest
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_proto import namespace_pb2 as ns
 
@@ -71,9 +71,9 @@ def _merge_runs(reader: Reader, writer: Writer, changed: ns.OperationResult) -> 
         _rewrite_all(reader, writer, file, spans)
 
 
-def _mostly_dead(extents: Sequence[Extent]) -> Iterator[_Span]:
+def _mostly_dead(extents: Sequence[FileExtent]) -> Iterator[_Span]:
     """Yields the ranges that hold what is left of slices of which less than half is used."""
-    by_slice: dict[bytes, list[Extent]] = defaultdict(list)
+    by_slice: dict[bytes, list[FileExtent]] = defaultdict(list)
     for extent in extents:
         by_slice[extent.slice_id].append(extent)
     freed = 0
@@ -89,7 +89,7 @@ def _mostly_dead(extents: Sequence[Extent]) -> Iterator[_Span]:
             return
 
 
-def _runs(extents: Sequence[Extent], span_max: int | None) -> list[_Span]:
+def _runs(extents: Sequence[FileExtent], span_max: int | None) -> list[_Span]:
     """Returns the ranges that hold a run of extents and are short enough, the shortest first."""
     live = [0, *accumulate(extent.length for extent in extents)]
     found = []

@@ -7,7 +7,7 @@ from typing import Any
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Range, Reader
 from holdfast._volumes.data.writing import STREAM_BUFFER_BYTES, Stream, Writer, check_size
-from holdfast_kvstore.objects.extents import Extent, clip, splice
+from holdfast_kvstore.objects.extents import FileExtent, clip, splice
 from holdfast_proto import namespace_pb2 as ns
 
 
@@ -22,7 +22,7 @@ class Draft:
         self._reader, self._writer, self._put = reader, writer, put
         self._stream = self._new_stream()
         self._streamed_bytes = 0
-        self._extents: list[Extent] = []
+        self._extents: list[FileExtent] = []
         """Their `slice_offset` is an offset in the stream."""
         self._run_start = self._run_end = 0
         """The range of the latest consecutive writes, which has no extent yet."""
@@ -93,6 +93,6 @@ class Draft:
 
     def _end_run(self) -> None:
         if length := self._run_end - self._run_start:
-            run = Extent(self._run_start, length, self._streamed_bytes - length, b"", 0, 0)
+            run = FileExtent(self._run_start, length, self._streamed_bytes - length, b"", 0, 0)
             splice(self._extents, self._run_start, self._run_end, [run])
             self._run_start = self._run_end

@@ -12,12 +12,12 @@ from holdfast._volumes.batcher import Outcome
 from holdfast._volumes.data.device_view import DeviceView
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.transfer import Transfer
-from holdfast._volumes.leases import Lease, now_s
 from holdfast._volumes.namespace import Namespace
+from holdfast._volumes.slice_leases import SliceLease, now_s
 from holdfast.errors import HoldfastError, InvalidArgument, IsADirectory, NotFound, PermissionDenied
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import link_destination
-from holdfast_kvstore.objects.extents import Extent
+from holdfast_kvstore.objects.extents import FileExtent
 from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, chunk_key
 from holdfast_kvstore.runtime.buffers import uncleared
@@ -38,8 +38,8 @@ class Layout:
     """
 
     entry: ns.NamedInode
-    extents: list[Extent]
-    lease: Lease | None
+    extents: list[FileExtent]
+    lease: SliceLease | None
 
     @property
     def size(self) -> int:
@@ -125,7 +125,7 @@ class Reader:
         """Leases the content of an entry from a call that began at the time `began_s`."""
         extents = layout.unpack(entry.inode.extents)
         slices = {extent.slice_id for extent in extents}
-        leases = self._namespace.leases_of(self.volume_id)
+        leases = self._namespace.slice_leases_of(self.volume_id)
         return Layout(entry, extents, leases.hold(slices, began_s) if slices else None)
 
     def _layout(
@@ -216,7 +216,7 @@ class Reader:
             self._get_chunks(ranges, memory, leases[0], is_retry)
 
     def _get_chunks(
-        self, ranges: Sequence[Range], memory: Memory, lease: Lease, is_retry: bool
+        self, ranges: Sequence[Range], memory: Memory, lease: SliceLease, is_retry: bool
     ) -> None:
         with Transfer(self._namespace, self._volume.spaces, lease, is_put=False) as transfer:
             transfer.hints = self._hints
@@ -239,7 +239,7 @@ class _Staging:
         """By size class and key: (start in the chunk, end in the chunk, target)."""
         self._nbytes = 0
 
-    def add(self, extent: Extent, start: int, end: int, target: int) -> None:
+    def add(self, extent: FileExtent, start: int, end: int, target: int) -> None:
         """Asks for the bytes from `start` to `end` of the extent's slice."""
         chunk_bytes = CHUNK_BYTES[extent.size_class]
         while start < end:
@@ -273,7 +273,7 @@ class _Staging:
 
 
 def _read_extent(
-    extent: Extent, target: int, memory: Memory, transfer: Transfer, staging: _Staging
+    extent: FileExtent, target: int, memory: Memory, transfer: Transfer, staging: _Staging
 ) -> None:
     start, end = extent.slice_offset, extent.slice_offset + extent.length
     chunk_bytes = CHUNK_BYTES[extent.size_class]

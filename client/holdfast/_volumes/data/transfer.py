@@ -15,9 +15,9 @@ from holdfast._kv.results import GetResult, PutResult, Status
 from holdfast._kv.space import Space
 from holdfast._memory.region import Region
 from holdfast._volumes.data.locating import untried_spaces
-from holdfast._volumes.leases import Lease
 from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.sites.home import Home, home_of
+from holdfast._volumes.slice_leases import SliceLease
 from holdfast.errors import (
     Busy,
     Corrupt,
@@ -89,7 +89,7 @@ class Transfer:
     """
 
     def __init__(
-        self, namespace: Namespace, spaces: Sequence[int], lease: Lease, *, is_put: bool
+        self, namespace: Namespace, spaces: Sequence[int], lease: SliceLease, *, is_put: bool
     ) -> None:
         self._namespace = namespace
         self._spaces = spaces

@@ -12,11 +12,11 @@ from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Layout
 from holdfast._volumes.data.slicing import Slicing
 from holdfast._volumes.data.transfer import Transfer
-from holdfast._volumes.leases import RENEW_AT, Lease, now_s
 from holdfast._volumes.namespace import Namespace
+from holdfast._volumes.slice_leases import RENEW_AT, SliceLease, now_s
 from holdfast._volumes.spares import refill
 from holdfast.errors import HoldfastError, InvalidArgument
-from holdfast_kvstore.objects.extents import Extent
+from holdfast_kvstore.objects.extents import FileExtent
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX, INLINE_BYTES_MAX
 from holdfast_kvstore.objects.slices import slice_id_of, write_key
 from holdfast_proto import namespace_pb2 as ns
@@ -40,7 +40,7 @@ class Writer:
         if (rules := (self.namespace.classes_to_write(self.volume), redundancy)) != self._rules:
             self._rules, self.slicing = rules, Slicing(*rules)
 
-    def _follow_pool(self, lease: Lease) -> None:
+    def _follow_pool(self, lease: SliceLease) -> None:
         """A mount or gateway learns of a change of redundancy only from where it is told to put."""
         spaces = next(reversed(lease.spaces.values()), None)
         with suppress(HoldfastError):  # The next write tries again.
@@ -80,11 +80,11 @@ class Writer:
             for memory in large.values():
                 memory.close()
 
-    def stage(self, operation: ns.WriteOperation, data: Any) -> Lease:
+    def stage(self, operation: ns.WriteOperation, data: Any) -> SliceLease:
         """Stores data, and adds its pieces to `operation`. The lease keeps it until the commit."""
         with Memory(data) as memory:
             check_size(len(memory.view))
-            lease = self.namespace.leases.hold((), now_s())
+            lease = self.namespace.slice_leases.hold((), now_s())
             try:
                 if memory.view and (failed := self._store([operation], {0: memory}, lease)):
                     raise failed[0]
@@ -93,9 +93,9 @@ class Writer:
                 raise
         return lease
 
-    def stage_all(self, path: str, items: Sequence[tuple[ns.WriteOperation, bytes]]) -> Lease:
+    def stage_all(self, path: str, items: Sequence[tuple[ns.WriteOperation, bytes]]) -> SliceLease:
         """As `stage` for each item, with one allocation. The key must be able to write `path`."""
-        lease, slicing = self.namespace.leases.hold((), now_s()), self.slicing
+        lease, slicing = self.namespace.slice_leases.hold((), now_s()), self.slicing
         lengths = [slicing.piece_lengths(len(data)) for _, data in items]
         like = _Kind(volume=self.volume.id, path=path)
         request = slicing.allocation(like, list(chain.from_iterable(lengths)), 0)
@@ -117,7 +117,7 @@ class Writer:
         self, operations: list[ns.WriteOperation], large: dict[int, Memory]
     ) -> list[Outcome]:
         began_s, spares = now_s(), self.namespace.spares
-        lease = self.namespace.leases.hold((), began_s)
+        lease = self.namespace.slice_leases.hold((), began_s)
         try:
             failed = self._store(operations, large, lease)
             ready = [operation for index, operation in enumerate(operations) if index not in failed]
@@ -138,7 +138,7 @@ class Writer:
         return [failed[i] if i in failed else next(committed) for i in range(len(operations))]
 
     def _store(
-        self, operations: list[ns.WriteOperation], large: dict[int, Memory], lease: Lease
+        self, operations: list[ns.WriteOperation], large: dict[int, Memory], lease: SliceLease
     ) -> dict[int, HoldfastError]:
         """Puts each operation's data and adds its pieces. Returns the failures by index."""
         slicing = self.slicing
@@ -164,9 +164,9 @@ class Writer:
         return failed
 
     def _take_spares(
-        self, slicing: Slicing, large: dict[int, Memory], lease: Lease
+        self, slicing: Slicing, large: dict[int, Memory], lease: SliceLease
     ) -> dict[int, Sequence[bytes]]:
-        oldest_s = now_s() - self.namespace.leases.grace_s * RENEW_AT
+        oldest_s = now_s() - self.namespace.slice_leases.grace_s * RENEW_AT
         secrets: dict[int, Sequence[bytes]] = {}
         for index, memory in large.items() if self._uses_spares else ():
             shape = slicing.spare_shape(self.volume.id, len(memory.view))
@@ -209,7 +209,7 @@ class Stream:
         """Of the last slice."""
         self._secret = b""
         """The write secret of the last slice."""
-        self._lease = writer.namespace.leases.hold((), now_s())
+        self._lease = writer.namespace.slice_leases.hold((), now_s())
         self._transfer = Transfer(writer.namespace, writer.volume.spaces, self._lease, is_put=True)
 
     def reserve(self) -> None:
@@ -236,11 +236,11 @@ class Stream:
     def contents(self) -> tuple[Layout, bytearray]:
         """Returns what was sent, readable until `discard`, and the data that follows it."""
         self._transfer.finish()
-        extents: list[Extent] = []
+        extents: list[FileExtent] = []
         for piece in self._operation.pieces:
             offset = extents[-1].end if extents else 0
             extents.append(
-                Extent(offset, piece.length, 0, piece.slice, self._slicing.largest_class, 0)
+                FileExtent(offset, piece.length, 0, piece.slice, self._slicing.largest_class, 0)
             )
         entry = ns.NamedInode(path=self._operation.path, inode=ns.Inode(size=self._sent_bytes))
         return Layout(entry, extents, self._lease), self._buffer

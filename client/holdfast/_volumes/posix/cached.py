@@ -10,7 +10,6 @@ from math import inf
 from typing import TypeVar
 
 from holdfast._volumes.data.pinned import PinnedFile
-from holdfast._volumes.leases import now_s
 from holdfast._volumes.posix import editing
 from holdfast._volumes.posix.cache import Cache
 from holdfast._volumes.posix.cached_reads import CachedReads
@@ -19,7 +18,7 @@ from holdfast._volumes.posix.deferring import Deferring
 from holdfast._volumes.posix.delegated_locks import DelegatedLocks
 from holdfast._volumes.posix.editing import ON_INODES
 from holdfast._volumes.posix.journal import Journal
-from holdfast._volumes.posix.lease_holder import CacheUser, LeaseHolder
+from holdfast._volumes.posix.lease_holder import CacheUser, SubtreeLeaseHolder
 from holdfast._volumes.posix.locks import LockSession
 from holdfast._volumes.posix.posix import Posix
 from holdfast._volumes.posix.values import (
@@ -30,6 +29,7 @@ from holdfast._volumes.posix.values import (
     FileWrite,
     stat_of,
 )
+from holdfast._volumes.slice_leases import now_s
 from holdfast.errors import HoldfastError, OutcomeUnknown
 from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.namespace.tree import DIRECTORY
@@ -70,7 +70,7 @@ class CachedPosix(Posix):
         super().__init__(posix._reader, posix._writer)
         self._write_back = write_back
         cache = Cache(ns.VolumeRecord(name=self._writer.volume.name), prefix, memory_bytes // 3)
-        self._holder = LeaseHolder(self._reader, self._writer, cache, self.origin, user)
+        self._holder = SubtreeLeaseHolder(self._reader, self._writer, cache, self.origin, user)
         self._holder.is_closed = bool(self._writer.volume.snapshot)
         self._changed = self._holder.changed
         self._reads = CachedReads(self._reader, self._writer, self._holder)

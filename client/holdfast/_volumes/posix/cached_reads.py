@@ -9,10 +9,9 @@ from typing import TypeVar
 from holdfast._volumes.data.pinned import PinnedFile
 from holdfast._volumes.data.reading import Reader
 from holdfast._volumes.data.writing import Writer
-from holdfast._volumes.leases import now_s
 from holdfast._volumes.posix.cache import LISTED_MAX, Cache
 from holdfast._volumes.posix.cached_rows import Directory, MissError, UncachedError
-from holdfast._volumes.posix.lease_holder import LeaseHolder
+from holdfast._volumes.posix.lease_holder import SubtreeLeaseHolder
 from holdfast._volumes.posix.values import (
     AnyFile,
     AnyName,
@@ -24,6 +23,7 @@ from holdfast._volumes.posix.values import (
     stat_at,
     stat_of,
 )
+from holdfast._volumes.slice_leases import now_s
 from holdfast.errors import NotFound
 from holdfast_kvstore.namespace.tree import FILE, Node
 from holdfast_kvstore.objects.names import encode_literal
@@ -41,7 +41,7 @@ _ATTEMPTS_MAX = 1_000
 class CachedReads:
     """The reads of `CachedPosix`. Thread-safe."""
 
-    def __init__(self, reader: Reader, writer: Writer, holder: LeaseHolder) -> None:
+    def __init__(self, reader: Reader, writer: Writer, holder: SubtreeLeaseHolder) -> None:
         self._reader, self._holder, self._changed = reader, holder, holder.changed
         self._namespace, self._volume = writer.namespace, writer.volume.id
 

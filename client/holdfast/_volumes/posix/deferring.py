@@ -14,7 +14,7 @@ from holdfast._volumes.posix.cached_reads import CachedReads
 from holdfast._volumes.posix.delegated_locks import DelegatedLocks
 from holdfast._volumes.posix.editing import DEFERRED_BYTES_MAX, KeptContentError, MemoryContent
 from holdfast._volumes.posix.journal import Deferred
-from holdfast._volumes.posix.lease_holder import CacheUser, LeaseHolder
+from holdfast._volumes.posix.lease_holder import CacheUser, SubtreeLeaseHolder
 from holdfast._volumes.posix.posix import add_writes, target_of
 from holdfast._volumes.posix.subtree_lease import SubtreeLease
 from holdfast._volumes.posix.values import FileStat, FileWrite, StagedData, stat_at
@@ -32,7 +32,7 @@ class Deferring:
     def __init__(
         self,
         reader: Reader,
-        holder: LeaseHolder,
+        holder: SubtreeLeaseHolder,
         reads: CachedReads,
         user: CacheUser,
         timeout_s: float,

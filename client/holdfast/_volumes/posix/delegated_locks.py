@@ -8,7 +8,7 @@ from threading import RLock
 
 from holdfast._volumes.batcher import checked
 from holdfast._volumes.namespace import Namespace
-from holdfast._volumes.posix.lease_holder import LeaseHolder
+from holdfast._volumes.posix.lease_holder import SubtreeLeaseHolder
 from holdfast._volumes.posix.locks import LockSession
 from holdfast._volumes.posix.subtree_lease import SubtreeLease
 from holdfast._volumes.posix.values import AnyFile, FileRef, FileStat
@@ -43,7 +43,7 @@ class DelegatedLocks(LockSession):
         path: str,
         lease_s: float,
         namespace: Namespace,
-        holder: LeaseHolder,
+        holder: SubtreeLeaseHolder,
         cached_stat: Callable[[AnyFile], FileStat | None],
         saved: handover.LockSession | None = None,
     ) -> None:

@@ -11,9 +11,9 @@ from itertools import islice
 from threading import Condition, Thread
 
 from holdfast._volumes.data.writing import Writer
-from holdfast._volumes.leases import now_s
-from holdfast._volumes.namespace import OWN_LEASE
+from holdfast._volumes.namespace import OWN_SUBTREE_LEASE
 from holdfast._volumes.posix.values import FileRef
+from holdfast._volumes.slice_leases import now_s
 from holdfast.errors import (
     Expired,
     HoldfastError,
@@ -182,7 +182,7 @@ class Journal:
     # ------------------------------------------------------------------------ committing
 
     def _run(self) -> None:
-        OWN_LEASE.set(self._lease_id)
+        OWN_SUBTREE_LEASE.set(self._lease_id)
         pauses, refused_at_s = _BACKOFF.pauses(), 0.0
         while batch := self._next_batch():
             try:

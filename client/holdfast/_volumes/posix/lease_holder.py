@@ -14,11 +14,11 @@ from typing import Protocol
 from holdfast._volumes.data.compaction import compact_if_due
 from holdfast._volumes.data.reading import Reader
 from holdfast._volumes.data.writing import Writer
-from holdfast._volumes.leases import now_s
-from holdfast._volumes.namespace import OWN_LEASE
+from holdfast._volumes.namespace import OWN_SUBTREE_LEASE
 from holdfast._volumes.posix.cache import Cache
 from holdfast._volumes.posix.journal import Deferred, Journal, JournalEvents
 from holdfast._volumes.posix.subtree_lease import SubtreeLease
+from holdfast._volumes.slice_leases import now_s
 from holdfast.errors import (
     Expired,
     HoldfastError,
@@ -71,7 +71,7 @@ class HeldLocks(Protocol):
         """Must make the cluster have them all."""
 
 
-class LeaseHolder:
+class SubtreeLeaseHolder:
     """Thread-safe. `changed` guards the cache, the lease and its journal."""
 
     def __init__(
@@ -149,11 +149,11 @@ class LeaseHolder:
                 except (QuotaExceeded, StorageFull):
                     if not is_apart(journal):
                         raise
-        token = OWN_LEASE.set(lease.id if lease and is_leased else 0)
+        token = OWN_SUBTREE_LEASE.set(lease.id if lease and is_leased else 0)
         try:
             yield
         finally:
-            OWN_LEASE.reset(token)
+            OWN_SUBTREE_LEASE.reset(token)
 
     # ------------------------------------------------------------------------ acquiring
 

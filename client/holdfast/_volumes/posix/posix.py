@@ -11,7 +11,6 @@ from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.pinned import PinnedFile
 from holdfast._volumes.data.reading import Layout, Reader
 from holdfast._volumes.data.writing import Writer
-from holdfast._volumes.leases import now_s
 from holdfast._volumes.operations import Attributes, checked_offset, configured, only
 from holdfast._volumes.posix.locks import LockSession
 from holdfast._volumes.posix.values import (
@@ -26,6 +25,7 @@ from holdfast._volumes.posix.values import (
     address_source,
     stat_of,
 )
+from holdfast._volumes.slice_leases import now_s
 from holdfast.errors import InvalidArgument, NotFound
 from holdfast_kvstore.objects.limits import INLINE_BYTES_MAX, RETURNED_EXTENTS_MAX, TARGET_BYTES_MAX
 from holdfast_kvstore.objects.names import encode_literal

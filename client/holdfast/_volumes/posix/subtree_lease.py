@@ -10,8 +10,8 @@ from threading import Condition, Event, Thread
 from typing import Any
 
 from holdfast._volumes.data.writing import Writer
-from holdfast._volumes.leases import now_s
 from holdfast._volumes.posix.journal import Journal, JournalEvents
+from holdfast._volumes.slice_leases import now_s
 from holdfast.errors import HoldfastError
 from holdfast_kvstore.objects.limits import SUBTREE_LEASE_MS
 from holdfast_proto import namespace_pb2 as ns

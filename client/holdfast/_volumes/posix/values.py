@@ -6,7 +6,7 @@ import stat
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Self
 
-from holdfast._volumes.leases import Lease
+from holdfast._volumes.slice_leases import SliceLease
 from holdfast.errors import PermissionDenied
 from holdfast_kvstore.objects.access import link_destination
 from holdfast_kvstore.objects.names import encode_literal, shortened
@@ -193,7 +193,7 @@ class StagedData:
     One update can use it. Close it afterwards, whether or not the update has succeeded.
     """
 
-    def __init__(self, pieces: list[ns.SlicePiece], lease: Lease) -> None:
+    def __init__(self, pieces: list[ns.SlicePiece], lease: SliceLease) -> None:
         self._pieces = pieces
         self._lease = lease
         self.size = sum(piece.length for piece in pieces)

@@ -8,8 +8,8 @@ from time import monotonic
 
 from holdfast._meta import metadata_methods as methods
 from holdfast._volumes.batcher import Batcher
-from holdfast._volumes.leases import Lease, Leases
 from holdfast._volumes.sites.local import LocalSite
+from holdfast._volumes.slice_leases import SliceLease, SliceLeases
 from holdfast.errors import DeadlineExceeded
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
@@ -18,15 +18,15 @@ _JOB_STALLS_MAX = 10
 """A transfer between sites may take this many times `Timeouts.file_s`."""
 
 
-class _LeasesAtHome(Leases):
+class _SliceLeasesAtHome(SliceLeases):
     def __init__(self, home: Home) -> None:
         super().__init__(home.writes.run)
         self.home = home
 
 
-def home_of(lease: Lease) -> Home | None:
+def home_of(lease: SliceLease) -> Home | None:
     """Returns where a lease's slices are, if their volume has been found at another site."""
-    return lease.renewer.home if isinstance(lease.renewer, _LeasesAtHome) else None
+    return lease.renewer.home if isinstance(lease.renewer, _SliceLeasesAtHome) else None
 
 
 class Home:
@@ -43,8 +43,8 @@ class Home:
         wait_s = 2 * local.session.timeouts.metadata_s
         self.writes = Batcher(self._send_writes, wait_s)
         self.reads = Batcher(self._send_reads, wait_s)
-        self.leases: Leases = _LeasesAtHome(self)
-        self.leases.grace_s = local.leases.grace_s
+        self.slice_leases: SliceLeases = _SliceLeasesAtHome(self)
+        self.slice_leases.grace_s = local.slice_leases.grace_s
 
     def forward(self, call: pb.SiteCall) -> pb.SiteReply:
         """Makes one call at the home. Every retry goes to the same site."""
@@ -84,5 +84,5 @@ class Home:
             return self._noted(self.forward(pb.SiteCall(read=batch)).batch)
 
     def _noted(self, reply: ns.BatchResults) -> ns.BatchResults:
-        self.leases.grace_s = reply.grace_ms / 1000 or self.leases.grace_s
+        self.slice_leases.grace_s = reply.grace_ms / 1000 or self.slice_leases.grace_s
         return reply

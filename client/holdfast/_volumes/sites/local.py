@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 from holdfast._meta import metadata_methods as methods
 from holdfast._session import Session
 from holdfast._volumes.batcher import Batcher
-from holdfast._volumes.leases import Leases
+from holdfast._volumes.slice_leases import SliceLeases
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unsupported, VersionSkew
 from holdfast_kvstore.metadata.calls import Method, Reply
 from holdfast_kvstore.reasons import Reason
@@ -41,7 +41,7 @@ class LocalSite:
         wait_s = 2 * session.timeouts.metadata_s
         self.writes = Batcher(self._send_writes, wait_s)
         self.reads = Batcher(self._send_reads, wait_s)
-        self.leases = Leases(self.writes.run)
+        self.slice_leases = SliceLeases(self.writes.run)
         self._can_wait = False
         """Whether the member that served the last read knows `wait_ms`."""
         self._single_calls = Slots(64)
@@ -50,7 +50,7 @@ class LocalSite:
         reply = self.change(
             methods.WRITE_FILES, ns.WriteBatch(operations=operations, is_only_open=True)
         )
-        self.leases.grace_s = reply.grace_ms / 1000
+        self.slice_leases.grace_s = reply.grace_ms / 1000
         return reply
 
     def _send_reads(self, operations: list[ns.ReadOperation]) -> ns.BatchResults:
@@ -61,7 +61,7 @@ class LocalSite:
         batch.knows_fitted = True
         reply = self.call(methods.READ_FILES, batch)
         self._can_wait = reply.can_wait
-        self.leases.grace_s = reply.grace_ms / 1000
+        self.slice_leases.grace_s = reply.grace_ms / 1000
         return reply
 
     def call(self, method: Method[Reply], request: Message) -> Reply:

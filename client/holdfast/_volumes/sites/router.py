@@ -12,11 +12,11 @@ from google.protobuf.message import Message
 
 from holdfast._meta import metadata_methods as methods
 from holdfast._volumes.batcher import Operation, Outcome, route_of
-from holdfast._volumes.leases import Lease
 from holdfast._volumes.sites.home import Home, home_of
 from holdfast._volumes.sites.local import LocalSite
+from holdfast._volumes.slice_leases import SliceLease
 from holdfast.errors import Expired, HoldfastError, Unavailable, Unsupported, VersionSkew
-from holdfast_kvstore.cluster.sites import LEASE_MS
+from holdfast_kvstore.cluster.sites import READ_LEASE_MS
 from holdfast_kvstore.metadata.calls import Method, Reply
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.backoff import Backoff
@@ -38,7 +38,7 @@ VOLUME_CALLS = {
 """By method: the kind of call that it is forwarded as, if any."""
 _LOCATION_S = 1.0
 """A home that is lost cannot say that it has moved, so the local site is asked this often."""
-_CHANGE_WAIT_S = 3 * LEASE_MS / 1000
+_CHANGE_WAIT_S = 3 * READ_LEASE_MS / 1000
 """Longer than a change waits for a lease to end, or for the final round of a move."""
 _MERGE_WAIT_S = 60.0
 """What a change waits in addition for a merge. One that stalls ends within seconds."""
@@ -87,14 +87,14 @@ class Router:
         """Runs changes of one volume, in order."""
         return self._run(operations, self._send_writes, _CHANGE_WAIT_S)
 
-    def allocate(self, lease: Lease, operations: Sequence[ns.WriteOperation]) -> list[Outcome]:
+    def allocate(self, lease: SliceLease, operations: Sequence[ns.WriteOperation]) -> list[Outcome]:
         """Allocates slices for `lease`. Its first ones decide at which site all its chunks go."""
         is_bound = bool(lease.slices)
 
         def send(home: Home | None, some: Sequence[ns.WriteOperation]) -> list[Outcome]:
             nonlocal is_bound
             if not is_bound and home is not home_of(lease):
-                (home or self._local).leases.take(lease)
+                (home or self._local).slice_leases.take(lease)
             outcomes = (home_of(lease) or self._local).writes.run(some)
             is_bound |= not all(isinstance(each, HoldfastError) for each in outcomes)
             gone = Expired("the volume's home has moved twice during this write: start again")
@@ -104,7 +104,7 @@ class Router:
 
         return self._run(operations, send, _CHANGE_WAIT_S)
 
-    def bring_home(self, leases: Sequence[Lease]) -> bool:
+    def bring_home(self, leases: Sequence[SliceLease]) -> bool:
         """Moves the leases of open files to this site, if it has become their volume's home.
 
         Returns whether it has moved them.
@@ -114,7 +114,7 @@ class Router:
             return False
         home = self._locate(former.location.volume, 0)
         for lease in leases if home.location.is_local else ():
-            home.leases.take(lease)
+            home.slice_leases.take(lease)
         return home.location.is_local
 
     def check_copy(self, source: ns.VolumeRecord, target: ns.VolumeRecord) -> None:

@@ -24,7 +24,7 @@ ORDERS_MAX = 1_024
 _ROUND_KEYS = 512
 
 
-class Leases(Generic[Group, Key]):
+class KvLeases(Generic[Group, Key]):
     """One thread carries out the orders one at a time, because concurrent calls may overtake each
     other. No method waits for it, and orders beyond `ORDERS_MAX` are dropped."""
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from holdfast import Keys, Pending, Region, Segments, Space, Status
+from holdfast.engines._core.circuit_breaker import CircuitBreaker
+from holdfast.engines._core.counters import Counters
 from holdfast.engines._core.pending_call import Outcome, PendingCall, reason_of
+from holdfast.engines._core.settings import EngineSettings
 from holdfast.engines._identity.fingerprint import Fingerprint
 from holdfast.errors import HoldfastError, NotFound, Unauthenticated
-
-if TYPE_CHECKING:
-    from holdfast.engines._core.connection import Connection
 
 CLOSE_S = 10.0
 """How long calls are waited for that still use memory which is let go."""
@@ -23,6 +23,16 @@ _NO_RESPONSE = frozenset({"timed_out", "unknown", "node_down", "deadline_exceede
 """Reasons which say that nobody answered."""
 
 
+class _Connection(Protocol):
+    """What a handle uses of the `Connection` that has opened it."""
+
+    settings: EngineSettings
+    counters: Counters
+    breaker: CircuitBreaker
+
+    def reopen(self) -> None: ...
+
+
 class SpaceHandle:
     """Made by `Connection.open`; usable at once, and full of misses until its space is open."""
 
@@ -31,7 +41,7 @@ class SpaceHandle:
         name: str,
         fingerprint: Fingerprint,
         block_bytes: int,
-        connection: Connection,
+        connection: _Connection,
         parts: int = 1,
     ) -> None:
         self.name = name

@@ -17,7 +17,7 @@ import numpy.typing as npt
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
 from holdfast.engines._core.hints import HintReader
-from holdfast.engines._core.leases import Leases
+from holdfast.engines._core.leases import KvLeases
 from holdfast.engines._core.space_handle import CLOSE_S, SpaceHandle
 from holdfast.engines._identity.lazy_fields import LazyFields, Opening
 from holdfast.engines.sglang.engine import Engine, WeightsInUse, name_of_weights
@@ -117,7 +117,7 @@ class Backend:
         self._stores: dict[str, PageStore] = {}
         self._faults = 0
         self._reader = HintReader(settings.retain_s_max, self.counters, log, time.monotonic)
-        self._leases: Leases[str, str] = Leases(self._connection, self._locate)
+        self._leases: KvLeases[str, str] = KvLeases(self._connection, self._locate)
         self._hinted = HintedPrompts(self._leases, time.monotonic)
         self._last_envelope: object = None
         self._has_prefixes: bool | None = None

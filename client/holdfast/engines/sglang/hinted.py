@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from itertools import takewhile
 
 from holdfast.engines._core.hints import Hints
-from holdfast.engines._core.leases import KEYS_MAX, ORDERS_MAX, Leases
+from holdfast.engines._core.leases import KEYS_MAX, ORDERS_MAX, KvLeases
 from holdfast_kvstore.runtime.lru import LruCache
 
 
@@ -23,7 +23,7 @@ class HintedPrompts:
     """SGLang's writes do not name their request. A write belongs to a lease if it stores pages of
     the lease's prompt, or continues the prompt's last page, as generated tokens do."""
 
-    def __init__(self, leases: Leases[str, str], clock: Callable[[], float]) -> None:
+    def __init__(self, leases: KvLeases[str, str], clock: Callable[[], float]) -> None:
         self._leases = leases
         self._clock = clock
         self._prompts: LruCache[str, _Prompt] = LruCache(KEYS_MAX)

@@ -20,9 +20,9 @@ from sglang.srt.observability.metrics_collector import StorageMetrics
 from holdfast.engines.sglang.arguments import is_known_pool, unproven_settings
 from holdfast.engines.sglang.backend import Backend, RestorablePrefix, Transfer
 from holdfast.engines.sglang.page_layout import Numbers
+from holdfast.engines.sglang.patches import watch_updates
 from holdfast.engines.sglang.running import changed_fields, running_engine, weights_in_use
 from holdfast.engines.sglang.settings import SglangSettings
-from holdfast.engines.sglang.weight_updates import watch_updates
 
 _KV = "kv"
 

@@ -18,12 +18,11 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
     KVConnectorTransferResults,
     SupportsHMA,
 )
-from vllm.distributed.kv_transfer.kv_connector.v1.multi_connector import MultiConnector
 from vllm.platforms import current_platform
 
-from holdfast.engines._core.callers import caller_of
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
+from holdfast.engines.vllm import patches
 from holdfast.engines.vllm.messages import HoldfastMetadata, HoldfastShards, HoldfastWorkerMetadata
 from holdfast.engines.vllm.model.engine_settings import names_media_by_counter
 from holdfast.engines.vllm.model.fingerprint_fields import engine_fields
@@ -63,15 +62,6 @@ def _timed(hook: H) -> H:
     return cast(H, timed)
 
 
-def _reset(scheduler: SchedulerSide, reset: Callable[[], bool], *, release_all: bool) -> bool:
-    if release_all:
-        scheduler.release_all()
-    emptied = reset()
-    if emptied:
-        scheduler.emptied()
-    return emptied
-
-
 def _shards_of_worker(_: Any) -> HoldfastShards:
     """Runs in a worker whose connector is a MultiConnector."""
     connectors = [get_kv_transfer_group()]
@@ -83,9 +73,7 @@ def _shards_of_worker(_: Any) -> HoldfastShards:
 
 
 def _ask_workers() -> list[HoldfastShards]:
-    from vllm.v1.engine.core import EngineCore
-
-    engine = caller_of(EngineCore)
+    engine = patches.calling_engine()
     if engine is None:
         return [
             HoldfastShards(
@@ -127,7 +115,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
     def __init__(self, vllm_config: Any, role: KVConnectorRole, kv_cache_config: Any) -> None:
         super().__init__(vllm_config, role, kv_cache_config)
         self._settings = _settings_of(vllm_config, self._kv_transfer_config)
-        outer = caller_of(MultiConnector)
+        outer = patches.calling_multi_connector()
         self._nested = outer is not None
         if role == KVConnectorRole.SCHEDULER:
             _check_failure_policy((outer or self)._kv_transfer_config)
@@ -239,14 +227,14 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         if self._scheduler is None:
             return
         self._scheduler.bind(gpu_block_pool)
-        # The engine has no hook for a reset, and fails where a block is still held then. (Where
-        # it zeroes blocks it may do so before workers hear of the next step.)
-        gpu_block_pool.reset_prefix_cache = partial(
-            _reset,
-            self._scheduler,
-            gpu_block_pool.reset_prefix_cache,
-            release_all=not self._kv_cache_config.needs_kv_cache_zeroing,
-        )
+        # An engine that zeroes blocks may do so before the workers have heard of the next step.
+        # There, blocks that are being saved stay held.
+        zeroes = self._kv_cache_config.needs_kv_cache_zeroing
+        release = None if zeroes else self._scheduler.release_all
+        try:
+            patches.watch_resets(gpu_block_pool, release, self._scheduler.emptied)
+        except Unsupported as error:
+            self._refuse(str(error))
 
     def set_xfer_handshake_metadata_pp_aware(self, metadata: Any) -> None:
         """Receives the handshakes of all workers."""
@@ -353,14 +341,10 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         """Registers the engine's KV memory, and probes its byte layout."""
         if self._layout is None or self._connection is None:
             return
-        from vllm.v1.worker.worker_base import WorkerBase
-
-        from holdfast.engines.vllm.model.adapter_loads import watch_adapters
-        from holdfast.engines.vllm.model.weight_changes import watch_weights
         from holdfast.engines.vllm.model.worker_models import models_digest
         from holdfast.engines.vllm.worker.worker_setup import caches_of
 
-        engine_worker = caller_of(WorkerBase)
+        engine_worker = patches.calling_worker()
         loras = getattr(getattr(engine_worker, "model_runner", None), "lora_manager", None)
         try:
             if loras is None and self._vllm_config.lora_config is not None:
@@ -374,9 +358,9 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             )
             self._worker = WorkerSide(self._connection, memory, shards)
             self._shards = HoldfastShards(tuple(shards), "")
-            watch_weights(self._worker.weights_changed)
+            patches.watch_weights(self._worker.weights_changed)
             if loras is not None:
-                self._worker.pins = watch_adapters(loras, self._worker.adapters)
+                self._worker.pins = patches.watch_adapters(loras, self._worker.adapters)
             self._worker.digest_weights = partial(models_digest, engine_worker)
         except Unsupported as error:
             self._shards = HoldfastShards((), str(error))

@@ -10,7 +10,7 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
     KVConnectorWorkerMetadata,
 )
 
-from holdfast.engines.vllm.model.heads import Shard
+from holdfast.engines.vllm.model.heads import KvShard
 from holdfast.engines.vllm.step import Report, Step
 
 
@@ -38,5 +38,5 @@ class HoldfastWorkerMetadata(KVConnectorWorkerMetadata):
 class HoldfastShards(KVConnectorHandshakeMetadata):
     """A worker's handshake: the shards that it holds, or the reason why it holds none."""
 
-    shards: tuple[Shard, ...]
+    shards: tuple[KvShard, ...]
     reason: str

@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
 import vllm
-from vllm.config import VllmConfig
-from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorBase_V1
 from vllm.distributed.kv_transfer.kv_connector.v1.offloading.canonical_mapping import (
     canonical_format_id,
 )
 from vllm.distributed.kv_transfer.kv_connector.v1.offloading.metrics import OffloadingConnectorStats
 from vllm.logger import init_logger
 from vllm.platforms import current_platform
-from vllm.v1.engine.core import EngineCore
 from vllm.v1.kv_offload.base import (
     Locality,
     LookupResult,
@@ -27,7 +23,6 @@ from vllm.v1.kv_offload.base import (
 )
 from vllm.v1.kv_offload.tiering.base import JobResult, SecondaryTierManager, TransferJob
 
-from holdfast.engines._core.callers import caller_of
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
 from holdfast.engines._core.space_handle import CLOSE_S
@@ -35,6 +30,7 @@ from holdfast.engines._core.versions import release_of
 from holdfast.engines._identity.checkpoint import settings_digest
 from holdfast.engines._identity.fingerprint import Fields, FieldValue
 from holdfast.engines._identity.lazy_fields import LazyFields, Opening
+from holdfast.engines.vllm import patches
 from holdfast.engines.vllm.model.cache_groups import check_group, layer_specs, read_group
 from holdfast.engines.vllm.model.engine_settings import (
     check_settings,
@@ -50,12 +46,12 @@ from holdfast.engines.vllm.model.model_info import (
     model_fields,
     name_of_weights,
 )
+from holdfast.engines.vllm.model.worker_models import engine_digest
 from holdfast.engines.vllm_tier.lookup_cache import LookupState
 from holdfast.engines.vllm_tier.rows import Rows, RowShape, kernel_fields, row_fields
 from holdfast.engines.vllm_tier.settings import TierSettings
 from holdfast.engines.vllm_tier.tier import Tier
-from holdfast.engines.vllm_tier.weight_orders import engine_digest, watch_orders
-from holdfast.errors import ConfigInvalid, Unsupported
+from holdfast.errors import Unsupported
 
 _RESULTS = {
     LookupState.HIT: LookupResult.HIT,
@@ -86,7 +82,7 @@ class HoldfastTier(SecondaryTierManager):
         settings = TierSettings.of(config)
         self.locality = Locality(settings.locality)
         offloading = offloading_spec.config
-        engine = engine_of(offloading.extra_config)
+        engine = patches.calling_config(offloading.extra_config)
         shape = RowShape(self.block_size_bytes, _used_bytes(offloading_spec))
         check_scales(engine)
         settings.check_adapters(serves_lora=engine.lora_config is not None)
@@ -105,13 +101,13 @@ class HoldfastTier(SecondaryTierManager):
         connection.will_use([rows.region])
         self._counters = connection.counters
         self._used_bytes = shape.used_bytes
-        cache = getattr(caller_of(KVConnectorBase_V1), "_kv_cache_config", None)
+        cache = patches.calling_cache_config()
         slow = LazyFields(connection, partial(_slow_fields, engine, cache, settings, weights))
         label = f"{label_of(engine)}.tier"
         opening = Opening(connection, label, fields, slow, shape.part_bytes)
         self.tier = Tier(settings, connection, rows, opening.handle)
-        self.tier.digest_weights = partial(engine_digest, caller_of(EngineCore))
-        watch_orders(self.tier.weights_changed, self.tier.emptied)
+        self.tier.digest_weights = partial(engine_digest, patches.calling_engine())
+        patches.watch_engine(self.tier.weights_changed, self.tier.emptied)
 
     # ------------------------------------------------------------------------ requests
 
@@ -212,30 +208,6 @@ def _preceding(req_context: Any, keys: list[bytes]) -> list[bytes]:
     ends: dict[bytes, int] = getattr(req_context, "_offload_key_positions", {})
     first_end = min((ends.get(key, 0) for key in keys), default=0)
     return [key for key, end in ends.items() if end < first_end]
-
-
-def engine_of(extra_config: Any) -> Any:
-    """The configuration of the engine that is making a tier with `extra_config`.
-
-    vLLM hands a tier a part of its configuration only. What else changes the values of blocks
-    (overrides, quantization, revision, hash scheme, LoRA) is in the whole, which those who called
-    the tier's constructor hold: looked for there, and the tier is refused without it.
-    """
-    frame = sys._getframe(1)
-    while frame is not None:
-        for value in list(frame.f_locals.values()):
-            if isinstance(value, VllmConfig) and _configures(value, extra_config):
-                return value
-        frame = frame.f_back  # type: ignore[assignment]
-    raise ConfigInvalid(
-        "the engine's configuration, which identifies its blocks, was not found: this version of "
-        "vLLM creates its tiers in an unsupported way"
-    )
-
-
-def _configures(engine: Any, extra_config: Any) -> bool:
-    transfer = engine.kv_transfer_config
-    return transfer is not None and transfer.kv_connector_extra_config == extra_config
 
 
 def _used_bytes(spec: Any) -> int:

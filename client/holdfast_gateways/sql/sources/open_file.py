@@ -3,26 +3,35 @@
 from __future__ import annotations
 
 import io
+from contextlib import AbstractContextManager, ExitStack
 from itertools import groupby
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import numpy as np
 
 from holdfast import Volume
+from holdfast_gateways.sql.sources.engine import Engine
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
-
-if TYPE_CHECKING:
-    from holdfast_gateways.sql.sources.scope import Scope
 
 _CHUNK_BYTES = max(CHUNK_BYTES)
 _ENTRY_BYTES = 512
 """What the cache needs for a chunk beside its content."""
 
 
+class _Scope(Protocol):
+    """What a file uses of its call's `Scope`."""
+
+    engine: Engine
+    held: ExitStack
+
+    def count(self, scanned_bytes: int, url: str) -> None: ...
+    def callback(self) -> AbstractContextManager[None]: ...
+
+
 class OpenFile:
     """One version of a file, open until its call ends. Thread-safe."""
 
-    def __init__(self, scope: Scope, volume: Volume, path: str) -> None:
+    def __init__(self, scope: _Scope, volume: Volume, path: str) -> None:
         self._scope = scope
         self._pinned = scope.held.enter_context(volume.pin(path))
         self.path, self.url = path, f"holdfast://{volume.name}/{path}"

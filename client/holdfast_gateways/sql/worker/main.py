@@ -20,7 +20,6 @@ from pyiceberg.io.pyarrow import UnsupportedPyArrowTypeException
 from holdfast import Cluster, errors, on_behalf_of
 from holdfast_gateways.runtime.client_cache import ClientCache
 from holdfast_gateways.runtime.config import Upstream
-from holdfast_gateways.sql.pool import out_of_memory
 from holdfast_gateways.sql.protocol import (
     DONE,
     MESSAGE,
@@ -29,6 +28,7 @@ from holdfast_gateways.sql.protocol import (
     RETRY,
     Job,
     QueryLimits,
+    out_of_memory,
     receive,
     send,
 )
@@ -37,7 +37,7 @@ from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.worker.advice import with_advice
 from holdfast_gateways.sql.worker.flight import FlightCall
 from holdfast_gateways.sql.worker.probes import require_sound_libraries
-from holdfast_gateways.tables.maintainer import TablePath, reporting_commits
+from holdfast_gateways.tables.commit_reports import TablePath, reporting_commits
 from holdfast_kvstore.errors import to_wire
 from holdfast_kvstore.runtime.allocator import keep_freed_memory
 

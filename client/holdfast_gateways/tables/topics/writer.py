@@ -31,6 +31,7 @@ from holdfast_gateways.tables.file_change import FileChange
 from holdfast_gateways.tables.namespaces import ATTEMPTS_MAX
 from holdfast_gateways.tables.passes import Outcome
 from holdfast_gateways.tables.snapshots import on_main
+from holdfast_gateways.tables.table_state import TableState
 from holdfast_gateways.tables.topics.arrays import Column
 from holdfast_gateways.tables.topics.columns import (
     RECORD_SCHEMA,
@@ -40,7 +41,7 @@ from holdfast_gateways.tables.topics.columns import (
 )
 from holdfast_gateways.tables.topics.files import PassFiles, UnwritableError
 from holdfast_gateways.tables.updates import updated
-from holdfast_gateways.tables.warehouse import TableState, Warehouse
+from holdfast_gateways.tables.warehouse import Warehouse
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.randomness import RANDOM
 from holdfast_kvstore.streams.limits import EXPANDED_BYTES_MAX

@@ -163,7 +163,7 @@ def _expire(change: Change, slices: Slices, log: bytes) -> None:
 def _extent(segment: audit.AuditSegment) -> bytes:
     length, size_class = segment.length, segment.size_class
     chunks = chunks_for(length, size_class)
-    return extents.pack([extents.Extent(0, length, 0, segment.slice, size_class, chunks)])
+    return extents.pack([extents.FileExtent(0, length, 0, segment.slice, size_class, chunks)])
 
 
 def _count(

@@ -22,7 +22,7 @@ from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.commands import files
 from holdfast_metanode.commands.files import permissions
 from holdfast_metanode.commands.files.context import FILE_OPERATIONS, Batch, FileOperation
-from holdfast_metanode.commands.files.lease_gate import LeaseGate
+from holdfast_metanode.commands.files.lease_gate import SubtreeLeaseGate
 from holdfast_metanode.commands.files.open_volumes import OpenVolumes
 from holdfast_metanode.commands.files.sharing import SharingGate
 from holdfast_metanode.commands.operation import declare
@@ -87,7 +87,7 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
     reply.grace_ms = command.grace_ms
     results, change, audit = reply.results, batch.change, None
     gate = SharingGate(batch) if change.hot.is_site else None
-    leases = LeaseGate(batch) if (level := change.hot.level) >= levels.RECOVERY else None
+    leases = SubtreeLeaseGate(batch) if (level := change.hot.level) >= levels.RECOVERY else None
     change.is_result_plain = gate is None
     for done, message in enumerate(messages):
         if done and batch.work > _WORK_MAX:
@@ -132,7 +132,7 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
 def _apply_one(
     batch: Batch,
     gate: SharingGate | None,
-    leases: LeaseGate | None,
+    leases: SubtreeLeaseGate | None,
     declared: FileOperation,
     operation: Operation,
     message: ns.WriteOperation,

@@ -21,7 +21,7 @@ class StoredContent:
     ) -> None:
         self._batch, self._editor, self._inode, self._result = batch, editor, inode, result
         self.extents = ExtentTree(batch.writer, inode.extents)
-        self._data: list[layout.Extent] = []
+        self._data: list[layout.FileExtent] = []
         self._added = 0
 
     def cut(self, size: int) -> None:

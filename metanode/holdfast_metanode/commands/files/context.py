@@ -25,7 +25,7 @@ from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.locks import Locks
 from holdfast_metanode.state.namespace.rows import Rows
 from holdfast_metanode.state.namespace.slice_copies import SliceOwner
-from holdfast_metanode.state.namespace.subtree_leases import WritableLeases
+from holdfast_metanode.state.namespace.subtree_leases import WritableSubtreeLeases
 from holdfast_metanode.state.namespace.uploads import WritableUploads
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
@@ -70,7 +70,7 @@ class Batch:
         self._may_remove = may_remove
         self._has_removed = False
         self._locks: dict[int, Locks] = {}
-        self._leases: dict[int, WritableLeases] = {}
+        self._leases: dict[int, WritableSubtreeLeases] = {}
         self.usage = volumes.usage(self.caller.tenant_number)
         self._editors: dict[int, VolumeEditor] = {}
         self._snapshots: dict[int, Tree] = {}
@@ -180,11 +180,13 @@ class Batch:
             self._locks[volume_id] = Locks(self.writer, self.editor(volume_id).volume, self.now_ms)
         return self._locks[volume_id]
 
-    def leases(self, volume_id: int) -> WritableLeases:
+    def leases(self, volume_id: int) -> WritableSubtreeLeases:
         """Returns the leases on the subtrees of a volume."""
         if volume_id not in self._leases:
             volume = self.editor(volume_id).volume
-            self._leases[volume_id] = WritableLeases(self.writer, volume, self.change.appended_to)
+            self._leases[volume_id] = WritableSubtreeLeases(
+                self.writer, volume, self.change.appended_to
+            )
         return self._leases[volume_id]
 
 

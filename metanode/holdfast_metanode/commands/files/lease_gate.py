@@ -11,7 +11,7 @@ from holdfast_kvstore.namespace.editor import INODES_LEVEL
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.state.namespace.rows import DELEGATION, LAPSED_DELEGATION
-from holdfast_metanode.state.namespace.subtree_leases import HELD, LeaseName, in_use, lost
+from holdfast_metanode.state.namespace.subtree_leases import HELD, SubtreeLeaseName, in_use, lost
 from holdfast_proto import namespace_pb2 as ns
 
 _UNSEEN = frozenset(
@@ -29,14 +29,14 @@ _HIDDEN = (ops.Compact, ops.Link)
 """They outdate the cache of a mount that has no lease now, and that cannot tell from the log."""
 
 
-class LeaseGate:
+class SubtreeLeaseGate:
     """For one batch. `save` must end it."""
 
     def __init__(self, batch: Batch) -> None:
         self._batch = batch
         self.held_back: dict[int, HoldfastError] = {}
         """By volume. Its later operations are held back too, so that they stay in order."""
-        self._own: dict[tuple[int, int], tuple[LeaseName, ns.SubtreeLease]] = {}
+        self._own: dict[tuple[int, int], tuple[SubtreeLeaseName, ns.SubtreeLease]] = {}
         """By volume and id: the delegations under which deferred changes were applied."""
 
     def before(self, operation: ops.Operation, is_on_path: bool) -> None:
@@ -128,7 +128,7 @@ class LeaseGate:
         result.entry.inode.inline = result.entry.inode.extents = b""  # The holder has the content.
         return True
 
-    def _delegation(self, operation: ops.Operation) -> tuple[LeaseName, ns.SubtreeLease]:
+    def _delegation(self, operation: ops.Operation) -> tuple[SubtreeLeaseName, ns.SubtreeLease]:
         target, own_id = operation.target, operation.context.lease
         if (own := self._own.get((target.volume, own_id))) is not None:
             return own

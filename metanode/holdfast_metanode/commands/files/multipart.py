@@ -11,7 +11,7 @@ from holdfast_kvstore.namespace.translation import copied_source, part_of
 from holdfast_kvstore.namespace.tree import FILE, Node
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.objects.extents import Extent
+from holdfast_kvstore.objects.extents import FileExtent
 from holdfast_kvstore.objects.limits import EXTENTS_MAX, PARTS_MAX
 from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.commands.files.context import Batch, declare
@@ -91,7 +91,7 @@ def copy_part(batch: Batch, operation: ops.CopyPart, result: ns.OperationResult)
 def _store_part(
     batch: Batch,
     operation: ops.PutPart | ops.CopyPart,
-    extents: list[Extent],
+    extents: list[FileExtent],
     size: int,
     result: ns.OperationResult,
 ) -> None:
@@ -125,7 +125,7 @@ def complete_upload(
     _, replaced = rules.find_replaced(editor, operation.target)
     stored = dict(uploads.parts(upload))
     batch.other_work += len(stored)
-    extents: list[Extent] = []
+    extents: list[FileExtent] = []
     size = 0
     for part in _chosen(operation, stored):
         extents += layout.moved(layout.unpack(part.extents), size)

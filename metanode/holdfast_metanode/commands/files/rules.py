@@ -6,7 +6,7 @@ from holdfast_kvstore.namespace.operations import Target
 from holdfast_kvstore.namespace.rules import check_conditions
 from holdfast_kvstore.namespace.tree import Node, Tree
 from holdfast_kvstore.objects import extents as layout
-from holdfast_kvstore.objects.extents import Extent
+from holdfast_kvstore.objects.extents import FileExtent
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.state.namespace import versions
 from holdfast_metanode.state.namespace.extent_tree import check_extent_count
@@ -25,7 +25,7 @@ def find_target(tree: Tree, target: Target) -> Node:
     return node
 
 
-def packed(extents: list[Extent]) -> bytes:
+def packed(extents: list[FileExtent]) -> bytes:
     """Returns the stored form of a file's extents. Raises InvalidArgument if there are too many."""
     check_extent_count(len(extents))
     return layout.pack(extents)

@@ -17,7 +17,7 @@ from holdfast_kvstore.namespace import operations as ops
 from holdfast_kvstore.namespace.translation import data_of
 from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.objects.extents import Extent
+from holdfast_kvstore.objects.extents import FileExtent
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams import limits
 from holdfast_kvstore.streams.batches import CONTENTS, SUMMARY, Contents, Summary, holds_records
@@ -172,7 +172,7 @@ def _open_topic(batch: Batch, operation: ops.OnTopic, action: Action) -> pb.Topi
 
 def _checked(
     batch: Batch, topic: pb.TopicRecord, operation: ops.AppendRecords
-) -> tuple[list[Summary], Extent | None]:
+) -> tuple[list[Summary], FileExtent | None]:
     """Returns the batches of an append, and where they lie unless they are inline."""
     count, rest = divmod(len(operation.summaries), SUMMARY.size)
     if rest or count > limits.BATCHES_PER_OPERATION_MAX or len(operation.data.pieces) > 1:
@@ -215,7 +215,7 @@ def _check_records(topic: pb.TopicRecord, batch: Summary, contents: Contents, no
 
 
 @dataclass(slots=True)
-class _OpenSegment:
+class _OpenTopicSegment:
     partition: int
     position: int
     """Of its first byte in the data of the append."""
@@ -225,12 +225,14 @@ class _OpenSegment:
 class _Appender:
     """Gathers neighboring batches of a partition into segments."""
 
-    def __init__(self, batch: Batch, log: TopicLog, inline: bytes, stored: Extent | None) -> None:
+    def __init__(
+        self, batch: Batch, log: TopicLog, inline: bytes, stored: FileExtent | None
+    ) -> None:
         self._batch = batch
         self._log = log
         self._inline = inline
         self._stored = stored
-        self._open: _OpenSegment | None = None
+        self._open: _OpenTopicSegment | None = None
 
     def add(
         self, summary: Summary, position: int, appended: ns.AppendedBatch, *, is_pipelined: bool
@@ -263,7 +265,7 @@ class _Appender:
         appended.offset = offset
         if self._open is None:
             first = pb.Segment(start_offset=offset, timestamp_max=summary.timestamp_max)
-            self._open = _OpenSegment(summary.partition, position, first)
+            self._open = _OpenTopicSegment(summary.partition, position, first)
         segment = self._open.segment
         segment.end_offset = offset + summary.records
         segment.bytes += summary.nbytes

@@ -15,7 +15,7 @@ from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace.catalog import is_unlimited
 from holdfast_metanode.state.namespace.change_log import reset_position
 from holdfast_metanode.state.namespace.rows import DELEGATION, LAPSED_DELEGATION, READ_LEASE
-from holdfast_metanode.state.namespace.subtree_leases import HELD, LeaseName, in_use, lost
+from holdfast_metanode.state.namespace.subtree_leases import HELD, SubtreeLeaseName, in_use, lost
 from holdfast_proto import namespace_pb2 as ns
 
 
@@ -126,8 +126,8 @@ def release(batch: Batch, operation: ops.ReleaseLease, result: ns.OperationResul
             leases.remove(kind, name)
 
 
-def _name_of(operation: ops.Operation) -> LeaseName:
+def _name_of(operation: ops.Operation) -> SubtreeLeaseName:
     prefix = encode_literal(operation.target.path)
     if not operation.context.lease or not is_directory_path(prefix):
         raise InvalidArgument("a lease needs an id, and a path that is empty or ends with '/'")
-    return LeaseName(prefix, operation.context.lease)
+    return SubtreeLeaseName(prefix, operation.context.lease)

@@ -9,7 +9,7 @@ from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.change_log import ChangeLog
 from holdfast_metanode.state.namespace.rows import CHANGE, READ_LEASE, rows_prefix
 from holdfast_metanode.state.namespace.staged_merges import drop_merge
-from holdfast_metanode.state.namespace.subtree_leases import LeaseName, WritableLeases
+from holdfast_metanode.state.namespace.subtree_leases import SubtreeLeaseName, WritableSubtreeLeases
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 
@@ -65,12 +65,12 @@ def hold(change: Change, origin: ns.VolumeRecord, seed: bytes) -> None:
 
     The lease is recalled from the start. So no mount gets one, and it expires without the client.
     """
-    leases = WritableLeases(change.writer, origin, change.appended_to)
+    leases = WritableSubtreeLeases(change.writer, origin, change.appended_to)
     if not origin.merge.lease:
         origin.merge.lease = int.from_bytes(seed[:8]) | 1
-        leases.put(READ_LEASE, LeaseName(b"", origin.merge.lease), ns.SubtreeLease())
-        leases.recall(LeaseName(b"", origin.merge.lease))
-    leases.extend(LeaseName(b"", origin.merge.lease))
+        leases.put(READ_LEASE, SubtreeLeaseName(b"", origin.merge.lease), ns.SubtreeLease())
+        leases.recall(SubtreeLeaseName(b"", origin.merge.lease))
+    leases.extend(SubtreeLeaseName(b"", origin.merge.lease))
     catalog.put_volume(change.writer, origin)
 
 
@@ -102,8 +102,8 @@ def switch(
 
 def end(change: Change, origin: ns.VolumeRecord) -> None:
     """Lets the writers in, and drops whatever is still staged."""
-    leases = WritableLeases(change.writer, origin, change.appended_to)
-    if leases.find(name := LeaseName(b"", origin.merge.lease), [READ_LEASE]) is not None:
+    leases = WritableSubtreeLeases(change.writer, origin, change.appended_to)
+    if leases.find(name := SubtreeLeaseName(b"", origin.merge.lease), [READ_LEASE]) is not None:
         leases.remove(READ_LEASE, name)
         origin.long_merge_ended_ms = change.now_ms
     drop_merge(change.writer, origin)

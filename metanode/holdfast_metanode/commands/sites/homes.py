@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.cluster.sites import ABSENCE_MS, LEASE_MS, not_now
+from holdfast_kvstore.cluster.sites import ABSENCE_MS, READ_LEASE_MS, not_now
 from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.commands.sites import copies, purges
 from holdfast_metanode.commands.sites.exports import drop_export
@@ -97,7 +97,7 @@ def promote(change: Change, command: pb.SiteCommand) -> None:
             "that no other replica is promoted, and then confirm that (home_is_lost=True)"
         )
     fence_ms = old.fence_ms if old.standby == name else ABSENCE_MS
-    shared.serves_from_ms = change.now_ms + fence_ms + LEASE_MS + _CLOCK_SKEW_MS
+    shared.serves_from_ms = change.now_ms + fence_ms + READ_LEASE_MS + _CLOCK_SKEW_MS
     epoch = (old.epoch // _PROMOTION_EPOCHS + 1 + (old.standby == name)) * _PROMOTION_EPOCHS
     shared.sharing.CopyFrom(_with_home(old, name, epoch))
     record = replica.head.record

@@ -11,7 +11,7 @@ from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.staged_merges import drop_merge
 from holdfast_metanode.state.namespace.subtree_leases import (
     HELD,
-    WritableLeases,
+    WritableSubtreeLeases,
     in_use,
     recalled_by,
 )
@@ -25,7 +25,7 @@ def change_leases(change: Change, command: records.LeaseCommand) -> records.Resu
     writer = change.writer
     for volume_id, name in map(recalled_by, command.recalled):
         if (volume := catalog.volume_of_id(writer, volume_id)) is not None:
-            leases = WritableLeases(writer, volume, change.appended_to)
+            leases = WritableSubtreeLeases(writer, volume, change.appended_to)
             if leases.find(name) is not None:
                 leases.recall(name)
     for expired in command.expired:
@@ -34,7 +34,7 @@ def change_leases(change: Change, command: records.LeaseCommand) -> records.Resu
             continue
         volume_id, name = recalled_by(expired.key)
         if value and (volume := catalog.volume_of_id(writer, volume_id)) is not None:
-            WritableLeases(writer, volume, change.appended_to).expire(name, change.now_ms)
+            WritableSubtreeLeases(writer, volume, change.appended_to).expire(name, change.now_ms)
             if name.id == volume.merge.lease:  # Its client has gone.
                 drop_merge(writer, volume)
             catalog.put_volume(writer, volume)
@@ -47,6 +47,6 @@ def require_unleased(
     change: Change, volume: ns.VolumeRecord, kinds: Sequence[bytes] = HELD
 ) -> None:
     """Recalls all of a volume's leases of these kinds, and raises `in_use` if there are any."""
-    leases = WritableLeases(change.writer, volume, change.appended_to)
+    leases = WritableSubtreeLeases(change.writer, volume, change.appended_to)
     if volume.leases and leases.recall_others(kinds, b"", is_tree=True):
         raise in_use(volume)

@@ -10,7 +10,7 @@ from holdfast_kvstore.namespace.entries import scan_entries
 from holdfast_kvstore.namespace.rows import INODE
 from holdfast_kvstore.namespace.tree import ROOT, inode_key
 from holdfast_kvstore.objects import extents
-from holdfast_kvstore.objects.extents import Extent
+from holdfast_kvstore.objects.extents import FileExtent
 from holdfast_kvstore.objects.names import version_id
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
 from holdfast_metanode.cluster.scan_results import ScanResult
@@ -77,7 +77,7 @@ class LostFiles:
             file.first_offset = max(1, end - segment.records)
             self._result.lost.append(file)
 
-    def _lost_extents(self, packed: bytes) -> list[Extent]:
+    def _lost_extents(self, packed: bytes) -> list[FileExtent]:
         if self._lost.keys().isdisjoint(extents.slice_ids(packed)):
             return []
         return [it for it in extents.unpack(packed) if self._lost.get(it.slice_id, 0) & _bits(it)]
@@ -168,7 +168,7 @@ class LostFiles:
                     self._add(topic.tenant_number, file)
 
 
-def _bits(extent: Extent) -> int:
+def _bits(extent: FileExtent) -> int:
     """Returns a bit for each chunk of its slice that an extent reads."""
     chunk_bytes = CHUNK_BYTES[extent.size_class]
     first = extent.slice_offset // chunk_bytes

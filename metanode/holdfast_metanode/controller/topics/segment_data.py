@@ -95,7 +95,7 @@ def read_segments(
     Blocks, and raises NativeError or Unavailable.
     """
     found = {segment.start_offset: bytearray(segment.inline) for segment in segments}
-    places: dict[tuple[SpaceAccess, ...], list[tuple[int, extents.Extent, list[bytes]]]]
+    places: dict[tuple[SpaceAccess, ...], list[tuple[int, extents.FileExtent, list[bytes]]]]
     places = defaultdict(list)
     for segment in segments:
         for extent in extents.unpack(segment.extent):

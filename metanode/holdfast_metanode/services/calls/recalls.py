@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.services.calls.callers import tenant_number
-from holdfast_metanode.state.namespace.subtree_leases import LeaseName, recall_key, wakeup_key
+from holdfast_metanode.state.namespace.subtree_leases import (
+    SubtreeLeaseName,
+    recall_key,
+    wakeup_key,
+)
 from holdfast_proto import command_pb2 as records
 
-Blockers = set[tuple[int, LeaseName]]
+Blockers = set[tuple[int, SubtreeLeaseName]]
 """Delegations, each with the id of its volume."""
 _WAIT_MS = 1_000
 """Shorter than a client's attempt. It sends again what is still held back then."""

@@ -19,7 +19,7 @@ from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.audit.text import cleaned, cleaned_statement
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.cluster.segment_files import SegmentFiles
+from holdfast_metanode.cluster.segment_files import AuditSegmentFiles
 from holdfast_metanode.services.calls.callers import authenticate, authenticate_writer
 from holdfast_metanode.state.audit import archive, queries
 from holdfast_metanode.state.audit.logs import POSITION_MAX, log_id, read_head
@@ -50,7 +50,7 @@ class _Queries:
             search = Search(view.reader, self._tenant_number(view), request)
             if not search.segments:
                 return search.stored
-            files = SegmentFiles(self._member, view, search.segments)
+            files = AuditSegmentFiles(self._member, view, search.segments)
         return await asyncio.wrap_future(self._readers.submit(_page, files, search))
 
     @not_audited
@@ -66,13 +66,16 @@ class _Queries:
             log, start = log_id(number, request.category), min(request.after + 1, POSITION_MAX)
             if (segment := next(archive.segments(view.reader, log, start), None)) is None:
                 return queries.read_log(view.reader, number, request.category, request.after)
-            head, files = read_head(view.reader, log), SegmentFiles(self._member, view, [segment])
+            head, files = (
+                read_head(view.reader, log),
+                AuditSegmentFiles(self._member, view, [segment]),
+            )
         entries = await asyncio.wrap_future(self._readers.submit(_entries, files, segment))
         wanted = [entry for entry in entries if entry.position >= start]
         return audit.AuditReadReply(head=head, entries=wanted, more=bool(wanted))
 
 
-def _page(files: SegmentFiles, search: Search) -> audit.AuditPage:
+def _page(files: AuditSegmentFiles, search: Search) -> audit.AuditPage:
     def load(segment: audit.AuditSegment) -> Sequence[audit.AuditEntry]:
         try:
             return files.read(segment)
@@ -83,7 +86,7 @@ def _page(files: SegmentFiles, search: Search) -> audit.AuditPage:
         return search.page(load)
 
 
-def _entries(files: SegmentFiles, segment: audit.AuditSegment) -> Sequence[audit.AuditEntry]:
+def _entries(files: AuditSegmentFiles, segment: audit.AuditSegment) -> Sequence[audit.AuditEntry]:
     """From the entry that stands for a damaged segment, an older client finds records missing."""
     try:
         with files:

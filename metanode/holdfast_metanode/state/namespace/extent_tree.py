@@ -10,7 +10,7 @@ from typing import cast
 
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.objects import extents as layout
-from holdfast_kvstore.objects.extents import Extent
+from holdfast_kvstore.objects.extents import FileExtent
 from holdfast_kvstore.objects.limits import EXTENTS_MAX, PAGED_EXTENTS_MAX
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.levels import has_level
@@ -27,7 +27,7 @@ from holdfast_metanode.store.interface import Reader
 
 _ROOT_ITEMS_MAX = 64
 _PAGE_ITEMS_MAX = 32
-_Item = Extent | Pointer
+_Item = FileExtent | Pointer
 _OFFSET, _END, _LENGTH = attrgetter("offset"), attrgetter("end"), attrgetter("length")
 
 
@@ -76,14 +76,14 @@ class ExtentTree:
         """How much the changes have overwritten or cut off."""
         return self._written_bytes - self.stored_bytes
 
-    def between(self, start: int, end: int) -> list[Extent]:
+    def between(self, start: int, end: int) -> list[FileExtent]:
         """Returns the extents that lie from `start` to `end`, wholly or in part."""
-        return cast(list[Extent], self._items[self._load(start, end, wholly=True)])
+        return cast(list[FileExtent], self._items[self._load(start, end, wholly=True)])
 
-    def splice(self, start: int, end: int, new: Sequence[Extent] = ()) -> None:
+    def splice(self, start: int, end: int, new: Sequence[FileExtent] = ()) -> None:
         """Replaces what lies from `start` to `end` by `new`."""
         touched = self._load(start, end, wholly=False)
-        extents = [item for item in self._items[touched] if isinstance(item, Extent)]
+        extents = [item for item in self._items[touched] if isinstance(item, FileExtent)]
         self._items[touched] = layout.splice(extents, start, end, new)
         self._written_bytes += sum(map(_LENGTH, new))
         first, behind = self.changed
@@ -152,4 +152,4 @@ def _unpack(node: bytes) -> list[_Item]:
 def _pack(items: list[_Item]) -> bytes:
     if isinstance(items[0], Pointer):
         return pack_pointers(cast(list[Pointer], items))
-    return layout.pack(cast(list[Extent], items))
+    return layout.pack(cast(list[FileExtent], items))

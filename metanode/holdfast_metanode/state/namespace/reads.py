@@ -46,7 +46,7 @@ from holdfast_metanode.state.namespace.listing import describe_object, list_page
 from holdfast_metanode.state.namespace.rows import DELEGATION, Rows
 from holdfast_metanode.state.namespace.selection import Selection, named
 from holdfast_metanode.state.namespace.slices import find_slice
-from holdfast_metanode.state.namespace.subtree_leases import LeaseName, SubtreeLeases, in_use
+from holdfast_metanode.state.namespace.subtree_leases import SubtreeLeaseName, SubtreeLeases, in_use
 from holdfast_metanode.state.namespace.uploads import Uploads
 from holdfast_metanode.state.namespace.versions import find_version
 from holdfast_metanode.state.rights import VolumeRights
@@ -75,7 +75,7 @@ class Reads:
         self.is_audited = False
         """Whether it has opened a volume whose reads are audited."""
         self._is_reusable, self._uses, self._located = True, 0, 0
-        self.blockers: set[tuple[int, LeaseName]] = set()
+        self.blockers: set[tuple[int, SubtreeLeaseName]] = set()
         """The delegations that reads must wait for, each with the id of its volume."""
 
     def reuse(self) -> bool:
@@ -340,7 +340,7 @@ class Reads:
         result.restored_position = volume.gaps[-1].until if volume.gaps else 0
 
     def _lease(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
-        name = LeaseName(encode_literal(operation.path), operation.lease)
+        name = SubtreeLeaseName(encode_literal(operation.path), operation.lease)
         SubtreeLeases(self._reader, tree.volume).describe(name, result)
         usage = usage_of(self._reader, tree.volume.tenant_number)
         result.lease.is_unlimited = is_unlimited(tree.volume, usage)

@@ -22,7 +22,7 @@ from itertools import islice
 from holdfast_kvstore.errors import Expired, InvalidArgument
 from holdfast_kvstore.namespace.rules import check_file_size
 from holdfast_kvstore.objects import extents as layout
-from holdfast_kvstore.objects.extents import Extent
+from holdfast_kvstore.objects.extents import FileExtent
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, SLICE_ID_BYTES, chunks_for
 from holdfast_metanode.state import backups, tables
 from holdfast_metanode.state.namespace.extent_pages import Pages, flattened, is_paged
@@ -121,13 +121,15 @@ class Slices:
         record.allocated_to = volume
         self._put(slice_id, record)
 
-    def extents_of(self, pieces: Iterable[ns.SlicePiece], volume: int, offset: int) -> list[Extent]:
+    def extents_of(
+        self, pieces: Iterable[ns.SlicePiece], volume: int, offset: int
+    ) -> list[FileExtent]:
         """Returns the extents of newly written pieces, laid end to end from `offset` on.
 
         Only an allocated slice is accepted, so the id of a file's slice does not let a reader of
         that file attach it elsewhere. Raises Expired, InvalidArgument.
         """
-        found: dict[bytes, Extent] = {}
+        found: dict[bytes, FileExtent] = {}
         for piece in pieces:
             record = find_slice(self._writer, piece.slice)
             if not record or record.allocated_to != volume or record.expires_at_ms <= self._now_ms:
@@ -140,7 +142,9 @@ class Slices:
             ):
                 raise InvalidArgument("a piece of the file is repeated or does not fit its slice")
             chunks = chunks_for(piece.length, size_class)
-            found[piece.slice] = Extent(offset, piece.length, 0, piece.slice, size_class, chunks)
+            found[piece.slice] = FileExtent(
+                offset, piece.length, 0, piece.slice, size_class, chunks
+            )
             offset += piece.length
         check_file_size(offset)
         return list(found.values())

@@ -35,7 +35,7 @@ Wakeups = set[tuple[int, int]]
 """Gets the `wakeup_key` of each lease that is recalled or removed."""
 
 
-class LeaseName(NamedTuple):
+class SubtreeLeaseName(NamedTuple):
     """Identifies a lease within its volume."""
 
     prefix: bytes
@@ -48,7 +48,7 @@ class LeaseName(NamedTuple):
         return self.prefix + b"\0" + self.id.to_bytes(8)
 
     @classmethod
-    def of(cls, suffix: bytes) -> LeaseName:
+    def of(cls, suffix: bytes) -> SubtreeLeaseName:
         """Is the inverse of `suffix`."""
         return cls(suffix[:-9], int.from_bytes(suffix[-8:]))
 
@@ -58,14 +58,14 @@ def wakeup_key(volume_id: int, lease_id: int) -> tuple[int, int]:
     return volume_id, -lease_id
 
 
-def recall_key(volume_id: int, name: LeaseName) -> bytes:
+def recall_key(volume_id: int, name: SubtreeLeaseName) -> bytes:
     """Returns the key of a lease's recall."""
     return tables.u64_key(tables.RECALLS, volume_id) + name.suffix
 
 
-def recalled_by(key: bytes) -> tuple[int, LeaseName]:
+def recalled_by(key: bytes) -> tuple[int, SubtreeLeaseName]:
     """Is the inverse of `recall_key`."""
-    return tables.u64_of(key), LeaseName.of(key[_RECALL_PREFIX_BYTES:])
+    return tables.u64_of(key), SubtreeLeaseName.of(key[_RECALL_PREFIX_BYTES:])
 
 
 def in_use(volume: ns.VolumeRecord) -> HoldfastError:
@@ -95,7 +95,7 @@ class SubtreeLeases:
         """Roughly the number of rows that were touched."""
 
     def find(
-        self, name: LeaseName, kinds: Sequence[bytes] = HELD
+        self, name: SubtreeLeaseName, kinds: Sequence[bytes] = HELD
     ) -> tuple[bytes, ns.SubtreeLease] | None:
         """Returns the kind and the record of a lease."""
         for kind in kinds if len(name.prefix) <= LEASED_PREFIX_BYTES_MAX else ():
@@ -103,11 +103,13 @@ class SubtreeLeases:
                 return kind, ns.SubtreeLease.FromString(value)
         return None
 
-    def overlapping(self, kinds: Sequence[bytes], path: bytes, *, is_tree: bool) -> list[LeaseName]:
+    def overlapping(
+        self, kinds: Sequence[bytes], path: bytes, *, is_tree: bool
+    ) -> list[SubtreeLeaseName]:
         """Returns the leases that cover a path, and with `is_tree` those that begin with it too."""
         return [name for kind in kinds for name in self._scan(self._prefix + kind, path, is_tree)]
 
-    def is_recalled(self, name: LeaseName) -> bool:
+    def is_recalled(self, name: SubtreeLeaseName) -> bool:
         """Returns whether another client waits for the end of a lease."""
         return bool(self._reader.get(recall_key(self._volume.id, name)))
 
@@ -115,7 +117,7 @@ class SubtreeLeases:
         """Returns whether a lease above, at or below a directory has just been recalled."""
         return any(self._scan(tables.u64_key(tables.RECALLS, self._volume.id), prefix, True))
 
-    def describe(self, name: LeaseName, result: ns.OperationResult) -> None:
+    def describe(self, name: SubtreeLeaseName, result: ns.OperationResult) -> None:
         """Tells the holder whether it can go on trusting its lease."""
         volume, described = self._volume, result.lease
         described.SetInParent()
@@ -126,13 +128,13 @@ class SubtreeLeases:
         described.state = described.RECALLED if is_recalled else described.HELD
         described.hidden_changes, result.position = volume.hidden_changes, volume.position
 
-    def _scan(self, base: bytes, path: bytes, is_tree: bool) -> Iterator[LeaseName]:
+    def _scan(self, base: bytes, path: bytes, is_tree: bool) -> Iterator[SubtreeLeaseName]:
         end = 0
         while end <= LEASED_PREFIX_BYTES_MAX:
             above, has_more = path[:end], False
             self.work += 1
             for key, _ in self._reader.scan(base + above):
-                name = LeaseName.of(key[len(base) :])
+                name = SubtreeLeaseName.of(key[len(base) :])
                 if has_more := name.prefix != above:
                     break
                 self.work += 1
@@ -144,10 +146,10 @@ class SubtreeLeases:
         if is_tree and len(path) <= LEASED_PREFIX_BYTES_MAX:
             for key, _ in self._reader.scan(base + path, b"\1"):
                 self.work += 1
-                yield LeaseName.of(key[len(base) :])
+                yield SubtreeLeaseName.of(key[len(base) :])
 
 
-class WritableLeases(SubtreeLeases):
+class WritableSubtreeLeases(SubtreeLeases):
     """Changes the leases of one volume. After `put` or `remove`, the caller stores its record."""
 
     def __init__(self, writer: Writer, volume: ns.VolumeRecord, wakeups: Wakeups) -> None:
@@ -155,14 +157,14 @@ class WritableLeases(SubtreeLeases):
         self._writer = writer
         self._wakeups = wakeups
 
-    def put(self, kind: bytes, name: LeaseName, lease: ns.SubtreeLease) -> None:
+    def put(self, kind: bytes, name: SubtreeLeaseName, lease: ns.SubtreeLease) -> None:
         """Stores a lease, which must not exist as another kind."""
         key = self._prefix + kind + name.suffix
         if self._writer.get(key) is None:
             self._count(kind, 1)
         self._writer.put(key, lease.SerializeToString())
 
-    def remove(self, kind: bytes, name: LeaseName) -> None:
+    def remove(self, kind: bytes, name: SubtreeLeaseName) -> None:
         """Removes a lease that exists."""
         self._writer.delete(self._prefix + kind + name.suffix)
         self._count(kind, -1)
@@ -170,13 +172,13 @@ class WritableLeases(SubtreeLeases):
             self._writer.put(recall_key(self._volume.id, name), b"")
             self._wakeups.add(wakeup_key(self._volume.id, name.id))
 
-    def recall(self, name: LeaseName) -> None:
+    def recall(self, name: SubtreeLeaseName) -> None:
         """Ends the renewals of a lease that exists."""
         if not self.is_recalled(name):
             self._writer.put(recall_key(self._volume.id, name), (1).to_bytes(8))
             self._wakeups.add(wakeup_key(self._volume.id, name.id))
 
-    def extend(self, name: LeaseName) -> None:
+    def extend(self, name: SubtreeLeaseName) -> None:
         """Restarts the time after which a recalled lease expires."""
         key = recall_key(self._volume.id, name)
         if count := self._writer.get(key):
@@ -191,7 +193,7 @@ class WritableLeases(SubtreeLeases):
             self.recall(name)
         return bool(others)
 
-    def expire(self, name: LeaseName, now_ms: int) -> None:
+    def expire(self, name: SubtreeLeaseName, now_ms: int) -> None:
         """Takes a lease away. A delegation is kept as lapsed, so that its holder can resume it."""
         if (found := self.find(name)) is None:
             return

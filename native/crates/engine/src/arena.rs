@@ -118,7 +118,7 @@ impl Arena {
     /// The file is sealed: its size is fixed, and a process that receives it can map it only for
     /// reading.
     pub(crate) fn install(&self, extent: u32) -> Result<OwnedFd, EngineError> {
-        let fail = |step, source| EngineError::Extent {
+        let fail = |step, source| EngineError::ArenaExtent {
             extent,
             bytes: self.extent_bytes as u64,
             step,

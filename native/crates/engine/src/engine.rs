@@ -5,7 +5,7 @@ use holdfast_checksum::crc32c;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::arena::Arena;
-use crate::extent::Extent;
+use crate::extent::ArenaExtent;
 use crate::state::{Cleared, ExtentMove, Found, KeyResult, Put, Relocation, State, Step};
 use crate::{
     BlockId, BlockLocation, BlockStat, ChunkStore, EngineConfig, EngineError, EngineStats,
@@ -55,7 +55,10 @@ impl Engine {
         )?;
         let mut extents = Vec::with_capacity(count as usize);
         for number in 0..count {
-            extents.push(Extent::new(Arc::new(arena.install(number)?), number + 1));
+            extents.push(ArenaExtent::new(
+                Arc::new(arena.install(number)?),
+                number + 1,
+            ));
         }
         let state = State::new(&config, extents).map_err(|source| EngineError::Index { source })?;
         Ok(Self {

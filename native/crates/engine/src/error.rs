@@ -26,7 +26,7 @@ pub enum EngineError {
         "cannot {step} extent {extent} of {bytes} bytes: {source}; lower arena_bytes, or raise the \
          limit on open files (one for each extent) or use larger extents"
     )]
-    Extent {
+    ArenaExtent {
         /// The extent's number.
         extent: u32,
         /// Its size, bytes.

@@ -10,7 +10,7 @@ pub(crate) const NO_CLASS: u32 = u32::MAX;
 pub(crate) const NO_TENANT: u64 = u64::MAX;
 
 /// One extent: a memory file mapped at a fixed place of the arena, and the records of its slots.
-pub(crate) struct Extent {
+pub(crate) struct ArenaExtent {
     pub(crate) file: Arc<OwnedFd>,
     /// The number of the memory file. A replacement file gets a new number.
     pub(crate) view: u32,
@@ -40,7 +40,7 @@ pub(crate) struct Extent {
     freed: u32,
 }
 
-impl Extent {
+impl ArenaExtent {
     pub(crate) fn new(file: Arc<OwnedFd>, view: u32) -> Self {
         Self {
             file,
@@ -113,15 +113,15 @@ impl Extent {
 }
 
 /// All extents, and the arithmetic of slot numbers.
-pub(crate) struct Extents {
-    list: Vec<Extent>,
+pub(crate) struct ArenaExtents {
+    list: Vec<ArenaExtent>,
     shift: u32,
 }
 
 const SLOT_BITS: u32 = 28;
 
-impl Extents {
-    pub(crate) fn new(list: Vec<Extent>) -> Self {
+impl ArenaExtents {
+    pub(crate) fn new(list: Vec<ArenaExtent>) -> Self {
         let bits = (list.len() as u64).next_power_of_two().trailing_zeros();
         Self {
             list,
@@ -154,17 +154,17 @@ impl Extents {
     }
 
     #[inline]
-    pub(crate) fn extent(&self, number: u32) -> &Extent {
+    pub(crate) fn extent(&self, number: u32) -> &ArenaExtent {
         &self.list[number as usize]
     }
 
     #[inline]
-    pub(crate) fn extent_mut(&mut self, number: u32) -> &mut Extent {
+    pub(crate) fn extent_mut(&mut self, number: u32) -> &mut ArenaExtent {
         &mut self.list[number as usize]
     }
 
     #[inline]
-    pub(crate) fn owner_mut(&mut self, slot: Slot) -> &mut Extent {
+    pub(crate) fn owner_mut(&mut self, slot: Slot) -> &mut ArenaExtent {
         let number = self.extent_of(slot);
         self.extent_mut(number)
     }
@@ -189,7 +189,7 @@ impl Extents {
             .map_or(std::ptr::null(), std::ptr::from_ref)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Extent> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &ArenaExtent> {
         self.list.iter()
     }
 }

@@ -80,7 +80,7 @@ class Engine:
         from holdfast.engines._core.connection import Connection
         from holdfast.engines._core.counters import Counters
         from holdfast.engines.vllm.connector import HoldfastShards
-        from holdfast.engines.vllm.model.heads import Shard
+        from holdfast.engines.vllm.model.heads import KvShard
         from holdfast.engines.vllm.worker.kv_memory import HostMemory, Page
         from holdfast.engines.vllm.worker.worker_side import WorkerSide
 
@@ -97,7 +97,7 @@ class Engine:
         self.counters = Counters()
         region = Region.of_buffer(np.zeros((BLOCKS, BLOCK_BYTES), np.uint8), 1, 10.0)
         memory = HostMemory({0: region}, {0: [Page(0, 0, BLOCK_BYTES, BLOCK_BYTES)]})
-        shards = (Shard(0, "contract", {}, BLOCK_BYTES, True),)
+        shards = (KvShard(0, "contract", {}, BLOCK_BYTES, True),)
         connector = self.scheduler.connector
         self.worker = WorkerSide(Connection(connector._settings, self.counters), memory, shards)
         connector.set_xfer_handshake_metadata_pp_aware({(0, 0): HoldfastShards(shards, "")})
@@ -184,12 +184,13 @@ def interfaces(asked: dict[str, Any]) -> Checks:
     from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorRole
     from vllm.distributed.kv_transfer.kv_connector.v1.multi_connector import MultiConnector
     from vllm.lora.model_manager import LoRAModelManager
+    from vllm.lora.request import LoRARequest
     from vllm.lora.worker_manager import WorkerLoRAManager
     from vllm.v1.engine.core import EngineCore
     from vllm.v1.kv_cache_interface import KVCacheConfig
+    from vllm.v1.worker.gpu_worker import Worker
 
-    from holdfast.engines.vllm import connector
-    from holdfast.engines.vllm.model import adapter_loads, weight_changes
+    from holdfast.engines.vllm import connector, patches
     from holdfast.engines.vllm.model.cache_groups import layer_specs, read_group
     from holdfast.engines.vllm.worker import worker_setup
     from holdfast.engines.vllm_tier import HoldfastTier
@@ -209,16 +210,15 @@ def interfaces(asked: dict[str, Any]) -> Checks:
     hooks = [(WorkerLoRAManager, "remove_adapter"), (WorkerLoRAManager, "remove_all_adapters")]
     hooks += [(LoRAModelManager, "get_adapter"), (LoRAModelManager, "_create_merged_loras_inplace")]
     reset = inspect.signature(EngineCore.reset_prefix_cache)
-    worker = vars(weight_changes)["Worker"]
     checks: Checks = {
         "worker setup imports": (callable(worker_setup.caches_of), True),
         "abstract methods of the tier": (sorted(HoldfastTier.__abstractmethods__), []),
         "adapter hook": (list(inspect.signature(load).parameters), ["self", "lora_request"]),
         "missing adapter hooks": ([name for kind, name in hooks if not hasattr(kind, name)], []),
-        "adapter hooks import": (callable(adapter_loads.watch_adapters), True),
+        "adapter hooks import": (callable(patches.watch_adapters) and bool(LoRARequest), True),
         "reset hook": (list(reset.parameters)[1:], ["reset_running_requests", "reset_connector"]),
         "missing weight hooks": (
-            [n for n in weight_changes.CHANGING if not hasattr(worker, n)],
+            [n for n in patches.WEIGHT_CHANGES if not hasattr(Worker, n)],
             [],
         ),
         "window": (

@@ -7,7 +7,6 @@ from contextlib import ExitStack, closing
 import pytest
 
 import holdfast
-from bench.peers.servers import free_port, is_listening, start_server
 from holdfast_gateways.kafka.apis import APIS
 from ops.programs import find
 from tests.gateways.kafka.differential import cluster_scripts, group_scripts, record_scripts
@@ -15,6 +14,7 @@ from tests.gateways.kafka.differential.messages import Messages
 from tests.gateways.kafka.differential.transcript import Transcript
 from tests.support.kafka.clients import WAIT_S
 from tests.support.patience import PATIENT
+from tests.support.servers import free_port, is_listening, start_server
 
 pytestmark = [pytest.mark.process, pytest.mark.heavy]
 _SCRIPTS = vars(cluster_scripts) | vars(group_scripts) | vars(record_scripts)

@@ -10,7 +10,7 @@ from typing import Any
 
 from holdfast.engines._identity.fingerprint import Fields
 from holdfast.engines.vllm.model.engine_settings import settings_fields
-from holdfast.engines.vllm.model.heads import Heads, Shard, distinct_ranks
+from holdfast.engines.vllm.model.heads import Heads, KvShard, distinct_ranks
 from holdfast.engines.vllm.model.layout import Layout
 from holdfast.engines.vllm.model.model_info import (
     hash_fields,
@@ -57,7 +57,7 @@ def shard_of(
     canary: str,
     heads: Heads | None = None,
     pages: int | None = None,
-) -> Shard:
+) -> KvShard:
     """What the worker of tensor-parallel `rank` holds of `layers` in `group`.
 
     specs: the engine's, of those layers. canary: see `canary.canary`. heads: the shard's part of
@@ -93,7 +93,7 @@ def shard_of(
         label += f".c{context_rank}"
     pages = group if pages is None else pages
     writes = rank % replicas < kv_group.context_ranks
-    return Shard(group, label, fields, block_bytes, writes, pages)
+    return KvShard(group, label, fields, block_bytes, writes, pages)
 
 
 def _spec_name(spec: Any, kind: str) -> str:

@@ -65,7 +65,7 @@ def replicas_by_layer(
 
 
 @dataclass(frozen=True, slots=True)
-class Shard:
+class KvShard:
     """The part of each block of a KV group that one worker holds.
 
     It is named by what it holds, so that whoever holds the same shares it.
@@ -84,7 +84,7 @@ class Shard:
     """The number of its pages in the worker's memory; None if it is that of the group."""
     parts: int = 1
     """The stored blocks that it has of each of the engine's blocks."""
-    cut: tuple[Shard, ...] = ()
+    cut: tuple[KvShard, ...] = ()
     """Shards that together hold the same in smaller parts, if its blocks are large."""
 
     @property

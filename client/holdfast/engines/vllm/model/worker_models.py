@@ -6,6 +6,7 @@ import hashlib
 from typing import Any
 
 from holdfast.engines._identity.tensor_digest import model_digest, worker_digest
+from holdfast.errors import Unsupported
 
 
 def models_of(worker: Any) -> list[Any]:
@@ -22,3 +23,25 @@ def models_digest(worker: Any) -> bytes:
     for drafter in models_of(worker)[1:]:
         digest = hashlib.sha256(digest + model_digest(drafter).encode()).digest()
     return digest
+
+
+def engine_digest(engine: Any) -> bytes:
+    """Returns a digest of the weights in all workers of `engine`, an EngineCore, and waits for it.
+
+    Raises Unsupported if a worker cannot read its weights.
+    """
+    if engine is None or engine.model_executor.is_sleeping:
+        raise Unsupported("the engine's workers cannot be called")
+    digests = engine.collective_rpc(_digest_or_reason)
+    for digest in digests:
+        if isinstance(digest, str):
+            raise Unsupported(digest)
+    return hashlib.sha256(b"".join(sorted(digests))).digest()
+
+
+def _digest_or_reason(worker: Any) -> bytes | str:
+    """Runs in a worker. After an exception vLLM would leave the other workers' responses unread."""
+    try:
+        return models_digest(worker)
+    except Exception as error:
+        return str(error)

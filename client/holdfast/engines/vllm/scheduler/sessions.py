@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.hints import HintReader, Hints
-from holdfast.engines._core.leases import ORDERS_MAX, Leases
+from holdfast.engines._core.leases import ORDERS_MAX, KvLeases
 from holdfast.engines.vllm.scheduler.holds import Holds
 from holdfast.engines.vllm.scheduler.record import Record
 from holdfast.engines.vllm.scheduler.spaces import Spaces
@@ -29,7 +29,7 @@ class Sessions:
         self._session_s = settings.session_retain_s if settings.save else 0
         self._holds = holds
         self._reader = HintReader(settings.retain_s_max, connection.counters, connection.log, clock)
-        self._leases: Leases[int, bytes] = Leases(connection, spaces.locate)
+        self._leases: KvLeases[int, bytes] = KvLeases(connection, spaces.locate)
         self._waiting: deque[tuple[int, Hints, Mapping[int, Sequence[bytes]]]] = deque()
 
     def hints_of(self, record: Record) -> Hints:

@@ -11,7 +11,7 @@ from holdfast.engines._core.parts import part_suffixes
 from holdfast.engines._core.space_handle import SpaceHandle
 from holdfast.engines._identity.fingerprint import Fields, Fingerprint
 from holdfast.engines._identity.lazy_fields import LazyFields
-from holdfast.engines.vllm.model.heads import Shard
+from holdfast.engines.vllm.model.heads import KvShard
 from holdfast.engines.vllm.step import SpaceNames
 
 _GATHERED_SOON_S = 2.0
@@ -24,13 +24,13 @@ class Spaces:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._lock = Lock()
-        self._shards: dict[str, Shard] = {}
+        self._shards: dict[str, KvShard] = {}
         self._existing: set[str] = set()
         self._handles: dict[int, list[SpaceHandle]] = {}
         self._untold: SpaceNames | None = None
         self._gathered_soon_until = 0.0
 
-    def gather(self, shards: Sequence[Shard], fields: Callable[[], Fields]) -> None:
+    def gather(self, shards: Sequence[KvShard], fields: Callable[[], Fields]) -> None:
         """Takes every worker's shards, and calls `fields` on a thread of its own."""
         if self._shards:
             return  # The engine tells the same again each time that it wakes.
@@ -92,11 +92,11 @@ class Spaces:
             # Together: workers must know a space in the first step that has blocks for it.
             self._handles, self._untold = handles, names
 
-    def _stored(self, whole: Shard, fields: Fields) -> Sequence[Shard]:
+    def _stored(self, whole: KvShard, fields: Fields) -> Sequence[KvShard]:
         """Returns the shards under which a worker's shard is stored. Releases up to 0.3 stored
         large blocks whole, and their spaces stay in use."""
 
-        def exists(shard: Shard) -> bool:
+        def exists(shard: KvShard) -> bool:
             fingerprint = Fingerprint({**fields, **shard.fields})
             name = fingerprint.space_name(self._connection.settings.space, shard.label)
             return name in self._existing

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from holdfast.engines.vllm.model.heads import Shard
+from holdfast.engines.vllm.model.heads import KvShard
 from holdfast.engines.vllm.worker.kv_memory import Page
 
 PART_BYTES_MAX = 2_304 << 10
@@ -30,7 +30,7 @@ class _Stretch(NamedTuple):
     nbytes: int
 
 
-def with_parts(shard: Shard, pages: dict[int, list[Page]], *, is_divisible: bool) -> Shard:
+def with_parts(shard: KvShard, pages: dict[int, list[Page]], *, is_divisible: bool) -> KvShard:
     """Returns `shard` with the shards that hold its parts, and adds their pages to `pages`.
 
     is_divisible: whether a page is an array of plain numbers, so that it may be cut.
@@ -49,7 +49,9 @@ def with_parts(shard: Shard, pages: dict[int, list[Page]], *, is_divisible: bool
         ]
         fields = {**shard.fields, "parts": [index, len(parts), part_bytes]}
         label = f"{shard.label}.p{index}"
-        cut.append(Shard(shard.group, label, fields, part_bytes, shard.writes, number, len(parts)))
+        cut.append(
+            KvShard(shard.group, label, fields, part_bytes, shard.writes, number, len(parts))
+        )
     return replace(shard, cut=tuple(cut))
 
 

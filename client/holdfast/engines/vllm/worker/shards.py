@@ -11,7 +11,7 @@ from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
 from holdfast.engines.vllm.model.cache_groups import holds_plain_numbers, layer_specs
 from holdfast.engines.vllm.model.fingerprint_fields import shard_of
-from holdfast.engines.vllm.model.heads import Heads, Shard, distinct_ranks, slices_of
+from holdfast.engines.vllm.model.heads import Heads, KvShard, distinct_ranks, slices_of
 from holdfast.engines.vllm.model.layout import Layout
 from holdfast.engines.vllm.scheduler.groups import stored_groups
 from holdfast.engines.vllm.settings import VllmSettings
@@ -69,7 +69,7 @@ def open_shards(
     settings: VllmSettings,
     caches: LayerCaches,
     rank: Rank,
-) -> tuple[KvMemory, list[Shard]]:
+) -> tuple[KvMemory, list[KvShard]]:
     """Returns the worker's memory and its shards. Raises Unsupported."""
     size = vllm_config.parallel_config.tensor_parallel_size
     slices: list[_Slice] = []

@@ -10,7 +10,7 @@ import numpy as np
 
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.space_handle import SpaceHandle
-from holdfast.engines.vllm.model.heads import Shard
+from holdfast.engines.vllm.model.heads import KvShard
 from holdfast.engines.vllm.model.loaded_adapters import AdapterPins, LoadedAdapters
 from holdfast.engines.vllm.step import Adapter, Blocks, Load, Report, Save, Saved, SpaceNames, Step
 from holdfast.engines.vllm.worker.kv_memory import KvMemory, Moving
@@ -61,7 +61,7 @@ class WorkerSide:
         self,
         connection: Connection,
         memory: KvMemory,
-        shards: Sequence[Shard],
+        shards: Sequence[KvShard],
     ) -> None:
         """shards: this worker's, of all KV groups."""
         self.adapters = LoadedAdapters()
@@ -76,10 +76,10 @@ class WorkerSide:
         if memory.gpu is not None:
             connection.prefer_gpu(memory.gpu)
         connection.will_use(memory.regions)
-        self._shards: dict[int, list[Shard]] = {}
+        self._shards: dict[int, list[KvShard]] = {}
         for shard in shards:
             self._shards.setdefault(shard.group, []).append(shard)
-        self._handles: dict[int, list[tuple[Shard, SpaceHandle]]] = {}
+        self._handles: dict[int, list[tuple[KvShard, SpaceHandle]]] = {}
         self._loading: dict[str, _Loading] = {}
         self._saving: list[_Saving] = []
         self._received = Received()
@@ -257,7 +257,7 @@ class WorkerSide:
     def _moving(
         self,
         move: Callable[[SpaceHandle, Blocks], Moving],
-        shard: Shard,
+        shard: KvShard,
         handle: SpaceHandle,
         part: Blocks,
         *,

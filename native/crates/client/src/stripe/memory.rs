@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use holdfast_erasure::{SHARD_TAIL_BYTES, Scheme};
 
-use super::buffer_pool::{BufferPool, Lease};
+use super::buffer_pool::{BufferPool, PooledBuffer};
 use super::buffers::{Buffers, plane};
 use crate::memory::segments::BlockCursor;
 use crate::{ClientError, Region, Segments};
@@ -19,7 +19,7 @@ pub(crate) struct StripeMemory {
     blocks: usize,
     buffer: Arc<Region>,
     /// Where the buffer is part of a pool. Nodes only read there, and compare checksums.
-    _lease: Option<Lease>,
+    _pooled: Option<PooledBuffer>,
     parity_at: usize,
     tails_at: usize,
     /// Of each slot, the chunks of all blocks.
@@ -43,9 +43,9 @@ impl StripeMemory {
         let tails_bytes = scheme.shards() * blocks * SHARD_TAIL_BYTES;
         let padding_bytes = data * shard_bytes - block_bytes;
         let bytes = parity_bytes + tails_bytes + blocks * padding_bytes;
-        let lease = pool.and_then(|pool| pool.lease(bytes));
-        let (buffer, parity_at) = match &lease {
-            Some(lease) => (Arc::clone(&lease.region), lease.at),
+        let pooled = pool.and_then(|pool| pool.take(bytes));
+        let (buffer, parity_at) = match &pooled {
+            Some(pooled) => (Arc::clone(&pooled.region), pooled.at),
             None => (buffers.lend(bytes)?, 0),
         };
         let tails_at = parity_at + parity_bytes;
@@ -77,7 +77,7 @@ impl StripeMemory {
             shard_bytes,
             blocks,
             buffer,
-            _lease: lease,
+            _pooled: pooled,
             parity_at,
             tails_at,
             chunks,

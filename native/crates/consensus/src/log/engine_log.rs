@@ -15,7 +15,7 @@ use raft_engine::{Command, Engine, LogBatch, MessageExt, ReadableSize, RecoveryM
 
 use super::DurableLog;
 use super::encryption::{open_entry, seal_entry};
-use super::region::{Extent, decode_start, encode_start, misuse};
+use super::region::{IndexRange, decode_start, encode_start, misuse};
 use crate::core::panic_text;
 use crate::{Compaction, CoreError, EntryRecord, HardStateRecord, LogError, Recovered};
 
@@ -71,7 +71,7 @@ struct State<F: FileSystem> {
     engine: Option<Engine<F>>,
     /// Why nothing more may be written.
     failed: Option<String>,
-    extent: Extent,
+    range: IndexRange,
     hard_state: HardStateRecord,
     /// Something was written since the last sync.
     dirty: bool,
@@ -137,7 +137,7 @@ impl<F: FileSystem> EngineLog<F> {
             state: Mutex::new(State {
                 engine: Some(engine),
                 failed: None,
-                extent: Extent::default(),
+                range: IndexRange::default(),
                 hard_state: HardStateRecord::default(),
                 dirty: false,
             }),
@@ -145,7 +145,7 @@ impl<F: FileSystem> EngineLog<F> {
         };
         let recovered = log.recovered()?;
         let mut state = log.state.lock();
-        state.extent = Extent {
+        state.range = IndexRange {
             start_index: recovered.start.index,
             last_index: recovered.last_index(),
         };
@@ -269,11 +269,11 @@ impl<F: FileSystem> DurableLog for EngineLog<F> {
     ) -> Result<(), LogError> {
         let mut state = self.state.lock();
         self.require_engine(&state)?;
-        let base = start.map_or(state.extent, |start| Extent {
+        let base = start.map_or(state.range, |start| IndexRange {
             start_index: start.index,
             last_index: start.index,
         });
-        let extent = base.append(&self.directory, entries)?;
+        let range = base.append(&self.directory, entries)?;
         let hard_state_after = hard_state.unwrap_or(&state.hard_state).clone();
         let mut batch = LogBatch::default();
         if let Some(start) = start {
@@ -298,7 +298,7 @@ impl<F: FileSystem> DurableLog for EngineLog<F> {
             return Ok(());
         }
         self.write_batch(&mut state, batch, sync)?;
-        state.extent = extent;
+        state.range = range;
         state.hard_state = hard_state_after;
         Ok(())
     }
@@ -306,8 +306,8 @@ impl<F: FileSystem> DurableLog for EngineLog<F> {
     fn compact_to(&self, compaction: &Compaction) -> Result<(), LogError> {
         let mut state = self.state.lock();
         self.require_engine(&state)?;
-        let extent = state.extent.compact(&self.directory, compaction.index)?;
-        if extent.start_index == state.extent.start_index {
+        let range = state.range.compact(&self.directory, compaction.index)?;
+        if range.start_index == state.range.start_index {
             return Ok(());
         }
         let mut batch = LogBatch::default();
@@ -322,7 +322,7 @@ impl<F: FileSystem> DurableLog for EngineLog<F> {
         // could forget newer records (this one, a hard state) whose older versions are deleted
         // already.
         self.write_batch(&mut state, batch, true)?;
-        state.extent = extent;
+        state.range = range;
         self.require_engine(&state)?
             .purge_expired_files()
             .map_err(|error| self.engine_error("reclaiming files", &error))?;
@@ -347,7 +347,7 @@ impl<F: FileSystem> DurableLog for EngineLog<F> {
     fn last_index(&self) -> Result<u64, LogError> {
         let state = self.state.lock();
         self.require_engine(&state)?;
-        Ok(state.extent.last_index)
+        Ok(state.range.last_index)
     }
 
     fn sync_count(&self) -> u64 {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 
 use super::DurableLog;
-use super::region::{Extent, misuse};
+use super::region::{IndexRange, misuse};
 use crate::{Compaction, EntryRecord, HardStateRecord, LogError, Recovered};
 
 /// [`super::EngineLog`]'s twin for simulations.
@@ -18,7 +18,7 @@ pub struct MemoryLog {
 struct State {
     synced: Recovered,
     unsynced: Vec<Operation>,
-    extent: Extent,
+    range: IndexRange,
     sync_count: u64,
     closed: bool,
 }
@@ -80,7 +80,7 @@ impl MemoryLog {
         let kept = state.unsynced.len().min(unsynced_kept);
         state.unsynced.truncate(kept);
         state.sync();
-        state.extent = Extent {
+        state.range = IndexRange {
             start_index: state.synced.start.index,
             last_index: state.synced.last_index(),
         };
@@ -127,11 +127,11 @@ impl DurableLog for MemoryLog {
     ) -> Result<(), LogError> {
         let mut state = self.state.lock();
         state.require_open()?;
-        let extent = start.map_or(state.extent, |start| Extent {
+        let range = start.map_or(state.range, |start| IndexRange {
             start_index: start.index,
             last_index: start.index,
         });
-        state.extent = extent.append(Path::new(IN_MEMORY), entries)?;
+        state.range = range.append(Path::new(IN_MEMORY), entries)?;
         state.unsynced.push(Operation::Write {
             start: start.cloned(),
             hard_state: hard_state.cloned(),
@@ -147,13 +147,13 @@ impl DurableLog for MemoryLog {
     fn compact_to(&self, compaction: &Compaction) -> Result<(), LogError> {
         let mut state = self.state.lock();
         state.require_open()?;
-        let extent = state
-            .extent
+        let range = state
+            .range
             .compact(Path::new(IN_MEMORY), compaction.index)?;
-        if extent.start_index == state.extent.start_index {
+        if range.start_index == state.range.start_index {
             return Ok(());
         }
-        state.extent = extent;
+        state.range = range;
         state.unsynced.push(Operation::Compact(compaction.clone()));
         state.sync();
         state.sync_count += 1;
@@ -170,7 +170,7 @@ impl DurableLog for MemoryLog {
     fn last_index(&self) -> Result<u64, LogError> {
         let state = self.state.lock();
         state.require_open()?;
-        Ok(state.extent.last_index)
+        Ok(state.range.last_index)
     }
 
     fn sync_count(&self) -> u64 {

@@ -45,13 +45,13 @@ pub(super) fn decode_start(bytes: &[u8]) -> Result<Compaction, CoreError> {
 
 /// First and last index of a log: everything up to `start_index` is compacted away.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Extent {
+pub(super) struct IndexRange {
     pub(super) start_index: u64,
     pub(super) last_index: u64,
 }
 
-impl Extent {
-    /// The extent after appending, if the entries continue this one.
+impl IndexRange {
+    /// The range after appending, if the entries continue this one.
     pub(super) fn append(
         self,
         directory: &Path,
@@ -81,7 +81,7 @@ impl Extent {
         })
     }
 
-    /// The extent after dropping everything up to `index`.
+    /// The range after dropping everything up to `index`.
     pub(super) fn compact(self, directory: &Path, index: u64) -> Result<Self, LogError> {
         if index > self.last_index {
             return Err(misuse(

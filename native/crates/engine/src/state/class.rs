@@ -1,7 +1,7 @@
 use crate::eviction::{
     Admission, CHUNK_SLOTS, Clock, EvictionMetadata, EvictionPolicy, Ranking, SlotRanks, VictimScan,
 };
-use crate::extent::Extents;
+use crate::extent::ArenaExtents;
 use crate::record::{Slot, SlotState};
 use crate::{EvictionConfig, SpaceSpec};
 use holdfast_index::prefetch;
@@ -57,7 +57,7 @@ impl Class {
         number: u32,
         tenant: u32,
         slot_bytes: u64,
-        extents: &Extents,
+        extents: &ArenaExtents,
         extent_bytes: u64,
         eviction: &EvictionConfig,
         engine_time: u64,
@@ -79,14 +79,14 @@ impl Class {
         }
     }
 
-    pub(crate) fn add_extent(&mut self, number: u32, extents: &mut Extents) {
+    pub(crate) fn add_extent(&mut self, number: u32, extents: &mut ArenaExtents) {
         extents.extent_mut(number).index = self.extents.len() as u32;
         self.extents.push(number);
         self.list_partial(number, extents);
         self.resized();
     }
 
-    pub(crate) fn remove_extent(&mut self, number: u32, extents: &mut Extents) {
+    pub(crate) fn remove_extent(&mut self, number: u32, extents: &mut ArenaExtents) {
         self.unlist_partial(number, extents);
         let index = extents.extent(number).index;
         self.extents.swap_remove(index as usize);
@@ -97,7 +97,7 @@ impl Class {
     }
 
     /// Lists an extent as having a free slot, so that the next block goes there.
-    pub(crate) fn list_partial(&mut self, number: u32, extents: &mut Extents) {
+    pub(crate) fn list_partial(&mut self, number: u32, extents: &mut ArenaExtents) {
         let extent = extents.extent_mut(number);
         if extent.partial_index.is_none() {
             extent.partial_index = Some(self.partial.len() as u32);
@@ -106,7 +106,7 @@ impl Class {
     }
 
     /// Stops placing blocks in an extent.
-    pub(crate) fn unlist_partial(&mut self, number: u32, extents: &mut Extents) {
+    pub(crate) fn unlist_partial(&mut self, number: u32, extents: &mut ArenaExtents) {
         let Some(index) = extents.extent_mut(number).partial_index.take() else {
             return;
         };
@@ -124,7 +124,7 @@ impl Class {
     }
 
     /// The slot to evict next, if any may be.
-    pub(crate) fn victim(&mut self, extents: &Extents, spaces: &Spaces) -> Option<Slot> {
+    pub(crate) fn victim(&mut self, extents: &ArenaExtents, spaces: &Spaces) -> Option<Slot> {
         let slots = ClassSlots {
             class: self.number,
             list: &self.extents,
@@ -138,7 +138,7 @@ impl Class {
 
     /// Returns the engine time of the oldest use among a sample of blocks, or `now` if the sample
     /// is empty. A class without blocks returns 0, so that it is the first to give up an extent.
-    pub(crate) fn oldest_touch(&mut self, extents: &Extents, now: u64) -> u64 {
+    pub(crate) fn oldest_touch(&mut self, extents: &ArenaExtents, now: u64) -> u64 {
         const SAMPLES: u64 = 64;
         if self.used == 0 {
             return 0;
@@ -159,7 +159,7 @@ impl Class {
     }
 
     /// Samples a few extents, and returns the emptiest one that has no reader, writer or pin.
-    pub(crate) fn extent_to_give(&mut self, extents: &Extents) -> Option<u32> {
+    pub(crate) fn extent_to_give(&mut self, extents: &ArenaExtents) -> Option<u32> {
         const SAMPLES: usize = 16;
         let count = self.extents.len();
         let first = self.turn as usize;
@@ -244,7 +244,7 @@ struct ClassSlots<'a> {
     class: u32,
     list: &'a [u32],
     chunks_per_extent: u64,
-    extents: &'a Extents,
+    extents: &'a ArenaExtents,
     spaces: &'a Spaces,
 }
 

@@ -21,7 +21,7 @@ mod write;
 
 use std::io;
 
-use crate::extent::{Extent, Extents, NO_CLASS};
+use crate::extent::{ArenaExtent, ArenaExtents, NO_CLASS};
 use crate::record::{Record, Slot, SlotState, SpaceHandle};
 use crate::{BlockId, EngineConfig, EvictionConfig, Millis};
 use holdfast_index::prefetch;
@@ -43,7 +43,7 @@ pub(crate) use write::{KeyResult, Put, Step};
 const LOOKUP_KEYS: usize = 64;
 
 pub(crate) struct State {
-    pub(crate) extents: Extents,
+    pub(crate) extents: ArenaExtents,
     hash: IdHash,
     table: Table,
     spaces: Spaces,
@@ -69,7 +69,7 @@ pub(crate) struct State {
     noted: Millis,
 }
 
-struct RecordHashes<'a>(&'a Extents, IdHash);
+struct RecordHashes<'a>(&'a ArenaExtents, IdHash);
 
 impl SlotHashes for RecordHashes<'_> {
     fn hash_of(&self, slot: Slot) -> u64 {
@@ -82,8 +82,8 @@ impl SlotHashes for RecordHashes<'_> {
 }
 
 impl State {
-    pub(crate) fn new(config: &EngineConfig, list: Vec<Extent>) -> io::Result<Self> {
-        let extents = Extents::new(list);
+    pub(crate) fn new(config: &EngineConfig, list: Vec<ArenaExtent>) -> io::Result<Self> {
+        let extents = ArenaExtents::new(list);
         let count = extents.len();
         let per_extent = (config.extent_bytes / SLOT_ALIGN).min(extents.slots_per_extent_max());
         let slots_max = u64::from(count) * per_extent;

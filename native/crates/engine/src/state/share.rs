@@ -1,7 +1,7 @@
 use super::State;
 use super::drain::Claim;
 use super::write::Put;
-use crate::extent::Extent;
+use crate::extent::ArenaExtent;
 
 impl State {
     /// Returns an extent that should move to this class from another one. The check runs
@@ -63,7 +63,7 @@ impl State {
     }
 
     /// Returns the extent of a class with the fewest pins, and then blocks, that `is_fit` accepts.
-    fn emptiest(&self, class: u32, is_fit: impl Fn(&Extent) -> bool) -> Option<u32> {
+    fn emptiest(&self, class: u32, is_fit: impl Fn(&ArenaExtent) -> bool) -> Option<u32> {
         let numbers = self.classes[class as usize].extents.iter();
         let extents = numbers.map(|&number| (number, self.extents.extent(number)));
         extents

@@ -1,5 +1,5 @@
 use super::State;
-use crate::extent::{Extent, NO_CLASS};
+use crate::extent::{ArenaExtent, NO_CLASS};
 use crate::record::Slot;
 use crate::{EngineStats, SpaceUsage};
 
@@ -60,10 +60,10 @@ impl State {
 
     /// Everything resident that is not payload, bytes.
     pub(crate) fn index_bytes(&self) -> u64 {
-        let records: u64 = self.extents.iter().map(Extent::record_bytes).sum();
+        let records: u64 = self.extents.iter().map(ArenaExtent::record_bytes).sum();
         let classes: u64 = self.classes.iter().map(super::Class::bytes).sum();
         let lists = (self.extents_free.capacity() * size_of::<u32>()) as u64
-            + u64::from(self.extents.len()) * size_of::<Extent>() as u64;
+            + u64::from(self.extents.len()) * size_of::<ArenaExtent>() as u64;
         self.table.bytes()
             + records
             + classes

@@ -41,7 +41,7 @@ use packing::Packing;
 pub(crate) use queue::{DeleteEnd, End, Payload, Pending, Queue, Target};
 pub(crate) use reclaim::ReuseCounts;
 use records::Records;
-pub(crate) use segments::{Cleaning, SegmentState, Segments};
+pub(crate) use segments::{Cleaning, FlashSegments, SegmentState};
 pub(crate) use settle::Ended;
 use tenants::Tenants;
 
@@ -78,7 +78,7 @@ pub(crate) struct State {
     pub(crate) encryption: Encryption,
     pub(crate) index: Index,
     pub(crate) records: Records,
-    pub(crate) segments: Segments,
+    pub(crate) segments: FlashSegments,
     pub(crate) queues: [Queue; 2],
     /// Payload of appends that are queued or being written, bytes, for each kind.
     pub(crate) queued_bytes: [u64; 2],
@@ -134,7 +134,7 @@ impl State {
             encryption: Encryption::default(),
             index: Index::new(config.blocks_max, now)?,
             records: Records::default(),
-            segments: Segments::new(
+            segments: FlashSegments::new(
                 geometry,
                 Packing::new(geometry.segment_bytes(), config.batch_bytes_max),
             ),

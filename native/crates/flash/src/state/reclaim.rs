@@ -23,7 +23,7 @@ pub(crate) enum ReuseCounts {
 
 impl State {
     /// Decides the fate of a record in a reclaimed segment, and drops the block if it is not moved.
-    /// The caller passes in [`Segments::has_older`](super::Segments::has_older), which is too slow
+    /// The caller passes in `FlashSegments::has_older`, which is too slow
     /// to call per record.
     pub(crate) fn fate(
         &mut self,

@@ -41,7 +41,7 @@ pub(crate) enum SegmentState {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Segment {
+pub(crate) struct FlashSegment {
     /// The segment's position in the order of opening. It is meaningless for a free segment.
     pub(crate) sequence: u64,
     /// The segment's kind. It is meaningless for a free segment.
@@ -60,7 +60,7 @@ pub(crate) struct Segment {
     pub(crate) readers: u32,
 }
 
-impl Segment {
+impl FlashSegment {
     fn empty(sequence: u64, kind: SegmentKind, state: SegmentState) -> Self {
         Self {
             sequence,
@@ -82,7 +82,7 @@ impl Segment {
 }
 
 #[derive(Debug)]
-pub(crate) struct Segments {
+pub(crate) struct FlashSegments {
     geometry: Geometry,
     packing: Packing,
     /// What the live durable blocks are charged, bytes.
@@ -91,7 +91,7 @@ pub(crate) struct Segments {
     tombstones: [u64; 2],
     /// Segments of each kind that are being wiped.
     wiping: [u32; 2],
-    list: Vec<Segment>,
+    list: Vec<FlashSegment>,
     free: Vec<u32>,
     sequence_next: u64,
     /// Entries of segments without a footer.
@@ -111,9 +111,9 @@ fn index(kind: SegmentKind) -> usize {
     }
 }
 
-impl Segments {
+impl FlashSegments {
     pub(crate) fn new(geometry: Geometry, packing: Packing) -> Self {
-        let free = Segment::empty(0, SegmentKind::Cache, SegmentState::Free);
+        let free = FlashSegment::empty(0, SegmentKind::Cache, SegmentState::Free);
         let count = geometry.segments();
         Self {
             geometry,
@@ -133,16 +133,16 @@ impl Segments {
     }
 
     #[inline]
-    pub(crate) fn get(&self, segment: u32) -> &Segment {
+    pub(crate) fn get(&self, segment: u32) -> &FlashSegment {
         &self.list[segment as usize]
     }
 
-    /// Returns a segment for modification. Use [`Segments::set_state`] to change its state.
-    pub(crate) fn get_mut(&mut self, segment: u32) -> &mut Segment {
+    /// Returns a segment for modification. Use [`FlashSegments::set_state`] to change its state.
+    pub(crate) fn get_mut(&mut self, segment: u32) -> &mut FlashSegment {
         &mut self.list[segment as usize]
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &Segment)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &FlashSegment)> {
         (0..).zip(&self.list)
     }
 
@@ -193,7 +193,8 @@ impl Segments {
             return None;
         }
         let segment = self.free.pop()?;
-        self.list[segment as usize] = Segment::empty(self.sequence_next, kind, SegmentState::Open);
+        self.list[segment as usize] =
+            FlashSegment::empty(self.sequence_next, kind, SegmentState::Open);
         self.sequence_next += 1;
         self.in_use[index(kind)] += 1;
         Some(segment)
@@ -206,7 +207,7 @@ impl Segments {
     }
 
     fn adopt(&mut self, segment: u32, kind: SegmentKind, sequence: u64) {
-        self.list[segment as usize] = Segment::empty(sequence, kind, SegmentState::Closed);
+        self.list[segment as usize] = FlashSegment::empty(sequence, kind, SegmentState::Closed);
         self.in_use[index(kind)] += 1;
         self.sequence_next = self.sequence_next.max(sequence + 1);
     }
@@ -265,7 +266,7 @@ impl Segments {
         found.kind
     }
 
-    /// Reverses [`Segments::add_live`].
+    /// Reverses [`FlashSegments::add_live`].
     pub(crate) fn remove_live(&mut self, page: u64, pages: u32) -> SegmentKind {
         let (segment, _) = self.geometry.split(page);
         let found = &mut self.list[segment as usize];
@@ -340,7 +341,7 @@ impl Segments {
 
     /// Returns the durable segments that may be cleaned. A broken segment is not reused afterwards,
     /// so moving its blocks must not consume the last free segment.
-    fn cleanable(&self) -> impl Iterator<Item = (u32, &Segment)> {
+    fn cleanable(&self) -> impl Iterator<Item = (u32, &FlashSegment)> {
         self.iter().filter(|&(number, segment)| {
             let comes_back = segment.state == SegmentState::Closed;
             segment.kind == SegmentKind::Durable
@@ -369,7 +370,7 @@ impl Segments {
     }
 
     /// Whether cleaning a durable segment gains enough.
-    pub(crate) fn is_worth_cleaning(&self, segment: &Segment, cleaning: Cleaning) -> bool {
+    pub(crate) fn is_worth_cleaning(&self, segment: &FlashSegment, cleaning: Cleaning) -> bool {
         let usable_bytes = self.packing.usable_bytes;
         let gained_bytes = match segment.state {
             SegmentState::Broken if segment.live_pages > 0 => 0,
@@ -402,7 +403,7 @@ impl Segments {
 
     /// Returns whether a segment can be reclaimed: it is no longer written to, and its entries are
     /// available.
-    fn is_complete(&self, number: u32, segment: &Segment) -> bool {
+    fn is_complete(&self, number: u32, segment: &FlashSegment) -> bool {
         match segment.state {
             SegmentState::Closed => true,
             SegmentState::Broken => self.entries.contains_key(&number),

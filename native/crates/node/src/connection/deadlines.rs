@@ -46,7 +46,7 @@ impl Connection {
             Phase::Open(_) => {}
         }
         self.answer_parked(context);
-        self.exchange.read_leases.release_expired(now_ms, context);
+        self.exchange.read_pins.release_expired(now_ms, context);
         self.check_rdma(now_ms);
         self.check_readers(now_ms, context)?;
         self.check_writers(now_ms, context)?;

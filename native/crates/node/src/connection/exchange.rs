@@ -15,7 +15,7 @@ use crate::connection::parked::Parked;
 use crate::connection::session::Denied;
 use crate::rdma::{FetchedPut, RdmaPair};
 use crate::shm::offered::OfferedCopy;
-use crate::shm::read_leases::ReadLeases;
+use crate::shm::read_pins::ReadPins;
 use crate::shm::regions::Regions;
 use crate::shm::views::Views;
 
@@ -58,7 +58,7 @@ pub(crate) struct Exchange {
     /// Requests that wait for another thread.
     pub(crate) parked: Vec<Box<dyn Parked>>,
     /// Blocks from flash whose places were told a moment ago.
-    pub(crate) read_leases: ReadLeases,
+    pub(crate) read_pins: ReadPins,
     pub(crate) regions: Regions,
     pub(crate) views: Views,
     /// The caller's queue pair, if there is one.
@@ -155,7 +155,7 @@ impl Exchange {
         self.copies.clear();
         self.parked.clear();
         self.fetched.clear();
-        self.read_leases = ReadLeases::default();
+        self.read_pins = ReadPins::default();
         self.regions = Regions::default();
         self.views = Views::default();
     }

@@ -61,7 +61,7 @@ impl Exchange {
             .parked
             .iter()
             .map(|parked| answer_by_ms(&parked.info()));
-        times.chain(self.read_leases.until_ms()).min()
+        times.chain(self.read_pins.until_ms()).min()
     }
 }
 

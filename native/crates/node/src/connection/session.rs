@@ -317,7 +317,7 @@ impl Session {
     /// Returns what this connection has queued.
     pub(crate) fn levels(&self) -> Levels {
         Levels {
-            // With shared memory the pins are read leases, which delay nothing.
+            // With shared memory the pins only cover the client's copy, and delay nothing.
             responses: match self.maps_extents {
                 true => 0,
                 false => self.pins.used_bytes(),

@@ -64,7 +64,7 @@ pub(super) fn locate(
     context.scratch.locations = locations;
 }
 
-/// Responds to a get that has waited for flash, and leases its blocks to the caller.
+/// Responds to a get that has waited for flash, and pins its blocks while the caller copies them.
 fn answer_fetched(
     exchange: &mut Exchange,
     session: &Session,
@@ -72,8 +72,8 @@ fn answer_fetched(
     (entries, charge): (Vec<Entry>, Charge),
     context: &mut Context<'_>,
 ) {
-    let read_leases = &mut exchange.read_leases;
-    read_leases.make_room(session, charge.bytes(), context);
+    let read_pins = &mut exchange.read_pins;
+    read_pins.make_room(session, charge.bytes(), context);
     let charge = charge.moved_to(&session.pins, &session.tenant.pins);
     if entries.iter().any(Entry::is_outside_arena) {
         return super::get::answer(exchange, info, entries, charge, context);
@@ -92,7 +92,7 @@ fn answer_fetched(
         });
     }
     answer(exchange, session, info, found, context);
-    exchange.read_leases.keep(blocks, charge, context.now_ms());
+    exchange.read_pins.keep(blocks, charge, context.now_ms());
 }
 
 fn answer(

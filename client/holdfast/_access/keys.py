@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import asdict
+from dataclasses import asdict, dataclass, field
 
+from holdfast._access.rules import AccessRule, checked_texts
 from holdfast._meta import metadata_methods as methods
-from holdfast._volumes.access_rules import AccessRule, checked_texts
 from holdfast._volumes.namespace import Namespace
-from holdfast._volumes.values import AccessKey
 from holdfast.errors import InvalidArgument
 from holdfast_kvstore.checks import check_lookup_name, check_text
 from holdfast_kvstore.objects.access import RULES_MARKER, token_of
@@ -16,6 +15,34 @@ from holdfast_proto import namespace_pb2 as ns
 
 _LIFETIME_S_MAX = 100 * 365 * 86_400
 _NAMES = ("volumes", "prefixes", "spaces", "topics", "groups")
+
+
+@dataclass(frozen=True, slots=True)
+class AccessKey:
+    """A key within a tenant. Only `AccessKeys.create` and `derive` return the secret."""
+
+    id: str
+    description: str
+    volumes: tuple[str, ...]
+    prefixes: tuple[str, ...]
+    spaces: tuple[str, ...]
+    actions: tuple[str, ...]
+    created_at_ms: int
+    expires_at_ms: int
+    """0 means never."""
+    secret: str = field(default="", repr=False)
+    token: str = field(default="", repr=False)
+    """The id and secret in one string, for `connect(key=...)` and as a bearer token."""
+    topics: tuple[str, ...] = ()
+    groups: tuple[str, ...] = ()
+    rules: tuple[AccessRule, ...] = ()
+    """At least one. If there are several, the key's own lists of names and actions are empty."""
+    last_used_at_ms: int = field(default=0, compare=False)
+    """To within a minute. 0 means that no use is known."""
+    role: str = ""
+    """The name of the role that has issued it or its parent, if any."""
+    subject: str = ""
+    """The subject of the token for which that role has issued it."""
 
 
 class AccessKeys:

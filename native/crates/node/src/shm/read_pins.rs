@@ -10,12 +10,12 @@ use crate::connection::session::Session;
 
 /// How long a caller has to copy a block from flash out of shared memory before its place may be
 /// used for others, milliseconds. A copy that comes later does not match its checksum.
-const LEASE_MS: u64 = 250;
+const PIN_MS: u64 = 250;
 
 /// Blocks from flash whose places in shared memory a caller was told: nothing else keeps them
 /// there.
 #[derive(Default)]
-pub(crate) struct ReadLeases {
+pub(crate) struct ReadPins {
     held: VecDeque<Held>,
 }
 
@@ -25,11 +25,11 @@ struct Held {
     _charge: Charge,
 }
 
-impl ReadLeases {
+impl ReadPins {
     /// Keeps blocks for a moment.
     pub(crate) fn keep(&mut self, blocks: Vec<PinnedBlock>, charge: Charge, now_ms: u64) {
         self.held.push_back(Held {
-            until_ms: now_ms + LEASE_MS,
+            until_ms: now_ms + PIN_MS,
             blocks,
             _charge: charge,
         });

@@ -9,7 +9,7 @@ from itertools import combinations, permutations
 from pathlib import Path
 
 import holdfast
-from bench.sites.proxy import DelayingProxy
+from tests.support.sites.proxy import DelayingProxy
 
 
 class SiteGroup:

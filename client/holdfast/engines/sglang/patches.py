@@ -1,4 +1,9 @@
-"""Observes SGLang's updates of its weights; SGLang tells no storage backend of them."""
+"""Every patch of SGLang, and the one search of the call stack for its scheduler.
+
+SGLang tells no storage backend when its weights are updated, and pages of the new weights must not
+be stored under the old weights' keys. So the methods that update them are wrapped. If one of those
+is missing, nothing is wrapped and the backend refuses to start.
+"""
 
 from __future__ import annotations
 
@@ -43,12 +48,20 @@ class _Observer:
         self.tracker = WeightTracker(weights_in_use())
         self.shares = False
         self._forwards_at_flush = 0
-        for name in _WRITING:
-            _wrap(WeightUpdater, name, self._write)
-        for name in _COMPLETING:
-            _wrap(SchedulerWeightUpdaterManager, name, self._complete)
+        patches: list[tuple[type, str, Callable[..., Any]]] = [
+            *((WeightUpdater, name, self._write) for name in _WRITING),
+            *((SchedulerWeightUpdaterManager, name, self._complete) for name in _COMPLETING),
+        ]
         if scheduler_class is not None:
-            _wrap(scheduler_class, "flush_cache", self._flush)
+            patches.append((scheduler_class, "flush_cache", self._flush))
+        for owner, name, _ in patches:
+            if not hasattr(owner, name):
+                raise Unsupported(
+                    f"this version of SGLang lacks {owner.__name__}.{name}, which Holdfast wraps "
+                    "to notice updates of the weights"
+                )
+        for patch in patches:
+            _wrap(*patch)
 
     def _write(self, _: Any, write: Callable[[], Any]) -> Any:
         self.tracker.changing()

@@ -1,4 +1,4 @@
-"""Starts the server processes of a peer. Uses only the standard library."""
+"""Starts outside servers for tests and benchmarks. It uses only the standard library."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ import os
 import signal
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import IO
 
@@ -57,19 +57,6 @@ def start_server(
             raise RuntimeError(f"{command[0]} exited with status {process.returncode}")
         if time.monotonic() > deadline:
             raise RuntimeError(f"{command[0]} was not ready after {START_TIMEOUT_S:g} s")
-        time.sleep(0.05)
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(0.05)
     return process
-
-
-def enter_private_namespaces() -> None:
-    """Restarts this program with a network that has only loopback, and mounts that end with it.
-
-    Mooncake and InfiniStore listen on every interface, without authentication.
-    """
-    if os.environ.get("HOLDFAST_BENCH_ISOLATED"):
-        return
-    os.environ["HOLDFAST_BENCH_ISOLATED"] = "1"
-    user = [] if os.geteuid() == 0 else ["--map-root-user"]
-    script = 'PATH="$PATH:/usr/sbin:/sbin" ip link set lo up && exec "$@"'
-    unshare = ["unshare", "--net", "--mount", *user]
-    os.execvp("unshare", [*unshare, "sh", "-c", script, "sh", *sys.orig_argv])

@@ -23,14 +23,14 @@ def now_s() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-class Lease:
+class SliceLease:
     """Slices that are renewed until `release` is called, which its owner must do on every path.
 
     Dropping it is not enough. Any error, even one that was handled, can keep the frames of all its
     callers in a reference cycle, which an idle process never collects.
     """
 
-    def __init__(self, leases: Leases, slices: Iterable[bytes], since_s: float) -> None:
+    def __init__(self, leases: SliceLeases, slices: Iterable[bytes], since_s: float) -> None:
         self.slices = list(slices)
         self.renewed_at_s = since_s
         self.renewer = leases
@@ -67,22 +67,22 @@ class Lease:
         return max(left_s, self.renewer.grace_s)
 
 
-class Leases:
+class SliceLeases:
     """Renews the leases of one client, on a thread that runs only while there are any."""
 
     def __init__(self, write: Callable[[Sequence[ns.WriteOperation]], list[Outcome]]) -> None:
         self._write = write
         self._lock = Lock()
-        self._held: weakref.WeakSet[Lease] = weakref.WeakSet()
+        self._held: weakref.WeakSet[SliceLease] = weakref.WeakSet()
         self._is_running = False
         self.grace_s = 1.0
         """As the cluster last reported it."""
 
-    def hold(self, slices: Iterable[bytes], since_s: float) -> Lease:
+    def hold(self, slices: Iterable[bytes], since_s: float) -> SliceLease:
         """Leases slices that were known to exist at the time `since_s`."""
-        return self.take(Lease(self, slices, since_s))
+        return self.take(SliceLease(self, slices, since_s))
 
-    def take(self, lease: Lease) -> Lease:
+    def take(self, lease: SliceLease) -> SliceLease:
         """Renews a lease from now on. Its slices must be at this renewer's site."""
         if (former := lease.renewer) is not self:
             with former._lock:

@@ -1,1 +1,0 @@
-"""Several sites on one machine, for benchmarks and tests."""

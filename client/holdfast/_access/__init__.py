@@ -1,0 +1,1 @@
+"""Access keys, their rules, and the roles that exchange OIDC tokens for keys."""

@@ -1,0 +1,252 @@
+"""Every patch of vLLM, and every search of the call stack for one of its objects.
+
+Each stands in for a hook or an argument that vLLM lacks, and says which. A patch first checks that
+all it wraps exists. If not, it changes nothing and raises Unsupported, so the engine starts without
+the feature and logs why. vLLM's modules are imported late, because each process needs only some.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import deepcopy
+from functools import wraps
+from typing import Any
+from weakref import WeakMethod, WeakSet
+
+from holdfast.engines._core.callers import caller_of, local_of_caller
+from holdfast.engines.vllm.model.loaded_adapters import AdapterPins, LoadedAdapters
+from holdfast.errors import ConfigInvalid, Unsupported
+
+WEIGHT_CHANGES = ("reload_weights", "update_weights", "finish_weight_update", "reset_weights")
+"""The methods of vLLM's worker that replace weights, on every platform."""
+
+
+def _require(owner: Any, *names: str) -> None:
+    if missing := [name for name in names if not hasattr(owner, name)]:
+        kind = getattr(owner, "__name__", type(owner).__name__)
+        raise Unsupported(f"this version of vLLM lacks {kind}.{missing[0]}, which Holdfast wraps")
+
+
+class _Listeners(list[WeakMethod[Callable[[], None]]]):
+    """Bound methods, each of which is called for as long as its object lives."""
+
+    def notify(self) -> None:
+        for reference in self:
+            if (method := reference()) is not None:
+                method()
+
+
+_worker_changes, _engine_changes, _engine_resets = _Listeners(), _Listeners(), _Listeners()
+
+
+# ---------------------------------------------------------------- objects that vLLM does not pass
+
+
+def calling_engine() -> Any:
+    """Returns the EngineCore, or None. Only it can ask the workers for their shards or weights."""
+    from vllm.v1.engine.core import EngineCore
+
+    return caller_of(EngineCore)
+
+
+def calling_worker() -> Any:
+    """Returns the worker, or None. It has the model and the LoRA adapters that keys depend on."""
+    from vllm.v1.worker.worker_base import WorkerBase
+
+    return caller_of(WorkerBase)
+
+
+def calling_multi_connector() -> Any:
+    """Returns the MultiConnector that is creating a connector, or None. It passes on only one
+    child's handshake, and its own failure policy is the one that counts."""
+    from vllm.distributed.kv_transfer.kv_connector.v1.multi_connector import MultiConnector
+
+    return caller_of(MultiConnector)
+
+
+def calling_cache_config() -> Any:
+    """Returns the KVCacheConfig of the connector that is creating a tier, or None. It says which
+    kinds of layers the blocks hold."""
+    from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorBase_V1
+
+    return getattr(caller_of(KVConnectorBase_V1), "_kv_cache_config", None)
+
+
+def calling_config(extra_config: Any) -> Any:
+    """Returns the VllmConfig of the engine that is creating a tier with `extra_config`.
+
+    vLLM passes a tier only a part of it. The rest also changes the content of blocks: overrides,
+    quantization, the revision, the hash scheme and LoRA. Raises ConfigInvalid if it is not found.
+    """
+    from vllm.config import VllmConfig
+
+    def is_wanted(value: Any) -> bool:
+        transfer = value.kv_transfer_config if isinstance(value, VllmConfig) else None
+        return transfer is not None and transfer.kv_connector_extra_config == extra_config
+
+    if (config := local_of_caller(is_wanted)) is None:
+        raise ConfigInvalid(
+            "the engine's configuration, which identifies its blocks, was not found: this version "
+            "of vLLM creates its tiers in an unsupported way"
+        )
+    return config
+
+
+# ---------------------------------------------------------------- events that have no hook
+
+
+def watch_weights(changed: Callable[[], None]) -> None:
+    """Calls the bound method `changed` whenever this worker's weights have been replaced. Blocks
+    that it computes afterwards must not be stored under the old weights' keys."""
+    from vllm.v1.worker.gpu_worker import Worker
+
+    def notifying(method: Callable[..., Any]) -> Callable[..., Any]:
+        @wraps(method)
+        def change(*arguments: Any, **named: Any) -> Any:
+            try:
+                return method(*arguments, **named)
+            finally:  # A change that failed may have replaced some weights.
+                _worker_changes.notify()
+
+        return change
+
+    if not _worker_changes:
+        _require(Worker, *WEIGHT_CHANGES)
+        for name in WEIGHT_CHANGES:
+            setattr(Worker, name, notifying(getattr(Worker, name)))
+    _worker_changes.append(WeakMethod(changed))
+
+
+def watch_engine(changed: Callable[[], None], emptied: Callable[[], None]) -> None:
+    """Calls two bound methods on the scheduler's thread, where a tier cannot see the workers.
+
+    Args:
+        changed: Called when the engine's workers have replaced their weights.
+        emptied: Called when the engine has emptied its prefix cache and its copies in host memory.
+    """
+    from vllm.v1.engine.core import EngineCore
+
+    if not _engine_changes:
+        _require(EngineCore, "collective_rpc", "reset_prefix_cache")
+        call_workers, reset = EngineCore.collective_rpc, EngineCore.reset_prefix_cache
+
+        @wraps(call_workers)
+        def collective_rpc(engine: Any, method: Any, *arguments: Any, **named: Any) -> Any:
+            try:
+                return call_workers(engine, method, *arguments, **named)
+            finally:  # A change that failed may have succeeded in some workers.
+                if getattr(method, "__name__", method) in WEIGHT_CHANGES:
+                    _engine_changes.notify()
+
+        @wraps(reset)
+        def reset_prefix_cache(
+            engine: Any, reset_running_requests: bool = False, reset_connector: bool = False
+        ) -> Any:
+            done = reset(engine, reset_running_requests, reset_connector)
+            if done and reset_connector:
+                _engine_resets.notify()
+            return done
+
+        EngineCore.collective_rpc = collective_rpc
+        EngineCore.reset_prefix_cache = reset_prefix_cache
+    _engine_changes.append(WeakMethod(changed))
+    _engine_resets.append(WeakMethod(emptied))
+
+
+def watch_resets(pool: Any, before: Callable[[], None] | None, after: Callable[[], None]) -> None:
+    """Calls `before` ahead of each reset of a BlockPool, and `after` if it has succeeded. A reset
+    fails while the connector holds a block that it is saving."""
+    _require(pool, "reset_prefix_cache")
+    reset = pool.reset_prefix_cache
+
+    def reset_prefix_cache() -> Any:
+        if before is not None:
+            before()
+        if is_empty := reset():
+            after()
+        return is_empty
+
+    pool.reset_prefix_cache = reset_prefix_cache
+
+
+def watch_adapters(manager: Any, adapters: LoadedAdapters) -> AdapterPins:
+    """Tells `adapters` of every LoRA adapter that a WorkerLoRAManager reads from now on, because
+    keys depend on its content. Returns the pins that the manager obeys."""
+    from vllm.lora.request import LoRARequest
+
+    _require(manager, "_load_adapter", "remove_adapter", "remove_all_adapters", "_adapter_manager")
+    models = manager._adapter_manager
+    _require(models, "get_adapter", "_create_merged_loras_inplace")
+    read, unload = manager._load_adapter, manager.remove_adapter
+    unload_all, pack = manager.remove_all_adapters, models._create_merged_loras_inplace
+    pins = AdapterPins(manager)
+    packed: WeakSet[Any] = WeakSet()
+
+    def observed_read(lora_request: Any) -> Any:
+        model = pins.pinned(lora_request)
+        if model is None:
+            with adapters.loading(lora_request.lora_path):
+                # The tensors may map the file, and would change if it were overwritten in place.
+                model = deepcopy(read(lora_request))
+            # Subclasses carry the tensors themselves, whatever lies at their path.
+            pins.was_read(lora_request, model, from_files=type(lora_request) is LoRARequest)
+        return model
+
+    def observed_unload(adapter_id: int) -> Any:
+        pins.was_unloaded(adapter_id)
+        return unload(adapter_id)
+
+    def observed_unload_all() -> Any:
+        pins.all_were_unloaded()
+        return unload_all()
+
+    def pack_once(lora_model: Any) -> None:
+        """vLLM packs an adapter in place when it is added, and a pinned one may be added again."""
+        if lora_model not in packed:
+            pack(lora_model)
+            packed.add(lora_model)
+
+    manager._load_adapter, manager.remove_adapter = observed_read, observed_unload
+    manager.remove_all_adapters = observed_unload_all
+    models._create_merged_loras_inplace = pack_once
+    return pins
+
+
+# ---------------------------------------------------------------- models named by a URL
+
+
+def accept_model_urls(
+    is_model_url: Callable[[str], bool],
+    pull_model: Callable[[Any, str, str], None],
+    choose_format: Callable[[Any, Any], None],
+) -> None:
+    """Lets vLLM take further URLs as models. It has no registry of URL schemes.
+
+    Args:
+        is_model_url: Returns whether a name is such a URL.
+        pull_model: Receives a ModelConfig, its model and its tokenizer before vLLM fetches them.
+        choose_format: Receives the EngineArgs and the LoadConfig that was made from them.
+    """
+    from vllm.config import ModelConfig
+    from vllm.engine import arg_utils
+
+    _require(arg_utils, "is_cloud_storage")
+    _require(arg_utils.EngineArgs, "create_load_config")
+    _require(ModelConfig, "maybe_pull_model_tokenizer_for_runai")
+    is_remote, create = arg_utils.is_cloud_storage, arg_utils.EngineArgs.create_load_config
+    pull = ModelConfig.maybe_pull_model_tokenizer_for_runai
+
+    @wraps(pull)
+    def pull_from_volume(config: Any, model: str, tokenizer: str) -> None:
+        pull_model(config, model, tokenizer)
+        pull(config, config.model, config.tokenizer)
+
+    @wraps(create)
+    def create_load_config(arguments: Any) -> Any:
+        config = create(arguments)
+        choose_format(arguments, config)
+        return config
+
+    arg_utils.is_cloud_storage = lambda name: is_model_url(name) or bool(is_remote(name))
+    arg_utils.EngineArgs.create_load_config = create_load_config
+    ModelConfig.maybe_pull_model_tokenizer_for_runai = pull_from_volume

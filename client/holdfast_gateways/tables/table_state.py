@@ -1,0 +1,26 @@
+"""One version of an Iceberg table."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from pyiceberg.table.metadata import TableMetadata
+
+from holdfast_gateways.tables.file_io import VolumeFileIO
+
+
+@dataclass(frozen=True, slots=True)
+class TableState:
+    """One version of a table."""
+
+    metadata: TableMetadata
+    metadata_location: str
+    """Empty for a table that is only staged."""
+    io: VolumeFileIO
+    etag: str = ""
+    """Of the pointer."""
+
+    @property
+    def directory(self) -> str:
+        """The path of the table's location, with a final "/"."""
+        return self.io.path_of(self.metadata.location.rstrip("/")) + "/"
