@@ -229,6 +229,11 @@ class Volume(Listings):
         records = self._namespace.volume_records(self._record.name)
         return [info_of(record) for record in oldest_first(list(records))]
 
+    def open_snapshots(self) -> builtins.list[Volume]:
+        """Returns the volume's snapshots, each opened for reading."""
+        records = self._namespace.volume_records(self._record.name)
+        return [Volume(self._namespace, record) for record in records]
+
     def delete_snapshot(self, name: str) -> None:
         """Deletes a snapshot. Clones that were made from it are not affected."""
         check_volume_name("snapshot", name)

@@ -143,8 +143,7 @@ def _in_volume_snapshots(
     volume: Volume, name: Identifier, state: TableState
 ) -> Iterator[TableState]:
     """Yields the table's versions in the volume's snapshots. Engines read their files here."""
-    for record in volume._namespace.volume_records(volume.name):
-        frozen = Warehouse(Volume(volume._namespace, record))
+    for frozen in map(Warehouse, volume.open_snapshots()):
         with suppress(NoSuchTableError):
             if (old := frozen.state_of(name)).metadata.table_uuid == state.metadata.table_uuid:
                 yield old
