@@ -33,8 +33,8 @@ def begun(signer, method, address, path, headers=None):
             yield file
 
 
-def test_the_guide_lists_exactly_the_operations():
-    table = (ROOT / "docs/guides/s3.md").read_text().split("## Operations")[1].split("\n\n")[1]
+def test_the_reference_lists_exactly_the_operations():
+    table = (ROOT / "docs/reference/s3.md").read_text().split("## Operations")[1].split("\n\n")[1]
     assert set(re.findall(r"`(\w+)`", table)) == {operation.name for operation in OPERATIONS}
 
 

@@ -1,4 +1,4 @@
-"""The examples of the SQL guide, in an environment that has only the documented extras."""
+"""The examples of the SQL guide and reference, with only the documented extras installed."""
 
 import os
 import re
@@ -16,7 +16,7 @@ from packaging.utils import canonicalize_name
 from tests.support.source_files import ROOT
 
 pytestmark = [pytest.mark.process, pytest.mark.full]
-GUIDE = (ROOT / "docs/guides/sql.md").read_text()
+GUIDE = "".join((ROOT / f"docs/{folder}/sql.md").read_text() for folder in ("guides", "reference"))
 INSTALLED = ["holdfast[tables,vectors]", "adbc-driver-flightsql"]
 FURTHER_DATA = """
 import subprocess, holdfast

@@ -13,7 +13,7 @@ from tests.engines.real.served_models.catalog import CATALOG
 from tests.engines.real.verdict import Verdict
 from tests.support.cuda.real_cupy import run_gpu_tests
 
-GUIDE = ROOT / "docs" / "guides" / "engines.md"
+PAGE = ROOT / "docs" / "reference" / "engines.md"
 _HEADER = """| Model | Kind | Tested with | Tokens of a hit | Largest block | Spaces |
 |---|---|---|---|---|---|
 """
@@ -48,7 +48,7 @@ def pytorch(bed: Bed) -> Iterator[Row]:
 
 
 def served_models(bed: Bed) -> Iterator[Row]:
-    """One row for each model, and one for the guide's table. HOLDFAST_UPDATE=1 writes that."""
+    """One row for each model, and one for the manual's table. HOLDFAST_UPDATE=1 writes that."""
     settings = {**bed.reach, **_PATIENT, "space": _PREFIX, "staging_bytes": 128 << 20}
     request = {"kv": settings, "names": [model.name for model in CATALOG]}
     driven, table = bed.start("vllm-cuda", "vllm_served_models", request, _OFFLINE), _HEADER
@@ -73,11 +73,11 @@ def served_models(bed: Bed) -> Iterator[Row]:
         for name in cluster.spaces():
             if name.startswith(_PREFIX):
                 cluster.delete_space(name)
-    guide = re.sub(re.escape(_HEADER) + r"(\|.*\n)*", table, GUIDE.read_text())
+    page = re.sub(re.escape(_HEADER) + r"(\|.*\n)*", table, PAGE.read_text())
     if os.environ.get("HOLDFAST_UPDATE") == "1":
-        GUIDE.write_text(guide)
-    verdict = Verdict("the guide's table of models")
-    verdict.holds("it is current (HOLDFAST_UPDATE=1 writes it)", table in GUIDE.read_text())
+        PAGE.write_text(page)
+    verdict = Verdict("the manual's table of models")
+    verdict.holds("it is current (HOLDFAST_UPDATE=1 writes it)", table in PAGE.read_text())
     yield verdict.row()
 
 
