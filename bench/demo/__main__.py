@@ -17,7 +17,7 @@ from bench.demo.stage import Stage, check, say, show, step
 from bench.embedding import DIMENSION, MODEL, Embedder
 
 DOCS = Path(__file__).parents[2] / "docs"
-PAGES = ["guides/mount.md", "guides/tables.md", "operations/audit.md", "operations/flash.md"]
+PAGES = ["guides/mount.md", "guides/tables.md", "operations/audit.md", "operations/data-nodes.md"]
 QUESTION = "Can anyone delete a record from the audit log?"
 ANSWER = "answers/audit-log.md"
 VIEWS = 10_000

@@ -17,6 +17,7 @@ API_SECTIONS = {
     "Connecting": ("holdfast.",),
     "KV spaces": ("holdfast._kv", "holdfast._memory", "holdfast._gpu", "holdfast_kvstore.segments"),
     "Volumes": ("holdfast._volumes",),
+    "Keys and roles": ("holdfast._access",),
     "Streams": ("holdfast._streams", "holdfast_kvstore.streams"),
     "Functions": ("holdfast._functions", "holdfast._events"),
     "Vectors and SQL": ("holdfast._vectors", "holdfast._sql"),

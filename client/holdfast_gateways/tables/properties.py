@@ -1,4 +1,4 @@
-"""The table properties that the catalog checks and honours. docs/guides/tables.md lists them."""
+"""The table properties that the catalog checks and honours; see docs/reference/tables.md."""
 
 from __future__ import annotations
 

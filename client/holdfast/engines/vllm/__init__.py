@@ -5,7 +5,7 @@
       "kv_load_failure_policy": "recompute", "kv_connector_extra_config": {
         "address": "10.0.0.1:7300", "tenant": "team-a", "key": "file:/etc/holdfast/key"}}'
 
-`kv_connector_extra_config` has the fields of `VllmSettings`; see docs/guides/engines.md.
+`kv_connector_extra_config` has the fields of `VllmSettings`; see docs/reference/engines.md.
 """
 
 from typing import TYPE_CHECKING

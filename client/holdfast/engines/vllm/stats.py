@@ -12,7 +12,7 @@ from vllm.distributed.kv_transfer.kv_connector.v1.metrics import (
 
 
 class HoldfastStats(KVConnectorStats):
-    """Sums since the last report, by the names that `docs/guides/engines.md` explains."""
+    """Sums since the last report, by the names that `docs/reference/engines.md` explains."""
 
     def reset(self) -> None:
         """Forgets all."""
