@@ -6,46 +6,46 @@ use holdfast_wire::limits::{PAYLOAD_BYTES_MAX, RAILS_MAX};
 
 use crate::{NodeError, RdmaSettings};
 
-/// Who a node is. Callers name it in their hello and are refused when it is another.
+/// A node's identity. A caller whose hello names a different node is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster's id.
     pub cluster: [u8; 16],
     /// The node's id in the cluster map, never 0.
     pub node: u64,
-    /// New whenever the node's memory starts empty. A node with flash has that of its store
-    /// instead.
+    /// A number that changes whenever the node starts empty. A node with flash uses the incarnation
+    /// of its flash store instead.
     pub incarnation: u64,
 }
 
-/// What one node is made of. Fixed for its life.
+/// The settings of a node. They cannot change while it runs.
 #[derive(Debug, Clone)]
 pub struct NodeConfig {
-    /// Who it is.
+    /// The node's identity.
     pub identity: Identity,
-    /// Its chunk engine.
+    /// The settings of the in-memory store.
     pub engine: EngineConfig,
     /// Flash below the engine, if any.
     pub flash: Option<FlashSettings>,
-    /// Whether callers may have payload moved by a NIC, and by which.
+    /// The RDMA settings, or `None` to disable RDMA.
     pub rdma: Option<RdmaSettings>,
-    /// Where callers reach it through further network ports, 15 at most.
+    /// The addresses of the node's additional NIC ports, 15 at most.
     pub rails: Vec<SocketAddr>,
     /// Threads that serve connections, 1 to 64.
     pub reactors: u32,
-    /// How long a reactor polls without sleeping after its last work, microseconds, at most one
-    /// second. Each spinning reactor takes a whole core. Without a time, it polls briefly, and only
-    /// while small requests follow each other closely.
+    /// How long a reactor busy-polls after its last work, in microseconds, at most one second. Each
+    /// spinning reactor takes a whole core. With `None`, a reactor polls briefly, and only while
+    /// small requests follow each other closely.
     pub spin_us: Option<u32>,
-    /// Greeted connections at a time, 1 to 262,144; a further one is refused as busy. An eighth, and
-    /// at most 1,024, is kept for other nodes. One tenant may have 15/16 of the rest.
+    /// The limit on authenticated connections, 1 to 262,144; further ones are refused as busy. An
+    /// eighth (at most 1,024) is reserved for peer nodes. One tenant may use 15/16 of the rest.
     pub connections_max: u32,
-    /// Payload that one connection may have granted and not yet delivered, bytes.
+    /// The limit on one connection's put payload that is granted but not yet received, in bytes.
     pub grant_bytes_max: u64,
-    /// The same over all connections of a tenant, bytes.
+    /// The limit on granted put payload across all connections of a tenant, in bytes.
     pub tenant_bytes_in_flight_max: u64,
-    /// Blocks that the queued answers of one tenant may hold in place, bytes; half of it for one
-    /// connection. As much again may be held by requests that wait for flash.
+    /// The limit on the bytes that one tenant's queued responses may pin; one connection may pin
+    /// half. Requests that wait for flash have a separate limit of the same size.
     pub pin_bytes_max: u64,
     /// A connection without any request for this long is closed, milliseconds.
     pub idle_deadline_ms: u32,
@@ -54,7 +54,7 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// The defaults for a node called `identity`.
+    /// Returns the default settings for the node with this identity.
     #[must_use]
     pub fn new(identity: Identity) -> Self {
         Self {

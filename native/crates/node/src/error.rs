@@ -5,7 +5,7 @@ use holdfast_engine::EngineError;
 use holdfast_tiers::TierError;
 use thiserror::Error;
 
-/// Why a node could not do what its owner asked.
+/// An error from a method of [`crate::Node`].
 #[derive(Debug, Error)]
 pub enum NodeError {
     /// A setting is out of range.
@@ -20,7 +20,7 @@ pub enum NodeError {
         /// Largest value allowed.
         max: u64,
     },
-    /// The chunk engine could not be made.
+    /// The in-memory store could not be created.
     #[error(transparent)]
     Engine(#[from] EngineError),
     /// The flash below the engine could not be opened.
@@ -29,10 +29,10 @@ pub enum NodeError {
     /// An address is not of the form `host:port`.
     #[error("{address:?} is not an address: give host:port, for example 0.0.0.0:7400")]
     Address {
-        /// What was given.
+        /// The invalid address.
         address: String,
     },
-    /// The TCP address could not be listened at.
+    /// The node could not listen on the TCP address.
     #[error(
         "cannot listen at {address}: {source}; choose another address, or stop the process that \
          uses it"
@@ -40,23 +40,23 @@ pub enum NodeError {
     ListenTcp {
         /// The address.
         address: String,
-        /// What the kernel said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The Unix socket could not be listened at.
+    /// The node could not listen on the Unix socket.
     #[error("cannot listen at {}: {source}; choose another path, or stop the process that uses it", path.display())]
     ListenUnix {
         /// The socket's path.
         path: PathBuf,
-        /// What the kernel said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// A thread or its poller could not be made.
+    /// A reactor's thread or poller could not be created.
     #[error("cannot start reactor {reactor}: {source}")]
     Reactor {
         /// The reactor's number.
         reactor: u32,
-        /// What the kernel said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// `start` was called twice.
@@ -67,9 +67,9 @@ pub enum NodeError {
     Bitmap {
         /// Number of groups.
         group_count: u32,
-        /// Bytes that it should have.
+        /// The expected length in bytes.
         expected: usize,
-        /// Bytes that it has.
+        /// The actual length in bytes.
         found: usize,
     },
     /// A table of owners has an incomplete row, or names a node that is not listed.
@@ -83,14 +83,14 @@ pub enum NodeError {
     /// Fault injection was asked of a node that was not built for it.
     #[error("fault injection is off; build the node with fault_injection")]
     FaultInjection,
-    /// A peer could not be copied from.
+    /// Blocks could not be pulled from a peer node.
     #[error("cannot pull from node {node} at {address}: {reason}")]
     Pull {
         /// The peer's id.
         node: u64,
         /// The peer's address.
         address: String,
-        /// What happened.
+        /// The cause of the failure.
         reason: String,
     },
 }

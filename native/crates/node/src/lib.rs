@@ -1,8 +1,8 @@
-//! The data node's server side: connections of the block protocol meet the chunk engine.
+//! The data node's server, which serves the block protocol from the in-memory store and flash.
 //!
-//! A [`Node`] owns an engine and a few reactor threads. Each reactor polls its own connections
-//! and answers a request on the thread that read it; payload moves between sockets and the arena
-//! by vectored calls, never through a buffer of this crate. The frames and what they mean are in
+//! A [`Node`] owns an engine and a few reactor threads. Each reactor polls its own connections and
+//! answers a request on the thread that read it; payload moves between sockets and the arena by
+//! vectored calls, never through a buffer of this crate. The frames and what they mean are in
 //! `holdfast_wire` and docs/reference/formats.md.
 #![warn(missing_docs)]
 

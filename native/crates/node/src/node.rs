@@ -20,10 +20,10 @@ use crate::server::route::{Route, check_bitmap};
 use crate::server::shared::Shared;
 use crate::{Clock, NodeConfig, NodeError, NodeStats};
 
-/// Slots that one call of background work looks at.
+/// The number of slots that one call of background work scans.
 const BACKGROUND_SLOTS: usize = 16_384;
 
-/// What is left to be written to flash has so long when the node stops.
+/// How long a stopping node waits for its pending flash writes.
 const FLASH_CLOSE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// A data node: chunk engine and block-protocol server in threads of its own.
@@ -46,17 +46,17 @@ struct Running {
 }
 
 impl Node {
-    /// Makes the engine and opens its flash; nothing listens yet.
+    /// Creates the in-memory store and opens the flash. The node does not listen yet.
     ///
     /// # Errors
-    /// A setting is out of range, memory cannot be had, or the flash cannot be used.
+    /// A setting is out of range, memory cannot be allocated, or the flash cannot be used.
     pub fn new(config: NodeConfig, clock: Clock) -> Result<Self, NodeError> {
         let mut config = config.validate()?;
         let store = open_store(&mut config, &clock)?;
         Self::over(store, config, clock)
     }
 
-    /// A node over a store that was opened elsewhere, as on a disk of a test's own.
+    /// Creates a node on a store that is already open, such as one on a test's simulated disk.
     ///
     /// # Errors
     /// A setting is out of range.
@@ -71,7 +71,7 @@ impl Node {
         })
     }
 
-    /// RDMA devices that callers may have payload moved by, each with why it cannot be used, if so.
+    /// Returns the name of each RDMA device, with the reason if the device is unusable.
     #[must_use]
     pub fn rdma_devices(&self) -> Vec<(String, Option<String>)> {
         self.shared.rdma_devices.states()
@@ -114,7 +114,7 @@ impl Node {
         }
         let mut reactors = Vec::new();
         for (number, (poll, inbox)) in polls.into_iter().zip(&inboxes).enumerate() {
-            // All connections arrive at the first reactor, which hands them round.
+            // The first reactor accepts all connections and distributes them.
             let listeners = std::mem::take(&mut listeners);
             let (shared, inbox) = (Arc::clone(&self.shared), Arc::clone(inbox));
             let reactor = Reactor::new(shared, inbox, inboxes.clone(), listeners, poll);
@@ -136,7 +136,7 @@ impl Node {
         Ok(running)
     }
 
-    /// The TCP address that is listened at; `None` before the start.
+    /// Returns the TCP address that the node listens on, or `None` before it has started.
     #[must_use]
     pub fn tcp_address(&self) -> Option<SocketAddr> {
         self.running
@@ -145,7 +145,7 @@ impl Node {
             .map(|running| running.tcp_address)
     }
 
-    /// The Unix socket that is listened at, if any.
+    /// Returns the path of the Unix socket that the node listens on, if any.
     #[must_use]
     pub fn unix_path(&self) -> Option<PathBuf> {
         self.running
@@ -160,9 +160,9 @@ impl Node {
         self.shared.set_verifier(TicketVerifier::new(cluster, keys));
     }
 
-    /// Installs what this node owns, unless a newer epoch is installed. `owned` holds one bitmap
-    /// for each place in a group's order of owners, the first place first: bit g of byte g / 8 for
-    /// group g. Of a space of n copies the owners are those in the first n places.
+    /// Sets the placement groups that this node owns, unless a newer epoch is installed. `owned`
+    /// holds one bitmap per owner position, starting with the first owner; group g is bit g % 8 of
+    /// byte g / 8. A space with n copies uses the first n positions.
     ///
     /// # Errors
     /// [`NodeError::Bitmap`] when the bitmap's length does not match.
@@ -172,11 +172,9 @@ impl Node {
         Ok(())
     }
 
-    /// Drops some blocks whose group's bit is not set in `keep`; true when all were looked at
-    /// since the last time that this returned true. Bounded work. Blocks of spaces with numbers
-    /// above
-    /// `space_last` stay: whoever says what to keep has not heard of them, and they may have more
-    /// owners than others.
+    /// Runs one bounded step of a scan that drops the blocks of groups not set in `keep`, and
+    /// returns true when the scan is complete. Spaces numbered above `space_last` are skipped,
+    /// because the caller does not know them yet, and they may have more owners than others.
     ///
     /// # Errors
     /// [`NodeError::Bitmap`] when the bitmap's length does not match.
@@ -194,13 +192,13 @@ impl Node {
         Ok(*cursor == 0)
     }
 
-    /// To be called once after a start, before the first route: drops what flash holds of spaces
-    /// that are not among these.
+    /// Drops the blocks on flash of all spaces that are not in `alive`. Call it once after the
+    /// start, before the first route is set.
     pub fn set_spaces_alive(&self, alive: &[u32]) {
         self.shared.engine.set_spaces_alive(alive);
     }
 
-    /// Whose blocks these are: new whenever the node's store started empty.
+    /// Returns the incarnation, which changes whenever the node starts with an empty store.
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.shared.config.identity.incarnation
@@ -222,7 +220,7 @@ impl Node {
         self.shared.engine.memory().sweep(now_ms, BACKGROUND_SLOTS)
     }
 
-    /// Counters since the start, and what is true now.
+    /// Returns the node's counters and gauges.
     #[must_use]
     pub fn stats(&self) -> NodeStats {
         let (granted_bytes, pinned_bytes) = self.shared.bytes_in_flight();
@@ -264,8 +262,8 @@ impl Node {
         };
         let bits = block.block_bytes() as u64 * 8;
         let byte = (bit % bits) / 8;
-        // SAFETY: the arena is mapped writable and the block is held, so the byte is its own.
-        // Readers may see the change: that is what a fault looks like.
+        // SAFETY: the arena is mapped writable, and the pin keeps the byte in this block. Readers
+        // may see the change, as they would see real corruption.
         unsafe {
             let address = block.as_ptr().cast_mut().add(byte as usize);
             address.write_volatile(address.read_volatile() ^ (1 << (bit % 8)));
@@ -273,15 +271,15 @@ impl Node {
         Ok(true)
     }
 
-    /// Takes no new requests, lets those under way end for `deadline_ms`, then closes everything.
-    /// What still has to be written to flash has ten seconds.
+    /// Stops accepting requests, gives those in progress `deadline_ms` to finish, and closes all
+    /// connections. Pending flash writes then get ten more seconds.
     pub fn stop(&self, deadline_ms: u32) {
         let now_ms = self.shared.clock.monotonic_ms();
         self.shared.stop(now_ms + u64::from(deadline_ms));
         let threads = match &mut *self.running.lock() {
             Some(running) => {
                 for inbox in &running.inboxes {
-                    // A reactor that cannot be woken looks by itself within its tick.
+                    // If the wakeup fails, the reactor notices the stop at its next tick.
                     let _ = inbox.wake();
                 }
                 std::mem::take(&mut running.threads)
@@ -289,7 +287,7 @@ impl Node {
             None => Vec::new(),
         };
         for thread in threads {
-            // A reactor catches its panics, so that there is no result to look at.
+            // A reactor catches its own panics, so the join cannot fail.
             let _ = thread.join();
         }
         self.shared.engine.close(FLASH_CLOSE_DEADLINE);
@@ -302,8 +300,8 @@ impl Drop for Node {
     }
 }
 
-/// Memory, over flash if any is configured. A node that finds its flash again is the one that it
-/// was before, also to its callers.
+/// Opens the in-memory store, and the flash tier if one is configured. The incarnation is taken
+/// from the flash, so a node that restarts with its flash keeps its identity.
 fn open_store(config: &mut NodeConfig, clock: &Clock) -> Result<TieredStore, NodeError> {
     let Some(settings) = &config.flash else {
         return Ok(TieredStore::in_memory(Engine::new(config.engine.clone())?));

@@ -17,7 +17,7 @@ pub struct DrainMeter {
     period_start_us: u64,
     period_level: u64,
     period_drained: u64,
-    /// Length and drained bytes of the period before.
+    /// The length and the drained bytes of the previous period.
     previous: (u64, u64),
 }
 

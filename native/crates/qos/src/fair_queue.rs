@@ -12,13 +12,13 @@ use foldhash::HashMap;
 const SCALE: i128 = 1 << 16;
 /// Urgent items that may pass a waiting bulk item of their own flow.
 const URGENT_IN_A_ROW_MAX: u32 = 8;
-/// Flows that are remembered before idle ones are first looked for.
+/// The minimum number of flows at which idle ones are removed from the table.
 const FLOWS_KEPT_MIN: usize = 64;
 
 /// A party that shares a resource with others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Flow {
-    /// Tells it from the other flows.
+    /// The flow's unique id.
     pub id: u32,
     /// Its share relative to the other flows; 0 counts as 1.
     pub weight: u32,

@@ -6,11 +6,11 @@ use crate::SMALL_BYTES_MAX;
 
 /// Waking a sleeping thread takes about a third of a small get's time, so short waits poll.
 const ADAPTIVE_SPIN: Duration = Duration::from_micros(200);
-/// A polling thread yields its core. If a busy thread takes it, the response waits for that
-/// thread's whole time slice, whereas a sleeping thread would be woken at once. After such a loss,
-/// this many waits sleep, which keeps the losses well below one call in a hundred.
+/// The number of waits that sleep without polling after this thread has lost its core. A thread
+/// that yields to a busy one waits a whole time slice, whereas a sleeping thread is woken at once.
+/// The pause keeps such delays well below one call in a hundred.
 const WAITS_AFTER_LOSS: u32 = 1000;
-/// A loss after this many undisturbed waits is a passing one, such as a heartbeat, and pauses nothing.
+/// Losing the core after this many undisturbed waits counts as a one-off, and starts no pause.
 const CALM_WAITS: u32 = 200;
 
 /// A fixed polling time, or else adaptive polling: only while recent waits were short.
@@ -18,7 +18,7 @@ pub struct Spin {
     fixed: Option<Duration>,
     was_short: bool,
     paused_waits: u32,
-    /// The waits since the last loss and its pause.
+    /// The number of undisturbed waits since the thread last lost its core, excluding the pause.
     calm_waits: u32,
 }
 

@@ -3,7 +3,7 @@
 /// Tokens are counted in millionths, so that a rate per second times microseconds is exact.
 const MICRO: i128 = 1_000_000;
 
-/// A request's place in the line of a [`TokenBucket`].
+/// A request's position in the queue of a [`TokenBucket`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Position(i128);
 
@@ -65,7 +65,7 @@ impl TokenBucket {
         ((self.earned - self.spent) / MICRO) as i64
     }
 
-    /// Takes tokens, whether they are there or not.
+    /// Takes tokens, and goes into debt if there are too few.
     pub fn take(&mut self, cost: u64, now_us: u64) {
         self.refill(now_us);
         self.spent += i128::from(cost) * MICRO;

@@ -5,7 +5,7 @@ use holdfast_wire::{Content, NodeTrust, Record};
 pub struct Reply {
     /// How far the record can be relied on.
     pub trust: NodeTrust,
-    /// What the node has.
+    /// The node's record of the key.
     pub record: Record,
 }
 
@@ -14,29 +14,29 @@ pub struct Reply {
 pub struct Holder {
     /// Its index among the nodes of the cluster map.
     pub node: usize,
-    /// Its place among the owners; `None` for a previous owner.
+    /// The node's position among the owners, or `None` for a previous owner.
     pub place: Option<u8>,
-    /// Whether it is an owner that the present move brought in.
+    /// Whether the node became an owner through the rebalancing that is in progress.
     pub is_entering: bool,
-    /// Whether the cluster map says that it may be asked.
+    /// Whether the cluster map marks the node as up.
     pub is_up: bool,
     /// Its answer, if it has given one.
     pub reply: Option<Reply>,
 }
 
 impl Holder {
-    /// What it stores, as far as is known.
+    /// Returns the content in the node's reply, or `None` if it has no block or has not replied.
     #[must_use]
     pub fn content(&self) -> Option<Content> {
         self.reply?.record.content
     }
 }
 
-/// The holders of a group in a space with `count` owners: the owners in their order, then previous
-/// owners. `owners` and `previous` are the group's whole rows, with -1 for no node.
+/// Returns the holders of a group in a space with `count` owners: first the owners in order, then
+/// the previous owners. `owners` and `previous` are the group's whole rows, with -1 for no node.
 ///
-/// A node that left the row counts at whatever place `previous` names it, because an owner that is
-/// lost during a move is recorded at any free place.
+/// A node that is no longer in `owners` counts at any position of `previous`, because an owner that
+/// is lost during a move is recorded at any free position.
 pub fn holders(
     owners: &[i32],
     previous: &[i32],

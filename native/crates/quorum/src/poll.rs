@@ -7,18 +7,18 @@ use crate::{Holder, Reply, Rules};
 pub struct Poll<'a> {
     /// The rules of the key's space.
     pub rules: Rules,
-    /// As [`crate::holders`] lists them.
+    /// The key's holders, in the order that [`crate::holders`] returns.
     pub holders: &'a [Holder],
 }
 
-/// What the newest record among the answers amounts to.
+/// The state of a key, according to the newest record among the replies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyState {
     /// The key was never written, or was deleted.
     Absent,
-    /// The holders that answered can give this block back.
+    /// The holders that replied have enough copies or chunks to read this block.
     Readable(Content),
-    /// They cannot, but the others may have the missing chunks.
+    /// The holders that replied have too few chunks, but the others may have the rest.
     Undecided,
     /// Too few chunks of this block exist anywhere: a put was interrupted.
     Incomplete(Content),
@@ -29,7 +29,7 @@ impl Poll<'_> {
         self.holders.iter().filter_map(|holder| holder.reply)
     }
 
-    /// Holders that have not answered.
+    /// Returns the number of holders that have not replied.
     #[must_use]
     pub fn unheard(&self) -> usize {
         self.holders.len() - self.replies().count()
@@ -45,7 +45,7 @@ impl Poll<'_> {
             || (self.rules.has_disjoint_quorums() && self.has_witness())
     }
 
-    /// Whether an owner answered that no delete, and no put over an older record, can have missed.
+    /// Returns whether a witness replied: an owner that cannot have missed a delete or overwrite.
     #[must_use]
     pub fn has_witness(&self) -> bool {
         let is_witness = |holder: &Holder| {
@@ -56,7 +56,7 @@ impl Poll<'_> {
         self.rules.uses_witnesses() && self.holders.iter().any(is_witness)
     }
 
-    /// Whether the group cannot have moved on without the nodes that answered. It rules out a
+    /// Returns whether the replies prove that the group has not moved elsewhere. This protects a
     /// reader that shares an old cluster map with a few nodes on the wrong side of a partition.
     #[must_use]
     pub fn is_recent(&self) -> bool {
@@ -74,8 +74,9 @@ impl Poll<'_> {
         self.is_conclusive() && !(is_moving && 2 * lagging > self.rules.owners)
     }
 
-    /// Whether the group may move on without the holders that did not answer: the counterpart of
-    /// [`Poll::is_recent`]. They must be down, so that their leases have ended, and no majority.
+    /// Returns whether the group may finish moving without the holders that did not reply. They
+    /// must be down, so that their node leases have expired, and no majority. See
+    /// [`Poll::is_recent`].
     #[must_use]
     pub fn may_move_on(&self) -> bool {
         let is_awaited = |holder: &Holder| holder.reply.is_none() && holder.is_up;
@@ -84,8 +85,8 @@ impl Poll<'_> {
             && 2 * self.unheard() <= self.rules.owners
     }
 
-    /// The newest record. Of unlike copies with one stamp, which only writers without stamps leave,
-    /// it is the most frequent one.
+    /// Returns the newest record. If different copies have the same stamp, which only writers
+    /// without stamps can cause, the most frequent one wins.
     #[must_use]
     pub fn newest(&self) -> Record {
         let records = || self.replies().map(|reply| reply.record);
@@ -113,21 +114,21 @@ impl Poll<'_> {
         }
     }
 
-    /// Holders that may store a part of this block although nobody has seen it.
+    /// Counts the holders that may store a part of this block without having reported it.
     pub(crate) fn may_have(&self, block: Content) -> usize {
         let is_unknown = |holder: &&Holder| match holder.reply {
             None => true,
             Some(reply) => {
                 let has_it = (reply.record.content)
                     .is_some_and(|content| self.rules.is_same_block(block, content));
-                // With every answer in, a node that recovers will never find more than is here.
+                // Once all have replied, a recovering node can find no part that is not listed.
                 reply.trust.sync == SyncState::Recovering && !has_it && self.unheard() > 0
             }
         };
         self.holders.iter().filter(is_unknown).count()
     }
 
-    /// What the newest record amounts to.
+    /// Returns the state of the key according to its newest record.
     #[must_use]
     pub fn state(&self) -> KeyState {
         let Some(block) = self.newest().content else {

@@ -17,7 +17,7 @@ pub struct Proposal<'a> {
 /// What one owner is asked to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Give the copy or chunk that it stores the put's stamp.
+    /// Apply the put's stamp to the copy or chunk that the owner already stores.
     Confirm,
     /// Store this shard (0 for a whole copy) in place of whatever it has.
     Store(usize),
@@ -30,7 +30,7 @@ pub enum PutPlan {
     Refuse,
     /// It may hold other bytes; only holders that did not answer can tell.
     Wait,
-    /// Write.
+    /// The put can proceed with these steps.
     Write {
         /// The digest to store with new copies or chunks.
         digest: u32,
@@ -58,7 +58,7 @@ impl Poll<'_> {
                 _ => {}
             }
             if parts().any(is_proposed) {
-                // New chunks must belong with the stored ones, also where those have no digest.
+                // New chunks must have the same digest as the stored ones, even if that is 0.
                 digest = newest.digest;
             }
         }
@@ -73,8 +73,8 @@ impl Poll<'_> {
         PutPlan::Write { digest, steps }
     }
 
-    /// Lets each owner keep its shard unless an earlier owner has the same, and gives the others
-    /// the shards that are left: that of their place if possible.
+    /// Assigns shards to owners. An owner keeps its shard unless an earlier owner has the same one.
+    /// The others get the remaining shards, preferably the one that matches their position.
     fn assign(&self, shard_of: impl Fn(Content) -> Option<usize>) -> Vec<(usize, Step)> {
         let is_striped = self.rules.data > 0;
         let mut is_free = vec![true; self.rules.owners];

@@ -17,22 +17,22 @@ pub struct Fetch {
     pub sources: Vec<(usize, Content)>,
     /// Whether one source is copied as it is. Otherwise a missing shard is computed.
     pub is_copy: bool,
-    /// Copies or chunks that may still be lost before the block is.
+    /// How many more copies or chunks can be lost before the block becomes unrecoverable.
     pub spare: usize,
 }
 
-/// The decision of an owner.
+/// What an owner must do to bring its record of a key up to date.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Repair {
     /// Its record is up to date.
     Nothing,
-    /// Change the record to this one, which takes no payload.
+    /// Replace the record with this one. No payload is needed.
     Change(Record),
     /// Store a copy or chunk in place of whatever it has.
     Fetch(Fetch),
     /// Holders that did not answer may have what makes the block readable.
     Wait,
-    /// It stores a chunk of a block that can never be read, unless a put completes it.
+    /// The owner stores a chunk of a block that cannot be read unless a put completes it.
     Incomplete,
 }
 
@@ -50,13 +50,13 @@ impl Poll<'_> {
             KeyState::Absent => Repair::Nothing,
             KeyState::Undecided => Repair::Wait,
             KeyState::Incomplete(block) if has(block) => Repair::Incomplete,
-            // The incomplete block proves that older ones are dead, and that proof must outlive its
-            // nodes.
+            // The incomplete block's stamp supersedes older blocks. Record that as a tombstone, in
+            // case the nodes with its chunks are lost.
             KeyState::Incomplete(_) if needs_proof && record.stamp < newest.stamp => {
                 Repair::Change(Record::tombstone(newest.stamp))
             }
             KeyState::Incomplete(_) => Repair::Nothing,
-            // Unlike copies with one stamp: the most frequent wins, so every holder must be heard.
+            // The most frequent of different copies with one stamp wins, so wait for all.
             KeyState::Readable(block) if !has(block) && !is_older && self.unheard() > 0 => {
                 Repair::Wait
             }

@@ -5,7 +5,7 @@ use holdfast_wire::Content;
 pub struct Rules {
     /// Nodes that store a copy or a chunk.
     pub owners: usize,
-    /// Chunks that give the block back; 0 for whole copies.
+    /// The number of chunks needed to decode a block, or 0 if the space is replicated.
     pub data: usize,
     /// Owners that must have a write before it is acknowledged.
     pub write_quorum: usize,
@@ -31,9 +31,9 @@ impl Rules {
         2 * self.write_quorum <= self.owners
     }
 
-    /// Whether a write must also reach every owner that the cluster map calls up, so that no
-    /// witness can miss it. The first put of a key need not where quorums intersect: a witness that
-    /// missed it has nothing false to return.
+    /// Returns whether a write must reach every owner that is up, so that no witness can miss it.
+    /// If write quorums intersect, a key's first put is exempt: a witness that missed it has no
+    /// stale block to return.
     #[must_use]
     pub fn must_reach_witnesses(&self, is_first_put: bool) -> bool {
         self.uses_witnesses() && (self.has_disjoint_quorums() || !is_first_put)

@@ -6,47 +6,47 @@ use holdfast_flash::disk::{Disk, ThreadDisk, UringDisk};
 use holdfast_flash::layout::{Geometry, PAGE_BYTES};
 use holdfast_flash::{AdmissionConfig, FlashConfig, FlashError, FlashStore, Key, OpenReport};
 
-/// Operations that may be under way at a time with io_uring.
+/// The io_uring queue depth.
 const OPERATIONS_MAX: u32 = 256;
 /// The number of I/O threads on hosts that do not allow io_uring.
 const DISK_THREADS: usize = 32;
-/// Payload that is checked at a time after a disk has failed, bytes.
+/// The bytes that one step verifies when a disk is checked after a failure.
 const CHECK_STEP_BYTES: u64 = 1 << 30;
 /// The check fails if one step makes no progress in this time.
 const CHECK_STEP_DEADLINE: Duration = Duration::from_secs(120);
 /// The smallest desirable number of segments, which keeps each one a small part of the store.
 const SEGMENTS_WANTED: u64 = 32;
-/// Smallest and largest segment before it is stretched, bytes.
+/// The smallest and largest flash segment size in bytes, before it is stretched to fit the disk.
 const SEGMENT_BYTES: (u64, u64) = (4 << 20, 256 << 20);
 
 /// The flash of one node, as its operator describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FlashSettings {
-    /// A file, which is made, or a block device.
+    /// The path of a block device, or of a file that is created if it does not exist.
     pub path: PathBuf,
     /// Size of the file, bytes, at least 28 MiB; a block device is used whole.
     pub bytes: u64,
     /// The long-term write rate of cache blocks in bytes per second, or 0 for no limit.
     pub write_bytes_per_s: u64,
-    /// Part that durable blocks may take, percent, 0 to 100.
+    /// The percentage of the flash that durable blocks may use, 0 to 100.
     pub durable_percent: u8,
     /// Cache blocks stay in memory only.
     pub durable_only: bool,
-    /// The disk failed when it was last in use: evictable blocks are dropped, because deletes may
-    /// not have reached it, and the others are read and compared with their checksums.
+    /// Whether the disk failed during its last use. If so, opening it drops the cache blocks,
+    /// because deletes may not have reached it, and verifies the checksums of the durable blocks.
     pub distrusted: bool,
-    /// A marker file, on another disk, that is created when this disk fails. It makes the next
-    /// start distrustful.
+    /// A marker file, on another disk, that is created when this disk fails, so that the next start
+    /// treats this disk as distrusted.
     pub failed_file: Option<PathBuf>,
     /// Master keys, the current one first. Without any, the store is not encrypted.
     pub master_keys: Vec<Key>,
 }
 
 impl FlashSettings {
-    /// Opens the store of a node, or makes it where nothing is. `now`: Unix milliseconds.
+    /// Opens a node's flash store, or creates it on an empty disk. `now` is in Unix milliseconds.
     ///
     /// # Errors
-    /// The file cannot be used, or holds something else than this node's store.
+    /// The file cannot be used, or holds something other than this node's store.
     pub fn open(
         &self,
         cluster: [u8; 16],

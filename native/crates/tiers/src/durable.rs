@@ -15,7 +15,7 @@ pub enum NotDurable {
     /// There is no flash below memory.
     #[error("this node has no flash; configure one, or use another node")]
     NoFlash,
-    /// The flash store does not take it.
+    /// The flash store refused the block.
     #[error(transparent)]
     Refused(#[from] AppendRefused),
     /// The write did not reach stable storage, or its outcome is unknown.
@@ -61,8 +61,8 @@ impl NotDurable {
     }
 }
 
-/// This is called once per block, with its index in the call. `Ok` means that the block is synced
-/// and readable. Any thread may run the callback, which must be quick and must not call the store.
+/// A callback that runs once per block, with its index in the call. `Ok` means that the block is
+/// synced and readable. It may run on any thread, must be quick, and must not call the store.
 pub type DurableDone = Arc<dyn Fn(u32, Result<(), NotDurable>) + Send + Sync>;
 
 /// The most blocks passed to the flash store in one call, which holds that store's lock.
@@ -151,8 +151,8 @@ impl TieredStore {
         let found = tier.lookup(spec.space, &ids, now, false);
         let lacking = ids.iter().zip(found).filter(|(_, found)| found.is_none());
         let lacking: Vec<BlockId> = lacking.map(|(id, _)| *id).collect();
-        // `delete` would also cancel other callers' writes, which would take that for a client's
-        // delete.
+        // Use `forget`, because `delete` would also cancel other callers' writes in progress, which
+        // would mistake that for a client's delete.
         self.memory().forget(spec.space, &lacking);
         // Reserve as copies, which a delete cancels. A put would commit a block that flash has
         // deleted.

@@ -22,7 +22,7 @@ impl Cold {
 /// The result of reading a block from flash.
 #[derive(Debug)]
 pub enum Fetched {
-    /// It is in memory, held: in the arena, or in an overflow buffer if the arena had no slot.
+    /// The block, pinned in the arena, or in an overflow buffer if the arena had no free slot.
     Block(PinnedBlock),
     /// It was deleted or evicted meanwhile, or cannot be read.
     Absent,
@@ -30,8 +30,8 @@ pub enum Fetched {
     Busy,
 }
 
-/// This is called once per block, with its index in the request. Any thread may run the callback,
-/// which must be quick and must not call the store.
+/// A callback that runs once per block, with its index in the request. It may run on any thread,
+/// must be quick, and must not call the store.
 pub type FetchDone = Arc<dyn Fn(u32, Fetched) + Send + Sync>;
 
 /// A request that waits for a block. Dropping it reports the block as absent, so no request can

@@ -255,8 +255,8 @@ impl FlashTier {
         })
     }
 
-    /// Serves the waiters of a read from a block that came into memory by another way. Returns
-    /// false, and leaves them waiting, if that block has been evicted again.
+    /// Serves the waiters of a read with a block that is already in memory. Returns false, and
+    /// leaves them waiting, if that block has been evicted in the meantime.
     fn hand_out(&self, name: &BlockName, now: Millis) -> bool {
         let get = || {
             let mut found = Vec::new();
@@ -284,7 +284,7 @@ impl FlashTier {
         self.hits.load(Ordering::Relaxed)
     }
 
-    /// A prefetch is no hit, because the get that follows it is one.
+    /// Counts the served waiters as hits, except prefetches, whose later get counts instead.
     fn count_hits(&self, served: &[Waiter]) {
         let hits = served.iter().filter(|it| !it.is_prefetch).count();
         self.hits.fetch_add(hits as u64, Ordering::Relaxed);

@@ -20,8 +20,8 @@ impl TieredStore {
         self.below(space, ids, now, false, |key| out[key].is_some())
     }
 
-    /// Returns whether a block of another node is worth copying: it is not here, and its tenant's
-    /// quota would not refuse it for its age.
+    /// Returns whether to copy a block from another node: it must be missing here, and not so old
+    /// that its tenant's quota would evict it first.
     #[must_use]
     pub fn wants_copy(&self, spec: &SpaceSpec, id: &BlockId, idle_ms: u64, now: Millis) -> bool {
         let mut found = [false];
@@ -33,15 +33,15 @@ impl TieredStore {
         !found[0] && idle_ms_max().is_none_or(|idle_ms_max| idle_ms <= idle_ms_max)
     }
 
-    /// Waits up to `timeout` until flash has taken the copies that were committed. Whoever copies
-    /// faster than the disk writes would lose blocks of any age.
+    /// Waits up to `timeout` until the committed copies have been passed to flash. Without this
+    /// backpressure, copies that outrun the disk would be evicted from memory unwritten.
     pub fn wait_for_copies(&self, timeout: Duration) {
         if let Some(tier) = self.tier() {
             tier.write_back.wait_for_copies(Instant::now() + timeout);
         }
     }
 
-    /// Gives blocks that memory has listed the idle times and positions that flash has for them.
+    /// Replaces the idle times and positions of blocks listed from memory with those on flash.
     pub(crate) fn add_last_uses(&self, listed: &mut [ListedBlock], now: Millis) {
         for block in listed {
             for cold in self.below(block.space, &[block.id], now, false, |_| false) {

@@ -8,12 +8,12 @@
 const WALKS: u64 = 9;
 /// A walk takes the blocks that have been idle for at least this share of the oldest one's time.
 const BAND_PERCENT: u64 = 70;
-/// Idle times are kept in this unit, and in so many bits, which hold 198 days.
+/// Idle times are stored as `IDLE_BITS` bits in this unit, which covers 198 days.
 const UNIT_MS: u64 = 16;
 const IDLE_BITS: u32 = 30;
 const IDLE_MAX: u64 = (1 << IDLE_BITS) - 1;
 
-/// How far the walks over one node's list have come. The default is their start.
+/// The progress of the walks over one node's list of blocks. The default value is the start.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OldestFirst {
     walk: u64,
@@ -23,8 +23,8 @@ pub struct OldestFirst {
 }
 
 impl OldestFirst {
-    /// Returns whether this walk copies a block. A block that an earlier walk took is left to the
-    /// caller to recognize.
+    /// Returns whether this walk copies a block with this idle time. It also accepts blocks that an
+    /// earlier walk copied, so the caller must skip those.
     pub fn takes(&mut self, idle_ms: u64) -> bool {
         let idle = (idle_ms / UNIT_MS).min(IDLE_MAX - 1);
         let is_taken = self.walk > 0 && idle >= self.idle_min;

@@ -12,7 +12,7 @@ use holdfast_flash::{Location, PageMemory, ReadBuffer};
 use crate::flash_tier::FlashTier;
 use crate::read_coalescing::{BlockName, name_of};
 
-/// Most memory in overflow buffers, bytes. A smaller arena lowers the bound to its own size.
+/// The limit on all overflow buffers, in bytes. If the arena is smaller, its size is the limit.
 const OVERFLOW_BYTES_MAX: u64 = 256 << 20;
 
 /// The bound on the overflow buffers of one store.

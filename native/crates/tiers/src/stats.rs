@@ -5,13 +5,13 @@ use crate::flash_tier::FlashTier;
 /// Counters and gauges of the flash below memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TierStats {
-    /// The flash store's own.
+    /// The statistics of the flash store.
     pub flash: FlashStats,
     /// Blocks served from flash to requests. Reads for verification are not counted.
     pub hits: u64,
     /// Blocks whose ids wait in the write-back queue.
     pub write_back: u64,
-    /// Memory that is held until it is written, bytes.
+    /// The bytes that are pinned in memory while they are written to flash.
     pub write_back_bytes: u64,
     /// Committed blocks that never reached flash, because they were evicted first, were refused, or
     /// overflowed the write-back queue.

@@ -117,8 +117,8 @@ impl TieredStore {
         self.below(space, ids, now, true, |key| out[key].is_some())
     }
 
-    /// Replaces `out` by where each block lies in memory, which pins nothing. Returns those that
-    /// are on flash only.
+    /// Replaces `out` with each block's location in memory, without pinning it. Returns the blocks
+    /// that are only on flash.
     pub fn locate(
         &self,
         space: u32,
@@ -130,9 +130,9 @@ impl TieredStore {
         self.below(space, ids, now, true, |key| out[key].is_some())
     }
 
-    /// Pins blocks in memory, as [`Engine::pin_for`] does. Returns those that are only on flash,
-    /// which can be pinned once they are fetched. A retention stops at the first of them, and returns
-    /// none if it has reached its limit before that. A release returns none.
+    /// Pins blocks in memory, as [`Engine::pin_for`] does, and returns those that are only on
+    /// flash, to be fetched and pinned later. A KV lease (a pin with a holder) stops at the first
+    /// such block, and returns none if it reaches its limit before that. A release returns none.
     ///
     /// # Panics
     /// When `out` is not as long as `ids`.
@@ -148,7 +148,7 @@ impl TieredStore {
             true => self.touch(space, ids, now, out),
             false => Vec::new(),
         };
-        // The limit on retention must go to the head of a prompt, even if that is still on flash.
+        // Spend the KV lease limit on the head of the prompt, even if that is still on flash.
         let first_cold = cold.first().filter(|_| terms.holder != 0);
         let end = first_cold.map_or(ids.len(), |cold| cold.key as usize);
         let stored = out[..end].iter().filter(|it| **it).count();
@@ -251,7 +251,7 @@ impl TieredStore {
         missing.into_iter().zip(found).filter_map(cold).collect()
     }
 
-    /// Replaces `out` by one result per write.
+    /// Reserves memory for the blocks of a put, and replaces `out` with one result per key.
     pub fn reserve(
         &self,
         spec: &SpaceSpec,
@@ -305,7 +305,7 @@ impl TieredStore {
             None => Vec::new(),
         };
         let mut stored = vec![false; writes.len()];
-        // A lookup that counts as a use would make the write limit take every put for a repeated one.
+        // Do not record a use here, or the flash write limit would treat every put as a repeat.
         let cold = found_too(
             self.below(spec.space, &ids, now, false, |_| false),
             &mut stored,
@@ -381,7 +381,7 @@ impl TieredStore {
         self.memory.drop_space(space);
     }
 
-    /// After a restart: drops what flash holds of spaces that are not among these.
+    /// Drops the blocks on flash of all spaces that are not in `alive`. Call it after a restart.
     pub fn set_spaces_alive(&self, alive: &[u32]) {
         if let Some(tier) = &self.tier {
             tier.flash.set_spaces_alive(alive);

@@ -9,7 +9,7 @@ use parking_lot::{Condvar, Mutex};
 use crate::reserved_block::PendingWrite;
 use crate::write_order::{Put, WriteOrder};
 
-/// The most ids that may wait; beyond it the deepest are dropped.
+/// The limit on queued ids. Beyond it, puts with the deepest prompt positions are dropped.
 const NAMES_MAX: usize = 1 << 20;
 /// Blocks are passed to flash in runs of at least 1/N of the budget, which keeps small ones cheap.
 const RUN_PART: u64 = 256;
@@ -20,7 +20,7 @@ const LOOK: Duration = Duration::from_secs(1);
 pub(crate) struct WriteBackQueue {
     state: Mutex<State>,
     changed: Condvar,
-    /// Memory that may be held, bytes.
+    /// The limit on the bytes that write-back may pin.
     held_bytes_max: u64,
 }
 

@@ -1,9 +1,10 @@
 //! The order in which waiting blocks are written to flash.
 //!
-//! When puts outrun the disk, memory evicts some blocks before their turn. Each node therefore
-//! writes the lowest positions first, and among those the newest put. All nodes then lose the tails
-//! of prompts, and what they do write forms whole prefixes. Prefixes that were put before and
-//! lost go ahead of new ones, because they have proved to return. Tenants take turns.
+//! When puts outrun the disk, memory evicts some blocks before they are written. Each node
+//! therefore writes the lowest prompt positions first, and among those the newest put. All nodes
+//! then lose the tails of prompts, and what they do write forms whole prefixes. Prefixes that were
+//! put before and lost go ahead of new ones, because they are known to be reused. Tenants take
+//! turns.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -27,7 +28,7 @@ pub(crate) struct Put {
     pub(crate) keys: Vec<PutKey>,
 }
 
-/// Whether a block is new, and its position. Lower goes first.
+/// A block's write priority: whether it is new, and its prompt position. Lower values go first.
 type Depth = (bool, u32);
 
 /// The depth of a put's next block, and a number that is larger for a later put.
@@ -43,7 +44,7 @@ impl Put {
 #[derive(Default)]
 pub(crate) struct WriteOrder {
     tenants: BTreeMap<u32, Waiting>,
-    /// The tenant whose turn is next, or the one after it.
+    /// The next turn goes to the first tenant whose number is at least this.
     next_tenant: u32,
     last_number: u64,
     seen: SeenIds,
@@ -63,7 +64,7 @@ impl WriteOrder {
         self.blocks
     }
 
-    /// How many of them are copies.
+    /// The number of waiting blocks that repair or rebalancing has copied here.
     pub(crate) fn copies(&self) -> usize {
         self.copies
     }
@@ -100,8 +101,8 @@ impl WriteOrder {
         waiting.puts.insert(turn, put);
     }
 
-    /// Takes the next blocks if the first of them fits into `bytes_max`, or `is_idle` says that
-    /// nothing is being written. It takes `bytes_min` even if other puts have lower positions.
+    /// Removes the next blocks to write, up to `bytes_max`, or one larger block if `is_idle`. It
+    /// takes up to `bytes_min` from one put even if other puts have lower positions.
     pub(crate) fn take(&mut self, bytes_min: u64, bytes_max: u64, is_idle: bool) -> Option<Put> {
         let later = self.tenants.range(self.next_tenant..).next();
         let (&tenant, waiting) = later.or_else(|| self.tenants.first_key_value())?;

@@ -3,10 +3,10 @@ use std::mem::{size_of, zeroed};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::ptr;
 
-/// Most descriptors that one message may carry; what is beyond is closed by the kernel.
+/// The most file descriptors that one message may carry. The kernel closes any further ones.
 pub const DESCRIPTORS_PER_MESSAGE_MAX: usize = 8;
 
-/// Room for the control message of that many descriptors, aligned as the kernel wants it.
+/// An aligned buffer for a control message with `DESCRIPTORS_PER_MESSAGE_MAX` file descriptors.
 #[repr(C, align(8))]
 struct ControlBuffer([u8; 128]);
 
@@ -15,7 +15,7 @@ const _: () = assert!(
         <= size_of::<ControlBuffer>()
 );
 
-/// Sends `bytes` on a Unix socket; `descriptor` travels with the first of them.
+/// Sends `bytes` on a Unix socket, with `descriptor` attached to the first byte.
 pub(crate) fn send(socket: RawFd, bytes: &[u8], descriptor: BorrowedFd<'_>) -> io::Result<usize> {
     let mut control = ControlBuffer([0; 128]);
     let mut piece = libc::iovec {

@@ -3,16 +3,16 @@ pub const IO_VECTORS_MAX: usize = 1024;
 
 /// One contiguous piece of memory in a vectored call, laid out as the kernel's `iovec`.
 ///
-/// It borrows nothing: who makes one from raw memory says how long that memory stays.
+/// It has no lifetime, so its creator must keep the memory valid for as long as it is used.
 #[repr(transparent)]
 #[derive(Clone, Copy)]
 pub struct IoVector {
     raw: libc::iovec,
 }
 
-// SAFETY: it is an address and a length; whoever dereferences it answers for the memory.
+// SAFETY: it is only an address and a length. Using the memory needs an unsafe call.
 unsafe impl Send for IoVector {}
-// SAFETY: as above.
+// SAFETY: shared access only reads the address and the length.
 unsafe impl Sync for IoVector {}
 
 impl IoVector {
@@ -39,13 +39,13 @@ impl IoVector {
         Self::new(bytes.as_mut_ptr(), bytes.len())
     }
 
-    /// Bytes of the piece.
+    /// Returns the length of the piece in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.raw.iov_len
     }
 
-    /// First byte of the piece.
+    /// Returns the address of the piece's first byte.
     #[must_use]
     pub fn address(&self) -> *mut u8 {
         self.raw.iov_base.cast()

@@ -1,4 +1,4 @@
-//! Sockets and shared memory under the block protocol: what both of its sides need of the kernel.
+//! The sockets and shared memory that clients and data nodes use for the block protocol.
 //!
 //! A [`Stream`] is a nonblocking TCP or Unix connection with vectored I/O on raw memory and, on
 //! Unix sockets, descriptors that travel with the bytes. [`TlsClient`] and [`TlsServer`] encrypt a

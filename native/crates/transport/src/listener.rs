@@ -32,9 +32,9 @@ impl Listener {
         Ok(Self::Tcp(listener))
     }
 
-    /// Listens at a path, for every user of the machine: as over TCP, what a connection may do is
-    /// for its tickets to say. A socket left there by a process that is gone is replaced; one that
-    /// somebody listens on, and anything that is no socket, is not.
+    /// Listens on a Unix socket that every local user may connect to; as with TCP, tickets control
+    /// access. A stale socket file at `path` is replaced, but a live socket or another kind of file
+    /// is not.
     ///
     /// # Errors
     /// The path is in use, cannot be written, or is too long for a socket.
@@ -47,16 +47,16 @@ impl Listener {
         }
         let listener = UnixListener::bind(path)?;
         listener.set_nonblocking(true)?;
-        // Some file systems of virtual machines know no modes of sockets; then it stays as it is.
+        // Ignore errors, because some virtual machines' file systems do not support socket modes.
         let _ = fs::set_permissions(path, Permissions::from_mode(0o666));
         Ok(Self::Unix(listener, path.to_owned()))
     }
 
-    /// The next waiting connection; `None` when there is none now.
+    /// Accepts the next pending connection, or returns `None` if there is none.
     ///
     /// # Errors
-    /// What the kernel says, for example that no descriptors are left. A connection that was
-    /// reset while it waited is passed over.
+    /// `accept` fails, for example for lack of file descriptors. A connection that was reset while
+    /// it was pending is skipped.
     pub fn accept(&self) -> io::Result<Option<Stream>> {
         loop {
             let accepted: io::Result<(OwnedFd, Family)> = match self {
@@ -102,7 +102,7 @@ impl AsRawFd for Listener {
 impl Drop for Listener {
     fn drop(&mut self) {
         if let Self::Unix(_, path) = self {
-            // Somebody may have removed it already; nothing is left to do then.
+            // Ignore errors, because the file may already have been removed.
             let _ = fs::remove_file(path);
         }
     }

@@ -4,13 +4,13 @@ use crate::Stream;
 use crate::stream::set_option;
 use crate::tls::READ_AHEAD_BYTES_MAX;
 
-/// What must have arrived before a stream that carries much payload counts as readable, bytes.
-/// Measured on loopback: woken for every segment a reader takes a third of the sender's core
-/// away; from two reads' worth on it keeps up with a plain blocking loop (docs/decisions/0011).
+/// The bytes that must be buffered before a stream with a long payload counts as readable. On
+/// loopback, waking the reader for every TCP segment costs the sender a third of its core. At two
+/// reads' worth, the reader keeps up with a plain blocking loop (docs/decisions/0011).
 const LOW_WATER_BYTES: u32 = 512 << 10;
 
-/// Keeps a stream from being reported readable for every segment of a long payload
-/// (`SO_RCVLOWAT`, socket(7)). Reads take what is there all the same.
+/// Keeps a stream from being reported readable for every TCP segment of a long payload
+/// (`SO_RCVLOWAT`, socket(7)). Reads still return whatever has arrived.
 #[derive(Debug)]
 pub struct LowWater {
     set: u32,
@@ -23,9 +23,9 @@ impl Default for LowWater {
 }
 
 impl LowWater {
-    /// Fits the mark to a payload of which `remaining` bytes are still to come; to be called
-    /// before waiting for the stream whenever that has changed. The mark is never above what is
-    /// still to come, so nothing waits for bytes that nobody sends.
+    /// Adjusts the low-water mark to a payload with `remaining` bytes left. Call it before waiting
+    /// on the stream whenever that number has changed. The mark never exceeds `remaining`, so the
+    /// reader cannot wait for bytes that will never be sent.
     pub fn follow(&mut self, stream: &Stream, remaining: u64) {
         let remaining = match stream.is_encrypted() {
             true => remaining.saturating_sub(READ_AHEAD_BYTES_MAX),
@@ -46,7 +46,7 @@ impl LowWater {
             libc::SO_RCVLOWAT,
             wanted as i32,
         );
-        // A kernel that does not know the option leaves the mark where it is: at one byte.
+        // If the kernel does not support the option, the mark stays at one byte.
         if result.is_ok() {
             self.set = wanted;
         }

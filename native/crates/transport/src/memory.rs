@@ -41,7 +41,7 @@ impl MemoryFile {
         Ok(())
     }
 
-    /// Its size, bytes.
+    /// Returns the file's size in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
@@ -67,10 +67,10 @@ pub struct Mapping {
     bytes: usize,
 }
 
-// SAFETY: the mapping is plain memory at a fixed address; it grants no access by itself, who
-// dereferences its address answers for races with the other process.
+// SAFETY: the mapping is plain memory at a fixed address. It only exposes a raw pointer, whose
+// users are responsible for races with the other process.
 unsafe impl Send for Mapping {}
-// SAFETY: as above.
+// SAFETY: shared access only reads the address and the length.
 unsafe impl Sync for Mapping {}
 
 impl Mapping {
@@ -110,13 +110,13 @@ impl Mapping {
         Ok(Self { address, bytes })
     }
 
-    /// First byte. Other processes may change what lies there at any moment.
+    /// Returns the start of the mapping. Other processes may change its contents at any time.
     #[must_use]
     pub fn address(&self) -> *mut u8 {
         self.address.as_ptr()
     }
 
-    /// Size, bytes.
+    /// Returns the size of the mapping in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -130,7 +130,7 @@ impl Drop for Mapping {
     }
 }
 
-/// How memory behind a stranger's descriptor can be read safely.
+/// How a file that an untrusted process has sent can be read safely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RegionKind {
     /// A memory file that cannot shrink: mapping it cannot raise SIGBUS.
@@ -141,10 +141,10 @@ pub enum RegionKind {
     Foreign,
 }
 
-/// Classifies a descriptor that another process sent, and tells its size in bytes.
+/// Classifies a file descriptor that another process sent, and returns the file's size in bytes.
 ///
 /// # Errors
-/// The kernel cannot say.
+/// `fstat` or `fstatfs` fails.
 pub fn classify_region(descriptor: BorrowedFd<'_>) -> io::Result<(RegionKind, u64)> {
     // SAFETY: both structures are plain data, filled in by the calls below.
     let (mut stat, mut system): (libc::stat, libc::statfs) = unsafe { (zeroed(), zeroed()) };
@@ -158,7 +158,7 @@ pub fn classify_region(descriptor: BorrowedFd<'_>) -> io::Result<(RegionKind, u6
     if stat.st_mode & libc::S_IFMT != libc::S_IFREG {
         return Ok((RegionKind::Foreign, bytes));
     }
-    // SAFETY: a plain call on an open descriptor; files that know no seals answer an error.
+    // SAFETY: a plain call on an open descriptor. It fails harmlessly on files without seals.
     let seals = unsafe { libc::fcntl(raw, libc::F_GET_SEALS) };
     let sealed = seals >= 0 && seals & libc::F_SEAL_SHRINK != 0;
     Ok((kind_on(&system, sealed), bytes))
@@ -169,7 +169,7 @@ pub fn classify_region(descriptor: BorrowedFd<'_>) -> io::Result<(RegionKind, u6
 /// Overlayfs is foreign: its lower layer can be a FUSE mount of the caller's own, whose reads take
 /// as long as the caller likes.
 fn kind_on(system: &libc::statfs, sealed: bool) -> RegionKind {
-    // A huge page that cannot be had raises SIGBUS as well, so those files are read.
+    // Hugetlbfs files are never mapped, because a failed huge page allocation raises SIGBUS.
     match system.f_type {
         libc::TMPFS_MAGIC if sealed => RegionKind::Sealed,
         libc::TMPFS_MAGIC
@@ -181,10 +181,10 @@ fn kind_on(system: &libc::statfs, sealed: bool) -> RegionKind {
     }
 }
 
-/// Reads at `offset` of a file; short only where the file ends.
+/// Reads at `offset` of a file. The read is short only at the end of the file.
 ///
 /// # Errors
-/// What the kernel says.
+/// `pread` fails.
 pub fn read_at(descriptor: BorrowedFd<'_>, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
     let mut done = 0;
     while done < buffer.len() {
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn files_whose_reads_a_caller_could_hold_up_are_foreign() {
-        // SAFETY: plain data.
+        // SAFETY: all zeroes is a valid `statfs`.
         let mut system: libc::statfs = unsafe { zeroed() };
         for (magic, kind) in [
             (libc::EXT4_SUPER_MAGIC, RegionKind::Readable),

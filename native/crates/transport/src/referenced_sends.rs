@@ -13,15 +13,15 @@ use crate::{Family, IoVector, Stream};
 
 const SO_ZEROCOPY: libc::c_int = 60;
 const ORIGIN_ZEROCOPY: u8 = 5;
-/// The kernel copied the bytes after all, as it does on loopback and for devices without
-/// scatter-gather.
+/// The report code for a send that the kernel copied after all, as it does on loopback and for
+/// devices without scatter-gather.
 const CODE_COPIED: u8 = 1;
 
-/// The sends by reference of one stream that the kernel has not released, each with a value of the
-/// caller's that keeps its memory unchanged.
+/// A stream's zero-copy sends that the kernel has not released yet. Each holds a caller's value,
+/// such as a pin, that keeps the sent memory unchanged.
 #[derive(Debug)]
 pub struct ReferencedSends<T> {
-    /// Whether sends by reference work and pay on this stream; `None` before the first.
+    /// Whether zero-copy sends work and are worthwhile on this stream, or `None` before the first.
     is_usable: Option<bool>,
     /// The number of the first of `sends`.
     first: u32,
@@ -66,7 +66,7 @@ impl<T> ReferencedSends<T> {
         value: T,
     ) -> io::Result<usize> {
         if self.is_usable(stream) {
-            // SAFETY: the caller vouches for the memory.
+            // SAFETY: the caller guarantees that the pieces stay valid until the send is released.
             match unsafe { send_with(stream.as_raw_fd(), pieces, libc::MSG_ZEROCOPY) } {
                 Ok(0) => return Ok(0),
                 Ok(bytes) => {
@@ -79,7 +79,7 @@ impl<T> ReferencedSends<T> {
                 Err(_) => self.is_usable = Some(false),
             }
         }
-        // SAFETY: the caller vouches for the memory.
+        // SAFETY: the caller guarantees that the pieces are valid for reads.
         unsafe { stream.write_from(pieces) }
     }
 

@@ -11,7 +11,7 @@ use crate::descriptors;
 use crate::io_vector::{IO_VECTORS_MAX, IoVector};
 use crate::tls::Session;
 
-/// What a stream runs over.
+/// The kind of socket that a stream uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Family {
     /// TCP over IPv4 or IPv6.
@@ -23,10 +23,11 @@ pub enum Family {
 /// Unix sockets do not tune their buffers as TCP does, and the default stalls a large payload.
 const UNIX_SEND_BUFFER_BYTES: i32 = 2 << 20;
 
-/// A nonblocking stream connection. Every call returns at once; `WouldBlock` says try later.
+/// A nonblocking stream connection. Every call returns at once, with `WouldBlock` if it cannot
+/// proceed.
 ///
-/// With TLS, a write may take bytes that the socket has no room for yet. Whoever writes must call
-/// [`Stream::flush`] whenever the socket is writable and [`Stream::has_unsent`] holds.
+/// With TLS, a write may accept bytes that the socket has no room for yet. The writer must then
+/// call [`Stream::flush`] whenever the socket is writable and [`Stream::has_unsent`] is true.
 #[derive(Debug)]
 pub struct Stream {
     descriptor: OwnedFd,
@@ -35,7 +36,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Begins to connect; once the stream is writable [`Stream::connect_result`] tells the end.
+    /// Starts connecting. Once the stream is writable, [`Stream::connect_result`] has the result.
     ///
     /// # Errors
     /// The kernel refuses the socket or the address at once.
@@ -54,8 +55,8 @@ impl Stream {
         Ok(stream)
     }
 
-    /// Connects to a Unix socket; the end is known at once, or the listener's queue is full
-    /// (`WouldBlock`: the connection is not made, try a new one later).
+    /// Connects to a Unix socket without waiting. `WouldBlock` means that the listener's queue is
+    /// full; the caller must then retry with a new stream.
     ///
     /// # Errors
     /// The path is too long for a socket, nobody listens there, or the kernel refuses.
@@ -150,10 +151,10 @@ impl Stream {
         }
     }
 
-    /// How connecting ended; also the error that broke a connection later.
+    /// Returns the socket's pending error, from the connection attempt or from a later failure.
     ///
     /// # Errors
-    /// The error that the kernel kept for this socket.
+    /// The error that the kernel kept for this socket (`SO_ERROR`).
     pub fn connect_result(&self) -> io::Result<()> {
         let mut code: libc::c_int = 0;
         let mut bytes = size_of::<libc::c_int>() as libc::socklen_t;
@@ -174,16 +175,16 @@ impl Stream {
         }
     }
 
-    /// What the stream runs over.
+    /// Returns whether this is a TCP or a Unix stream.
     #[must_use]
     pub fn family(&self) -> Family {
         self.family
     }
 
-    /// This side's address and the other's; `None` for a Unix socket.
+    /// Returns the local and the peer IP address, or `None` for a Unix socket.
     ///
     /// # Errors
-    /// What the kernel says, for example that no descriptors are left.
+    /// A system call fails, for example for lack of file descriptors.
     pub fn addresses(&self) -> io::Result<Option<(IpAddr, IpAddr)>> {
         if self.family == Family::Unix {
             return Ok(None);
@@ -193,10 +194,10 @@ impl Stream {
         Ok(Some((own, stream.peer_addr()?.ip().to_canonical())))
     }
 
-    /// Reads what is there, at most `buffer`; 0 is the end of the stream.
+    /// Reads the available bytes into `buffer`. Returns 0 at the end of the stream.
     ///
     /// # Errors
-    /// `WouldBlock` when nothing is there, or what broke the connection.
+    /// `WouldBlock` when no bytes are available, or the error that broke the connection.
     pub fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.is_encrypted() {
             // SAFETY: the buffer is borrowed for the call.
@@ -214,7 +215,7 @@ impl Stream {
     /// `WouldBlock` when nothing is there, or what broke the connection.
     pub unsafe fn read_into(&self, pieces: &[IoVector]) -> io::Result<usize> {
         if let Some(tls) = &self.tls {
-            // SAFETY: the caller vouches for the memory.
+            // SAFETY: the caller guarantees that the pieces are valid for writes and not aliased.
             return unsafe { tls.lock().read(self.as_raw_fd(), pieces) };
         }
         let count = pieces.len().min(IO_VECTORS_MAX) as libc::c_int;
@@ -251,7 +252,7 @@ impl Stream {
     /// # Errors
     /// `WouldBlock` when the kernel takes nothing now, or what broke the connection.
     pub unsafe fn write_from(&self, pieces: &[IoVector]) -> io::Result<usize> {
-        // SAFETY: the caller vouches for the memory.
+        // SAFETY: the caller guarantees that the pieces are valid for reads.
         unsafe {
             match &self.tls {
                 Some(tls) => tls.lock().write(self.as_raw_fd(), pieces),
@@ -297,7 +298,7 @@ impl Stream {
         }
     }
 
-    /// Lets the next close drop what the peer has not taken instead of holding it for delivery.
+    /// Makes closing the socket reset the connection and discard its unsent data.
     pub fn reset_on_close(&self) {
         let linger = libc::linger {
             l_onoff: 1,
@@ -319,11 +320,11 @@ impl Stream {
     /// Limits what a TCP socket queues beyond the data in flight (`TCP_NOTSENT_LOWAT`, tcp(7)).
     pub fn limit_unsent(&self, bytes: u32) {
         let (level, name) = (libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT);
-        // Unix sockets refuse it, and no stream depends on it.
+        // Ignore errors: Unix sockets reject the option, and it is only an optimization.
         let _ = set_option(self.as_raw_fd(), level, name, bytes as i32);
     }
 
-    /// Ends the sending direction, so that the peer reads everything sent and then the end.
+    /// Shuts down the sending direction. The peer reads the remaining data and then end of file.
     pub fn shutdown_write(&self) {
         // SAFETY: a plain call on a descriptor that this value owns. A failure means that the
         // connection is gone already, which is what was wanted.
@@ -344,9 +345,9 @@ impl AsFd for Stream {
 }
 
 impl From<TcpStream> for Stream {
-    /// Options that the kernel refuses here are not worth failing for: the stream works without.
+    /// Wraps a connected TCP stream, and makes it nonblocking.
     fn from(stream: TcpStream) -> Self {
-        // A connected stream's own calls cannot fail for a reason that its use would not show.
+        // Ignore errors: whatever makes these calls fail also fails the first read or write.
         let _ = stream.set_nonblocking(true);
         let _ = stream.set_nodelay(true);
         Self {
@@ -365,7 +366,7 @@ pub(crate) fn receive(socket: RawFd, buffer: &mut [u8]) -> io::Result<usize> {
 /// # Safety
 /// Every piece must be memory that is valid for reads.
 pub(crate) unsafe fn send(socket: RawFd, pieces: &[IoVector]) -> io::Result<usize> {
-    // SAFETY: the caller vouches for the memory.
+    // SAFETY: the caller guarantees that the pieces are valid for reads.
     unsafe { send_with(socket, pieces, 0) }
 }
 

@@ -5,19 +5,19 @@ use std::time::Duration;
 /// What to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Interest {
-    /// Something to read, or the end.
+    /// Data or end of file can be read.
     Readable,
-    /// Room to write, or the end of connecting.
+    /// Data can be written, or a connection attempt has finished.
     Writable,
-    /// Either.
+    /// The descriptor is readable or writable.
     Both,
 }
 
-/// Waits until the descriptor is ready or `timeout` is over; true when it is ready. A signal
-/// ends the wait early with `Interrupted`, so that the caller can look at it.
+/// Waits up to `timeout` for the descriptor, and returns whether it is ready. A signal ends the
+/// wait early with `Interrupted`, so that the caller can handle it.
 ///
 /// # Errors
-/// What the kernel says; a broken connection counts as ready.
+/// `poll` fails. A broken connection is not an error; it counts as ready.
 pub fn wait(descriptor: BorrowedFd<'_>, interest: Interest, timeout: Duration) -> io::Result<bool> {
     let events = match interest {
         Interest::Readable => libc::POLLIN,
@@ -29,7 +29,7 @@ pub fn wait(descriptor: BorrowedFd<'_>, interest: Interest, timeout: Duration) -
         events,
         revents: 0,
     };
-    // Rounded up, so that a short rest does not become a busy loop.
+    // Round up, so that a timeout below one millisecond does not cause a busy loop.
     let timeout_ms = timeout.as_micros().div_ceil(1000).min(i32::MAX as u128) as libc::c_int;
     // SAFETY: one entry, owned by this frame.
     let ready = unsafe { libc::poll(&raw mut entry, 1, timeout_ms) };

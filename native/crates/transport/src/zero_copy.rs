@@ -29,8 +29,9 @@ pub struct PagePipe {
 }
 
 impl PagePipe {
-    /// Returns `None` if the process has enough of them, or the kernel refuses one. By default,
-    /// Linux grants an unprivileged process a capacity of at most 1 MiB (`fs.pipe-max-size`).
+    /// Creates a pipe. Returns `None` if it would exceed the process's pipe budget, or the kernel
+    /// refuses. By default, Linux grants unprivileged processes 1 MiB per pipe
+    /// (`fs.pipe-max-size`).
     #[must_use]
     pub fn open(capacity_bytes: usize) -> Option<Self> {
         let mut ends = [0; 2];

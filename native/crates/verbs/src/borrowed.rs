@@ -20,14 +20,14 @@ pub struct DmaBufRange {
     pub offset: u64,
     /// Its size.
     pub bytes: usize,
-    /// The address by which peers name its first byte, at the same place in a page as `offset`.
+    /// The address that peers use for the first byte. Its page offset must equal that of `offset`.
     pub address: u64,
 }
 
-/// Somebody else's protection domain, until it is given back. Any thread may call anything.
+/// A protection domain that another library owns. All methods are thread-safe.
 pub struct BorrowedDomain {
     library: &'static Library,
-    /// Address of the domain; read-locked while the library works in it.
+    /// The address of the `ibv_pd`, or `None` once given back. It is read-locked while in use.
     pd: RwLock<Option<usize>>,
     /// Addresses of its memory regions.
     regions: Mutex<HashSet<usize>>,
@@ -38,10 +38,11 @@ impl BorrowedDomain {
     /// Borrows the `ibv_pd` at `address`.
     ///
     /// # Safety
-    /// `libibverbs.so.1` has made it, and it lasts until [`Self::give_back`] or the end of `owner`.
+    /// `libibverbs.so.1` must have created the domain, and it must stay valid until
+    /// [`Self::give_back`] is called or `owner` is dropped.
     ///
     /// # Errors
-    /// The library is not there.
+    /// libibverbs cannot be loaded.
     pub unsafe fn new(address: usize, owner: Box<dyn Send + Sync>) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             library: Library::get().map_err(io::Error::other)?,
@@ -51,13 +52,13 @@ impl BorrowedDomain {
         }))
     }
 
-    /// Waits until `bytes` bytes at `address` are pinned and known to the device.
+    /// Registers `bytes` bytes at `address` with the device. Blocks while the pages are pinned.
     ///
     /// # Safety
-    /// As [`crate::Domain::register`].
+    /// The same as for [`crate::Domain::register`].
     ///
     /// # Errors
-    /// The system's words, or that the domain was given back.
+    /// The registration fails, or the domain has been given back.
     pub unsafe fn register(
         self: &Arc<Self>,
         address: usize,
@@ -68,13 +69,13 @@ impl BorrowedDomain {
         self.register_by(|pd| Ok(unsafe { self.library.register(pd, address as _, bytes, access) }))
     }
 
-    /// Waits until a range of a dma-buf is known to the device.
+    /// Registers a range of a dma-buf with the device.
     ///
     /// # Safety
-    /// Nobody may rely on bytes that other machines may write.
+    /// The caller must allow for peers writing to the range at any time.
     ///
     /// # Errors
-    /// As [`Self::register`]; `ENOSYS` if libibverbs has no `ibv_reg_dmabuf_mr`.
+    /// As for [`Self::register`], and `ENOSYS` if libibverbs has no `ibv_reg_dmabuf_mr`.
     pub unsafe fn register_dma_buf(
         self: &Arc<Self>,
         range: DmaBufRange,
@@ -95,7 +96,7 @@ impl BorrowedDomain {
         let lent = self.pd.read().unwrap_or_else(PoisonError::into_inner);
         let pd = lent.ok_or_else(|| io::Error::other("the device is closed"))? as *mut Pd;
         let region = register(pd)?;
-        // SAFETY: null, or made just now.
+        // SAFETY: the pointer is null or points to a region that was just registered.
         let made = unsafe { region.as_ref() }.ok_or_else(io::Error::last_os_error)?;
         self.regions.lock().insert(region as usize);
         Ok(Registration {
@@ -105,7 +106,7 @@ impl BorrowedDomain {
         })
     }
 
-    /// Waits for what is under way and ends every registration, so that its maker may close it.
+    /// Waits for running calls and deregisters all regions, so that the domain can be closed.
     pub fn give_back(&self) {
         let mut lent = self.pd.write().unwrap_or_else(PoisonError::into_inner);
         *lent = None;
@@ -113,17 +114,17 @@ impl BorrowedDomain {
         regions.into_iter().for_each(|it| self.deregister(it));
     }
 
-    /// Its caller has locked `pd`.
+    /// Deregisters a region, unless that is already done. The caller must hold the `pd` lock.
     fn deregister(&self, region: usize) {
         let is_registered = self.regions.lock().remove(&region);
         if is_registered {
-            // SAFETY: made by `register`, and ended by the one thread that took it off the list.
+            // SAFETY: the region is registered, and only this thread removed it from the set.
             unsafe { (self.library.ibv_dereg_mr)(region as *mut Mr) };
         }
     }
 }
 
-/// Memory that a device reaches, until this is ended or dropped, or its domain is given back.
+/// A memory registration. It lasts until it is ended or dropped, or its domain is given back.
 pub struct Registration {
     domain: Arc<BorrowedDomain>,
     region: Mutex<Option<usize>>,
@@ -131,13 +132,13 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// What opens it to other machines.
+    /// Returns the key (rkey) with which peers access the memory.
     #[must_use]
     pub fn remote_key(&self) -> u32 {
         self.remote_key
     }
 
-    /// Returns when the device has let go of the memory, whoever has ended it.
+    /// Deregisters the memory. If another thread is already doing so, it waits for that thread.
     pub fn end(&self) {
         let mut region = self.region.lock();
         if let Some(region) = region.take() {

@@ -2,23 +2,23 @@ use std::ptr;
 
 use crate::ffi::{SEND_INLINE, SEND_SIGNALED, SendWr, Sge, WR_RDMA_READ, WR_RDMA_WRITE, WR_SEND};
 
-/// Work that is lined up for one queue pair, to be posted at once. Its memory is used again.
+/// A reusable list of work requests that are posted to one queue pair in a single call.
 #[derive(Debug, Default)]
 pub struct Chain {
     pub(crate) work: Vec<SendWr>,
     pub(crate) pieces: Vec<Sge>,
 }
 
-// SAFETY: the pointers in it are set and used by one post only.
+// SAFETY: the pointers inside are set by each post, and used only during that call.
 unsafe impl Send for Chain {}
 
-/// Memory of this process: address, bytes, and the key that opens it.
+/// A range of local memory: address, length and local key.
 type Local = (*const u8, u32, u32);
-/// Memory of the other side: address and key.
+/// A location in the peer's memory: address and remote key.
 type Remote = (u64, u32);
 
 impl Chain {
-    /// Work in it.
+    /// Returns the number of work requests.
     #[must_use]
     pub fn len(&self) -> usize {
         self.work.len()
@@ -30,36 +30,36 @@ impl Chain {
         self.work.is_empty()
     }
 
-    /// Writes local memory to the other side's.
+    /// Appends an RDMA write from local to remote memory.
     pub fn write(&mut self, id: u64, local: Local, remote: Remote) {
         self.push(id, WR_RDMA_WRITE, 0, local, remote);
     }
 
-    /// Reads memory of the other side into local memory.
+    /// Appends an RDMA read from remote to local memory.
     pub fn read(&mut self, id: u64, local: Local, remote: Remote) {
         self.push(id, WR_RDMA_READ, 0, local, remote);
     }
 
-    /// Lets the last write or read go on with other local memory; the other side's continues.
+    /// Adds a scatter/gather entry to the last write or read, which extends its remote range.
     pub fn extend_last(&mut self, local: Local) {
         self.work.last_mut().expect("work to extend").num_sge += 1;
         self.push_piece(local);
     }
 
-    /// Sends a message. `inline`: its bytes are taken when it is posted, not later.
+    /// Appends a send. With `inline`, the bytes are copied when the chain is posted.
     pub fn send(&mut self, id: u64, local: Local, inline: bool) {
         let flags = if inline { SEND_INLINE } else { 0 };
         self.push(id, WR_SEND, flags, local, (0, 0));
     }
 
-    /// Has the end of the last work told. Of others only a failure is.
+    /// Requests a completion for the last work request. The others only report failures.
     pub fn tell_last(&mut self) {
         if let Some(last) = self.work.last_mut() {
             last.send_flags |= SEND_SIGNALED;
         }
     }
 
-    /// Forgets everything.
+    /// Removes all work requests.
     pub fn clear(&mut self) {
         self.work.clear();
         self.pieces.clear();
@@ -89,14 +89,14 @@ impl Chain {
         });
     }
 
-    /// Makes the list that a driver takes; null when there is nothing.
+    /// Links the work requests into the list that the driver takes. Returns null if there are none.
     pub(crate) fn linked(&mut self) -> *mut SendWr {
         let mut pieces = self.pieces.as_mut_ptr();
         let work = self.work.as_mut_ptr();
         for place in 0..self.work.len() {
             let is_last = place + 1 == self.work.len();
-            // SAFETY: each work has as many pieces as it counts, in order; all stay where they are
-            // until the next push.
+            // SAFETY: `pieces` holds `num_sge` entries for each work request, in order, and neither
+            // vector moves until the next push.
             unsafe {
                 (*work.add(place)).sg_list = pieces;
                 pieces = pieces.add((*work.add(place)).num_sge as usize);

@@ -19,7 +19,7 @@ struct Named {
 }
 
 impl PortChoice {
-    /// Whether nothing is named, so that routes alone choose.
+    /// Returns whether no port is named, so that the IP route alone selects the port.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.named.is_empty()
@@ -38,7 +38,7 @@ impl PortChoice {
         self.is_empty() || self.of_port(device, port).next().is_some()
     }
 
-    /// Places of a port's table that are named; none: whichever fits.
+    /// Returns the GID indices that are named for a port. An empty list leaves the choice open.
     pub(crate) fn gid_indices(&self, device: &str, port: u8) -> Vec<u8> {
         let named = self.of_port(device, port);
         named.filter_map(|it| it.gid_index).collect()

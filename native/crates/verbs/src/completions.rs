@@ -8,42 +8,42 @@ use crate::{Domain, VerbsError};
 
 /// Completions taken by one call.
 const BATCH: usize = 32;
-/// Set in the numbers of receives: what kind of work has failed is not told otherwise.
+/// The bit that marks the ids of receives, because a failed completion has no valid opcode.
 pub(crate) const RECEIVE_ID: u64 = 1 << 63;
 const WC_FLUSHED: u32 = 5;
 
-/// What has been done.
+/// The outcome that a completion reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Done {
-    /// Work of this queue pair's own, and all before it.
+    /// A work request on the send queue has succeeded, and so have all earlier ones.
     Work,
-    /// A message of so many bytes has arrived.
+    /// A message of this many bytes has arrived.
     Received(u32),
-    /// A message was not taken, because it is too large or its queue pair fails: its slot is free.
+    /// A receive failed with this status, for example for a message too large. Its slot is free.
     NotReceived(u32),
-    /// Nothing: the queue pair had failed before, or was made to.
+    /// The work request was flushed, because the queue pair was already in the error state.
     Dropped,
-    /// Nothing: the queue pair has failed, with this status of the library's.
+    /// The work request failed with this libibverbs status, and the queue pair has failed with it.
     Failed(u32),
 }
 
-/// The end of one piece of work.
+/// The completion of one work request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Completion {
-    /// The number that was given with it, or the slot of a message.
+    /// The id of the work request, or the slot of a receive.
     pub id: u64,
-    /// The queue pair.
+    /// The number of the queue pair.
     pub queue_pair: u32,
-    /// How it ended.
+    /// The outcome of the work request.
     pub done: Done,
 }
 
-/// Where the ends of all work of some queue pairs are told.
+/// A completion queue for several queue pairs, with a pollable file descriptor for its events.
 #[derive(Debug)]
 pub struct CompletionQueue {
     pub(crate) queue: NonNull<Cq>,
     channel: Channel,
-    /// Events that were taken and not yet acknowledged: that costs a lock each time.
+    /// The number of unacknowledged events. Acknowledging takes a lock, so it is left to `drop`.
     taken: u32,
 }
 
@@ -53,24 +53,24 @@ struct Channel {
     domain: Arc<Domain>,
 }
 
-// SAFETY: one thread at a time uses it, which need not be the one that made it.
+// SAFETY: only one thread uses it at a time, and libibverbs does not tie it to a thread.
 unsafe impl Send for CompletionQueue {}
 
 impl CompletionQueue {
-    /// A queue for at most `entries` ends that nobody has taken yet. More would be lost, and the
-    /// device fail: whoever makes queue pairs for it counts.
+    /// Creates a queue for `entries` unpolled completions. An overflow loses completions and is
+    /// fatal, so the caller must limit the work requests of the queue pairs that use it.
     ///
     /// # Errors
     /// [`VerbsError::Call`].
     pub fn new(domain: &Arc<Domain>, entries: u32) -> Result<Self, VerbsError> {
         let device = &domain.device;
-        // SAFETY: an open context.
+        // SAFETY: the device context is open.
         let channel = unsafe { (device.library.ibv_create_comp_channel)(device.context.as_ptr()) };
         let channel = Channel {
             channel: device.checked("ibv_create_comp_channel", channel)?,
             domain: Arc::clone(domain),
         };
-        // SAFETY: a descriptor of our own.
+        // SAFETY: the channel owns this file descriptor, which is open.
         unsafe {
             let descriptor = channel.descriptor();
             let flags = libc::fcntl(descriptor, libc::F_GETFL);
@@ -95,8 +95,8 @@ impl CompletionQueue {
         Ok(queue)
     }
 
-    /// Lets the descriptor become readable at the next end. What came before is not told, so the
-    /// queue is to be looked at once more after this.
+    /// Makes the file descriptor readable at the next completion. Earlier completions raise no
+    /// event, so the caller must poll the queue once more afterwards.
     ///
     /// # Errors
     /// [`VerbsError::Call`].
@@ -110,7 +110,7 @@ impl CompletionQueue {
         device.check("ibv_req_notify_cq", result)
     }
 
-    /// Takes what made the descriptor readable off it; true when there was something.
+    /// Consumes one event from the file descriptor. Returns false if there was none.
     pub fn take_event(&mut self) -> bool {
         let library = self.channel.domain.device.library;
         let (mut queue, mut context) = (ptr::null_mut(), ptr::null_mut());
@@ -123,14 +123,13 @@ impl CompletionQueue {
         result == 0
     }
 
-    /// Appends what has been done since the last call, at most a few dozen; true when there may be
-    /// more.
+    /// Appends up to 32 completions, and returns whether the queue may hold more of them.
     ///
     /// # Errors
     /// The device has failed.
     pub fn poll(&mut self, completions: &mut Vec<Completion>) -> io::Result<bool> {
         let mut entries = [Wc::EMPTY; BATCH];
-        // SAFETY: a queue that this value owns, and room for as many entries as it is told.
+        // SAFETY: this value owns the queue, and `entries` has room for `BATCH` completions.
         let count = unsafe {
             let poll = (*(*self.queue.as_ptr()).context).ops.poll_cq;
             poll(self.queue.as_ptr(), BATCH as i32, entries.as_mut_ptr())
@@ -161,9 +160,9 @@ impl AsRawFd for CompletionQueue {
 impl Drop for CompletionQueue {
     fn drop(&mut self) {
         let library = self.channel.domain.device.library;
-        // SAFETY: queue pairs hold their domain, not this queue: whoever owns both drops them
-        // first, else the library refuses and the queue is left. Events must be acknowledged
-        // before, or this would wait for ever.
+        // SAFETY: this value owns the queue. Its queue pairs must be dropped first; otherwise the
+        // library refuses, and the queue leaks. Events are acknowledged first, because
+        // `ibv_destroy_cq` would wait for them forever.
         unsafe {
             (library.ibv_ack_cq_events)(self.queue.as_ptr(), self.taken);
             (library.ibv_destroy_cq)(self.queue.as_ptr());
@@ -173,7 +172,7 @@ impl Drop for CompletionQueue {
 
 impl Channel {
     fn descriptor(&self) -> RawFd {
-        // SAFETY: open for as long as this value lives.
+        // SAFETY: the channel is open for as long as this value lives.
         unsafe { self.channel.as_ref().fd }
     }
 }
@@ -181,7 +180,7 @@ impl Channel {
 impl Drop for Channel {
     fn drop(&mut self) {
         let library = self.domain.device.library;
-        // SAFETY: its queue is gone: that field is dropped, and destroyed, before this one.
+        // SAFETY: `CompletionQueue::drop` has destroyed the only queue that used this channel.
         unsafe { (library.ibv_destroy_comp_channel)(self.channel.as_ptr()) };
     }
 }

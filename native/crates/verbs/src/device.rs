@@ -7,18 +7,18 @@ use crate::VerbsError;
 use crate::ffi::{Context, DeviceAttr, PortAttr};
 use crate::library::Library;
 
-/// What a device can do at most.
+/// The limits of an RDMA device.
 #[derive(Debug, Clone, Copy)]
 pub struct DeviceLimits {
-    /// Work that one queue pair may have under way.
+    /// The maximum number of outstanding work requests on one queue pair.
     pub work_max: u32,
-    /// Pieces of local memory that one write gathers, or one read scatters to.
+    /// The maximum number of scatter/gather entries in one RDMA write or read.
     pub pieces_max: u32,
     /// Entries of one completion queue.
     pub completions_max: u32,
     /// Messages that may be awaited in one shared receive queue; `None` if the device has none.
     pub shared_receives_max: Option<u32>,
-    /// RDMA reads that one queue pair answers, and begins, at a time.
+    /// The maximum number of concurrent RDMA reads per queue pair, as responder or initiator.
     pub reads_max: u8,
 }
 
@@ -37,10 +37,10 @@ impl std::fmt::Debug for Library {
     }
 }
 
-// SAFETY: the library may be called from any thread, and locks what calls share
+// SAFETY: libibverbs may be called from any thread, and locks its shared state
 // (ibv_open_device(3)).
 unsafe impl Send for OpenDevice {}
-// SAFETY: as above.
+// SAFETY: libibverbs locks its shared state, so concurrent calls are safe.
 unsafe impl Sync for OpenDevice {}
 
 impl OpenDevice {
@@ -92,11 +92,11 @@ impl OpenDevice {
         Ok(attributes)
     }
 
-    /// What a call that answers an error's number means.
+    /// Converts the return code of a libibverbs call into a `Result`.
     pub(crate) fn check(&self, call: &'static str, result: i32) -> Result<(), VerbsError> {
         match result {
             0 => Ok(()),
-            // Some drivers answer -1 and leave the number in its usual place.
+            // Some drivers return -1 and set `errno` instead of returning the error number.
             ..0 => Err(self.failed(call)),
             code => Err(VerbsError::Call {
                 call,
@@ -106,7 +106,7 @@ impl OpenDevice {
         }
     }
 
-    /// What a call that answers a pointer means.
+    /// Converts the pointer that a libibverbs call returned into a `Result`. Null is an error.
     pub(crate) fn checked<T>(
         &self,
         call: &'static str,
@@ -126,14 +126,14 @@ impl OpenDevice {
 
 impl Drop for OpenDevice {
     fn drop(&mut self) {
-        // SAFETY: whatever was made on it holds this value, so nothing is left.
+        // SAFETY: every resource on the device keeps this value alive, so none is left.
         unsafe { (self.library.ibv_close_device)(self.context.as_ptr()) };
     }
 }
 
 fn open(library: &Library, name: &str) -> Result<NonNull<Context>, VerbsError> {
     let mut count = 0;
-    // SAFETY: a counter of this frame; the list is freed below, with no device of it in use.
+    // SAFETY: `count` outlives the call, and the list is only used before it is freed below.
     unsafe {
         let list = (library.ibv_get_device_list)(&raw mut count);
         if list.is_null() {

@@ -8,14 +8,14 @@ use crate::ffi::{Mr, Pd};
 use crate::queue_pair::path;
 use crate::{DeviceLimits, Port, Priority, VerbsError};
 
-/// Who may touch registered memory.
+/// The access rights of registered memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// This process's own work alone: no other machine can name it.
+    /// Only local work requests may access the memory.
     Local,
-    /// Whoever is told its key, through a queue pair that allows it.
+    /// Peers that have the remote key may also read and write it, if their queue pair allows.
     Remote,
-    /// The same, and nobody writes.
+    /// Peers that have the remote key may read it, and the device never writes to it.
     RemoteRead,
 }
 
@@ -33,17 +33,17 @@ impl Access {
     }
 }
 
-/// An opened device, and what belongs together on it: queue pairs reach memory of their own domain
-/// only.
+/// An open device with one protection domain. Queue pairs can only access memory that is registered
+/// in their own domain.
 #[derive(Debug)]
 pub struct Domain {
     pub(crate) device: OpenDevice,
     pub(crate) pd: NonNull<Pd>,
 }
 
-// SAFETY: the library may be called from any thread, and locks what calls share.
+// SAFETY: libibverbs may be called from any thread.
 unsafe impl Send for Domain {}
-// SAFETY: as above.
+// SAFETY: libibverbs locks its shared state, so concurrent calls are safe.
 unsafe impl Sync for Domain {}
 
 impl Domain {
@@ -53,7 +53,7 @@ impl Domain {
     /// [`VerbsError`] when there is no library, no such device, or no access to it.
     pub fn open(device: &str) -> Result<Arc<Self>, VerbsError> {
         let device = OpenDevice::open(device)?;
-        // SAFETY: an open context.
+        // SAFETY: the device context is open.
         let pd = unsafe { (device.library.ibv_alloc_pd)(device.context.as_ptr()) };
         let pd = device.checked("ibv_alloc_pd", pd)?;
         Ok(Arc::new(Self { device, pd }))
@@ -71,8 +71,8 @@ impl Domain {
         self.device.limits
     }
 
-    /// Waits until the kernel knows the next hop from `port` to another machine's, a second if
-    /// nobody answers. Connecting a queue pair there would do the same, and after this does not.
+    /// Resolves the next hop from `port` to a remote port, which blocks for a second if the peer
+    /// does not answer. Connecting a queue pair to that peer afterwards does not block.
     ///
     /// # Errors
     /// [`VerbsError::Unreachable`].
@@ -89,16 +89,16 @@ impl Domain {
                 address: Ipv6Addr::from(gid).to_canonical(),
             });
         }
-        // SAFETY: made just now, and used by nothing.
+        // SAFETY: the address handle was just created, and nothing uses it.
         unsafe { (library.ibv_destroy_ah)(handle) };
         Ok(())
     }
 
-    /// Lets the device reach `bytes` bytes at `address`, until what this returns is dropped.
+    /// Registers `bytes` bytes at `address` with the device, until the returned region is dropped.
     ///
     /// # Safety
-    /// The memory must stay mapped meanwhile, and nobody may rely on bytes that work or, with
-    /// [`Access::Remote`], other machines may write.
+    /// The memory must stay mapped while it is registered. The caller must allow for writes to it
+    /// by work requests and, with [`Access::Remote`], by peers.
     ///
     /// # Errors
     /// [`VerbsError::LockedMemory`], [`VerbsError::Call`].
@@ -109,7 +109,7 @@ impl Domain {
         access: Access,
     ) -> Result<MemoryRegion, VerbsError> {
         let library = self.device.library;
-        // SAFETY: the caller vouches for the memory.
+        // SAFETY: the domain is open, and the caller keeps the memory mapped.
         let region = unsafe { library.register(self.pd.as_ptr(), address.cast(), bytes, access) };
         if region.is_null() && io::Error::last_os_error().raw_os_error() == Some(libc::ENOMEM) {
             return Err(VerbsError::LockedMemory(self.name().to_owned()));
@@ -123,12 +123,12 @@ impl Domain {
 
 impl Drop for Domain {
     fn drop(&mut self) {
-        // SAFETY: whatever was made in it holds this value, so nothing is left.
+        // SAFETY: every resource in the domain keeps this value alive, so none is left.
         unsafe { (self.device.library.ibv_dealloc_pd)(self.pd.as_ptr()) };
     }
 }
 
-/// Memory that a device can reach.
+/// Memory that is registered with a device. Dropping this value deregisters it.
 #[derive(Debug)]
 pub struct MemoryRegion {
     region: NonNull<Mr>,
@@ -137,28 +137,28 @@ pub struct MemoryRegion {
 
 // SAFETY: it is only read until it is dropped, and the library may be called from any thread.
 unsafe impl Send for MemoryRegion {}
-// SAFETY: as above.
+// SAFETY: shared access only reads the region's keys.
 unsafe impl Sync for MemoryRegion {}
 
 impl MemoryRegion {
-    /// What opens it to work of its own domain.
+    /// Returns the key (lkey) with which local work requests access the region.
     #[must_use]
     pub fn local_key(&self) -> u32 {
         // SAFETY: registered for as long as this value lives.
         unsafe { self.region.as_ref().lkey }
     }
 
-    /// What opens it to other machines, where that is allowed.
+    /// Returns the key (rkey) with which peers access the region, if its rights allow that.
     #[must_use]
     pub fn remote_key(&self) -> u32 {
-        // SAFETY: as above.
+        // SAFETY: the region is registered for as long as this value lives.
         unsafe { self.region.as_ref().rkey }
     }
 }
 
 impl Drop for MemoryRegion {
     fn drop(&mut self) {
-        // SAFETY: registered by `register`, and nobody else ends it.
+        // SAFETY: this value owns the registration, and ends it only here.
         unsafe { (self.domain.device.library.ibv_dereg_mr)(self.region.as_ptr()) };
     }
 }

@@ -13,7 +13,7 @@ pub enum VerbsError {
          /dev/infiniband"
     )]
     NoDevice(String),
-    /// A text that should name ports does not.
+    /// A port specification is malformed.
     #[error(
         "{0:?} is not DEVICE[:PORT[:GID_INDEX]], several joined by commas, such as \"mlx5_0:1:3\" \
          (ports 1 to 255, indices 0 to 255)"
@@ -28,7 +28,7 @@ pub enum VerbsError {
     /// None of the ports that were named can be used.
     #[error("no active RDMA port with a GID fits {0:?}; `holdfast doctor` lists them")]
     NoPort(String),
-    /// The way to another machine's port was not found.
+    /// The path to a remote port could not be resolved.
     #[error(
         "RDMA device {device} with the address {own} does not reach {address} ({source}): name \
          ports \
@@ -41,7 +41,7 @@ pub enum VerbsError {
         own: IpAddr,
         /// The other port's GID.
         address: IpAddr,
-        /// The system's words.
+        /// The operating system's error.
         source: io::Error,
     },
     /// Memory could not be pinned.
@@ -58,7 +58,7 @@ pub enum VerbsError {
         call: &'static str,
         /// The device.
         device: String,
-        /// The system's words.
+        /// The operating system's error.
         source: io::Error,
     },
 }

@@ -9,8 +9,8 @@ pub(crate) struct Context {
     pub(crate) ops: ContextOps,
 }
 
-/// Functions of the device's driver that the library's header calls without going through the
-/// library; those that are not used here keep their place.
+/// The driver's function table, which the inline functions of `verbs.h` call directly. Unused
+/// entries are declared as padding.
 #[repr(C)]
 pub(crate) struct ContextOps {
     _before_poll: [*const c_void; 11],
@@ -102,7 +102,7 @@ pub(crate) const WR_RDMA_READ: c_uint = 4;
 pub(crate) const SEND_SIGNALED: c_uint = 1 << 1;
 pub(crate) const SEND_INLINE: c_uint = 1 << 3;
 
-/// What a queue pair is to do. Of the unions only the members for RDMA are named.
+/// A send work request (`ibv_send_wr`). Only the RDMA members of its unions are declared.
 #[repr(C)]
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SendWr {
@@ -181,7 +181,7 @@ pub(crate) struct QpInitAttr {
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
 pub(crate) struct GlobalRoute {
-    /// Aligned as the two halves of an address are.
+    /// The destination GID, declared as two `u64` to get the alignment of `ibv_gid`.
     pub(crate) dgid: [u64; 2],
     pub(crate) flow_label: u32,
     pub(crate) sgid_index: u8,
@@ -261,7 +261,7 @@ pub(crate) struct SrqInitAttr {
     pub(crate) srq_limit: u32,
 }
 
-/// As older programs see a port; what was added later is not needed here.
+/// The original layout of `ibv_port_attr`. Fields added by later versions are not needed.
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
 pub(crate) struct PortAttr {
@@ -307,7 +307,7 @@ pub(crate) struct DeviceAttr {
     pub(crate) phys_port_cnt: u8,
 }
 
-/// What the library's header gives on this architecture, which its stable interface fixes.
+/// Checks the layouts against those of `verbs.h` on this architecture, which its ABI fixes.
 const _: () = {
     use std::mem::{offset_of, size_of};
     assert!(offset_of!(Context, ops) + offset_of!(ContextOps, poll_cq) == 96);

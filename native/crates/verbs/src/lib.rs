@@ -1,11 +1,11 @@
-//! What a data node uses of libibverbs, which is opened at run time: a machine without it, or
-//! without a network card for RDMA, runs the same program.
+//! A safe wrapper for the parts of libibverbs that Holdfast uses. The library is loaded at run
+//! time, so the same program runs on machines without it or without an RDMA NIC.
 //!
-//! A [`Domain`] is one opened device and what is registered with it. A [`CompletionQueue`] tells
-//! what has been done, through a descriptor that a poller can wait for. A [`ReceiveQueue`] is the
-//! memory into which queue pairs receive messages, and a [`QueuePair`] moves bytes: what is to be
-//! done is lined up in a [`Chain`] and posted at once. Only [`Domain::resolve`] waits for the
-//! network. Callers, whose devices pyverbs opens, register memory through a [`BorrowedDomain`].
+//! A [`Domain`] is an open device with its protection domain. A [`CompletionQueue`] reports
+//! completed work through a pollable file descriptor. A [`ReceiveQueue`] holds the buffers for
+//! incoming messages. A [`QueuePair`] executes work requests, which are collected in a [`Chain`]
+//! and posted together. Only [`Domain::resolve`] waits for the network. Clients, whose devices
+//! pyverbs opens, register memory through a [`BorrowedDomain`].
 #![warn(missing_docs)]
 
 mod borrowed;

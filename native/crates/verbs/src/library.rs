@@ -37,7 +37,7 @@ macro_rules! library {
                 }
                 $(
                     let name = concat!(stringify!($name), "\0");
-                    // SAFETY: as above; the handle is never closed.
+                    // SAFETY: the name ends with zero, and the handle is never closed.
                     let symbol = unsafe { libc::dlsym(handle, name.as_ptr().cast()) };
                     if symbol.is_null() {
                         return Err(VerbsError::Library(last_error()));
@@ -47,12 +47,12 @@ macro_rules! library {
                         std::mem::transmute::<*mut c_void, unsafe extern "C" fn($($argument),*) $(-> $result)?>(symbol)
                     };
                 )+
-                // SAFETY: as above; a null pointer becomes `None`.
+                // SAFETY: the library's ABI gives the symbol this type. Null becomes `None`.
                 let ibv_reg_mr_iova2 = unsafe {
                     let symbol = libc::dlsym(handle, c"ibv_reg_mr_iova2".as_ptr());
                     std::mem::transmute::<*mut c_void, Option<RegisterWithOptions>>(symbol)
                 };
-                // SAFETY: as above.
+                // SAFETY: the library's ABI gives the symbol this type. Null becomes `None`.
                 let ibv_reg_dmabuf_mr = unsafe {
                     let symbol = libc::dlsym(handle, c"ibv_reg_dmabuf_mr".as_ptr());
                     std::mem::transmute::<*mut c_void, Option<RegisterDmaBuf>>(symbol)

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::{PortChoice, VerbsError};
 
-/// How long tables are remembered: they are thousands of files, and connections come in bursts.
+/// How long GID tables are cached. They are thousands of files, and connections come in bursts.
 const TABLES_KEPT: Duration = Duration::from_secs(1);
 
 /// One port of an RDMA device, and the address by which others reach it.
@@ -18,9 +18,9 @@ pub struct Port {
     pub device: String,
     /// Number of the port on it, from 1.
     pub port: u8,
-    /// Place of the address in the port's table.
+    /// The index of the address in the port's GID table.
     pub gid_index: u8,
-    /// The address.
+    /// The port's address (GID).
     pub gid: [u8; 16],
 }
 
@@ -33,7 +33,7 @@ impl Port {
         rank_of(self.address())
     }
 
-    /// Leading bits that its address shares with another, as far as they can name a subnet.
+    /// Returns how many leading bits the port's GID shares with `other`; at most 64 for IPv6.
     fn nearness(&self, other: &[u8; 16]) -> u32 {
         let shared = (u128::from_be_bytes(self.gid) ^ u128::from_be_bytes(*other)).leading_zeros();
         match self.address() {
@@ -43,7 +43,7 @@ impl Port {
     }
 }
 
-/// The higher, the likelier it is the address that a port's network routes.
+/// Ranks an address by how likely it is to be routable: IPv4, then IPv6, then link-local.
 fn rank_of(address: IpAddr) -> u8 {
     match address {
         IpAddr::V4(it) if !it.is_link_local() => 2,
@@ -57,7 +57,7 @@ fn rank_of(address: IpAddr) -> u8 {
 pub struct Ports {
     devices: PathBuf,
     interfaces: PathBuf,
-    /// When the tables were read last, for which choice, and what it allowed.
+    /// The cache: when the GID tables were read, for which choice, and the ports that it allowed.
     read: Mutex<Option<(Instant, PortChoice, Vec<Port>)>>,
 }
 
@@ -68,7 +68,7 @@ impl Default for Ports {
 }
 
 impl Ports {
-    /// The same, of a tree elsewhere than `/sys/class`.
+    /// Reads the ports from a sysfs tree at `class` instead of `/sys/class`.
     #[must_use]
     pub fn under(class: &Path) -> Self {
         Self {
@@ -84,13 +84,12 @@ impl Ports {
         names(&self.devices)
     }
 
-    /// The ports, one or more, that connections take in turn whose streams have the address
-    /// `local`.
+    /// Returns the ports for connections whose local IP address is `local`. If there are several,
+    /// the caller uses them in turn.
     ///
-    /// That is the route's, if `choice` allows it: on Ethernet the one that has `local` in its
-    /// table for RoCE v2, on InfiniBand the one whose network interface has it. Otherwise it is
-    /// those that
-    /// `choice` names: the nearest to the `peer`'s GID where that is known.
+    /// The port of the IP route wins if `choice` allows it: on Ethernet the port with `local` in
+    /// its RoCE v2 GID table, on InfiniBand the port whose network interface has `local`. Otherwise
+    /// the result is the ports in `choice` whose GIDs are closest to `peer`, if that is given.
     ///
     /// # Errors
     /// [`VerbsError::NoRoute`] if nothing is named, else [`VerbsError::NoPort`].
@@ -119,7 +118,7 @@ impl Ports {
         Ok(allowed)
     }
 
-    /// Every port that [`Ports::choose`] may answer, each with its likeliest address.
+    /// Returns every port that [`Ports::choose`] may return, each with its best-ranked address.
     #[must_use]
     pub fn candidates(&self, choice: &PortChoice) -> Vec<Port> {
         let mut ports = self.allowed(choice);
@@ -167,8 +166,8 @@ impl Ports {
         found
     }
 
-    /// The addresses at the `named` places of a port's table; without any, those that are used
-    /// unasked: all for RoCE v2, the first on InfiniBand.
+    /// Returns the entries of a port's GID table at the `named` indices. If none is named, it
+    /// returns all RoCE v2 entries, or the first entry on InfiniBand.
     fn table(&self, device: &str, port: u8, named: &[u8]) -> Vec<Port> {
         let folder = self.folder(device, port);
         let is_roce_v2 =
@@ -216,7 +215,7 @@ impl Ports {
     }
 }
 
-/// What a folder of the kernel's has, in the order of numbers; nothing where there is none.
+/// Lists a sysfs directory in numeric order. A missing directory gives an empty list.
 fn names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut names: Vec<String> = entries
@@ -232,7 +231,7 @@ fn numbers(folder: &Path) -> impl Iterator<Item = u8> + use<> {
         .filter_map(|name| name.parse().ok())
 }
 
-/// A value of the kernel's; places of a table that are not in use cannot be read.
+/// Reads a sysfs value, or returns an empty string on failure, as for an unused GID entry.
 fn read(path: &Path) -> String {
     fs::read_to_string(path)
         .unwrap_or_default()
@@ -277,7 +276,7 @@ fn interfaces() -> io::Result<Vec<Interface>> {
         }
         next = entry.ifa_next;
     }
-    // SAFETY: as it was given; nothing points into it any more.
+    // SAFETY: the list came from `getifaddrs`, and nothing points into it any more.
     unsafe { libc::freeifaddrs(list) };
     Ok(found)
 }
@@ -285,7 +284,7 @@ fn interfaces() -> io::Result<Vec<Interface>> {
 /// # Safety
 /// `address` is null or points to a whole address of the family that it names.
 unsafe fn address_of(address: *const libc::sockaddr) -> Option<IpAddr> {
-    // SAFETY: the caller vouches for it.
+    // SAFETY: the caller guarantees that `address` is null or a complete socket address.
     unsafe {
         match i32::from(address.as_ref()?.sa_family) {
             libc::AF_INET => {

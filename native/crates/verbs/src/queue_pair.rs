@@ -12,34 +12,34 @@ use crate::ffi::{
 use crate::library::Library;
 use crate::{Chain, CompletionQueue, Domain, Port, ReceiveQueue, VerbsError};
 
-/// How often a packet is sent again. 7 would be for ever on some devices.
+/// How often a packet is retransmitted. The value 7 would mean forever on some devices.
 const RETRIES: u8 = 6;
-/// How long a side that awaits no message makes the other wait, as the specification numbers it:
-/// 5.12 ms, as often as a packet is sent again. It does not happen while all callers keep to what
-/// they were told.
+/// How long a sender waits before a retry when no receive slot is posted (the RNR timer). The code
+/// 18 means 5.12 ms. This does not happen as long as all callers stay within their limit on
+/// unanswered messages.
 const NOT_READY_TIME: u8 = 18;
 /// Inline sizes to ask for, bytes. Verbs have no query for the limit, and drivers refuse a queue
 /// pair above theirs: Broadcom's is 208 or 96, Intel's 101 or 48.
 const INLINE_SIZES: [u32; 5] = [256, 208, 96, 48, 0];
 
-/// How a queue pair works.
+/// The sizes and the timeout of a queue pair.
 #[derive(Debug, Clone, Copy)]
 pub struct QueuePairSettings {
-    /// Work that may be under way.
+    /// The maximum number of outstanding work requests.
     pub work_max: u32,
-    /// Pieces of local memory in each.
+    /// The maximum number of scatter/gather entries per work request.
     pub pieces_max: u32,
-    /// Time after which a packet without answer is sent again: 4.096 microseconds times two to the
-    /// power of this, 1 to 31.
+    /// The retransmission timeout as an exponent from 1 to 31. The time is 4.096 microseconds times
+    /// two to this power.
     pub timeout: u8,
 }
 
-/// What tells switches into which of their queues packets go.
+/// The packet header fields by which switches choose a priority queue.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Priority {
-    /// On RoCE v2 the IP header's: DSCP times 4, plus ECN.
+    /// The IP header's traffic class on RoCE v2: DSCP times 4, plus ECN.
     pub traffic_class: u8,
-    /// 0 to 15; on Ethernet the priority of the VLAN tag.
+    /// The service level, 0 to 15. On Ethernet it is the VLAN priority.
     pub service_level: u8,
 }
 
@@ -48,15 +48,15 @@ pub struct Priority {
 pub struct Peer {
     /// Its queue pair's number.
     pub queue_pair: u32,
-    /// Number of the first packet that it sends.
+    /// The sequence number of the first packet that the peer sends.
     pub first_packet: u32,
-    /// Address of its port.
+    /// The GID of the peer's port.
     pub gid: [u8; 16],
-    /// The same within an InfiniBand subnet.
+    /// The local identifier (LID) of the peer's port within an InfiniBand subnet.
     pub lid: u16,
-    /// Largest packet that its port sends, as the specification numbers it.
+    /// The MTU of the peer's port as an `ibv_mtu` value: 1 for 256 bytes, up to 5 for 4,096.
     pub mtu: u8,
-    /// Reads that it answers at a time.
+    /// The number of concurrent RDMA reads that the peer can serve.
     pub reads_max: u8,
 }
 
@@ -71,7 +71,7 @@ pub struct QueuePair {
     inline_bytes: u32,
 }
 
-// SAFETY: one thread at a time uses it, which need not be the one that made it.
+// SAFETY: only one thread uses it at a time, and libibverbs does not tie it to a thread.
 unsafe impl Send for QueuePair {}
 
 impl QueuePair {
@@ -148,7 +148,7 @@ impl QueuePair {
         unsafe { self.pair.as_ref().qp_num }
     }
 
-    /// This side as the other needs it, but for the number of its first packet.
+    /// Returns what the peer needs to connect to this queue pair, with `first_packet` left at 0.
     ///
     /// # Errors
     /// [`VerbsError::Call`].
@@ -164,7 +164,7 @@ impl QueuePair {
         })
     }
 
-    /// Most bytes that its port moves by one piece of work.
+    /// Returns the most bytes that one work request can transfer on the queue pair's port.
     ///
     /// # Errors
     /// [`VerbsError::Call`].
@@ -222,15 +222,15 @@ impl QueuePair {
         device.check("ibv_modify_qp", result)
     }
 
-    /// Begins the work of a chain, in order, and empties the chain.
+    /// Posts the work requests of a chain in order, and empties the chain.
     ///
     /// # Safety
-    /// Until the end of the work is told, or that of later work, or all work after
-    /// [`QueuePair::fail`], local memory must stay mapped and registered. What is written from must
-    /// not change, what is read into must not be looked at.
+    /// Local memory must stay mapped and registered until its work request or a later one has
+    /// completed, or all have been flushed after [`QueuePair::fail`]. Until then, source memory
+    /// must not change, and destination memory must not be read.
     ///
     /// # Errors
-    /// The queue is full, or the queue pair has failed. What was begun of the chain is not known.
+    /// The queue is full, or the queue pair has failed. Part of the chain may have been posted.
     pub unsafe fn post(&mut self, chain: &mut Chain) -> io::Result<()> {
         let first = chain.linked();
         if first.is_null() {
@@ -250,26 +250,26 @@ impl QueuePair {
         }
     }
 
-    /// Ends the connection: nothing that arrives is taken any more, and all work under way ends
-    /// as [`crate::Done::Dropped`].
+    /// Moves the queue pair to the error state. It receives nothing more, and all outstanding work
+    /// requests complete as [`crate::Done::Dropped`].
     pub fn fail(&mut self) {
         let mut attributes = QpAttr {
             qp_state: QPS_ERR,
             ..QpAttr::default()
         };
-        // A queue pair that cannot be modified is that of a device that is gone.
+        // This fails only if the device is gone, which stops the queue pair anyway.
         let _ = self.modify(&mut attributes, QP_STATE);
     }
 }
 
 impl Drop for QueuePair {
     fn drop(&mut self) {
-        // SAFETY: made by `new`, and nobody else ends it.
+        // SAFETY: this value owns the queue pair, and destroys it only here.
         unsafe { (self.domain.device.library.ibv_destroy_qp)(self.pair.as_ptr()) };
     }
 }
 
-/// The way from a port of this machine to another's.
+/// Returns the address handle attributes for the path from a local port to a remote one.
 pub(crate) fn path(port: &Port, gid: [u8; 16], lid: u16, priority: Priority) -> AhAttr {
     let (halves, _) = gid.as_chunks::<8>();
     AhAttr {
@@ -288,7 +288,7 @@ pub(crate) fn path(port: &Port, gid: [u8; 16], lid: u16, priority: Priority) -> 
     }
 }
 
-/// The library's words for a status of [`crate::Done::Failed`].
+/// Returns libibverbs' description of a status of [`crate::Done::Failed`].
 #[must_use]
 pub fn status_text(status: u32) -> String {
     let Ok(library) = Library::get() else {

@@ -7,16 +7,16 @@ use crate::ffi::{Qp, QpInitAttr, RecvWr, Sge, Srq, SrqInitAttr};
 use crate::slot_ledger::SlotLedger;
 use crate::{Access, Domain, MemoryRegion, VerbsError};
 
-/// Slots of one size into which queue pairs of a thread receive messages: several through a shared
-/// receive queue, or a single one on a device without shared receive queues, such as Intel's E810.
+/// Equally sized buffers (slots) for incoming messages. Several queue pairs of one thread share the
+/// queue, except on devices without shared receive queues, such as Intel's E810.
 ///
-/// A slot belongs to the device once it is posted, and to the reader of its message from the
-/// moment that this has arrived until it is posted again. Slots are added as callers come.
+/// The device owns a slot while it is posted. The reader owns it from the arrival of its message
+/// until it is posted again. Slots are added as more queue pairs are opened.
 #[derive(Debug)]
 pub struct ReceiveQueue {
     queue: Queue,
     domain: Arc<Domain>,
-    /// The upper half of the numbers of its slots.
+    /// The queue's number, which forms the upper 32 bits of its slot ids.
     number: u32,
     slot_bytes: usize,
     /// Slots of one block of memory.
@@ -35,17 +35,17 @@ enum Queue {
 
 #[derive(Debug)]
 struct Block {
-    /// Dropped first: the device lets go of the memory before it is freed.
+    /// Declared first, so that the memory is deregistered before it is freed.
     region: MemoryRegion,
     memory: Box<[u8]>,
 }
 
-// SAFETY: one thread at a time uses it, which need not be the one that made it.
+// SAFETY: only one thread uses it at a time, and libibverbs does not tie it to a thread.
 unsafe impl Send for ReceiveQueue {}
 
 impl ReceiveQueue {
-    /// A queue for at most `slots_max` slots, added `block_slots` at a time; there are none yet.
-    /// `number`, below 2^31, tells its slots from those of others with the same completion queue.
+    /// Creates an empty queue that can grow to `slots_max` slots, `block_slots` at a time. `number`
+    /// must be below 2^31, and unique among the queues that share a completion queue.
     ///
     /// # Errors
     /// [`VerbsError::Call`].
@@ -89,7 +89,7 @@ impl ReceiveQueue {
         (slot >> 32) as u32
     }
 
-    /// Slots that there are.
+    /// Returns the number of allocated slots.
     #[must_use]
     pub fn slots(&self) -> usize {
         self.blocks.len() * self.block_slots
@@ -117,7 +117,7 @@ impl ReceiveQueue {
         self.ledger.note_pair_closed();
     }
 
-    /// Adds one block of slots; false when there are as many as there may be.
+    /// Allocates and posts one more block of slots. Returns false if the queue is at its limit.
     ///
     /// # Errors
     /// [`VerbsError::LockedMemory`], [`VerbsError::Call`].
@@ -186,7 +186,7 @@ impl ReceiveQueue {
         Ok(())
     }
 
-    /// First byte of a slot, and the key that opens it to work of this domain.
+    /// Returns the address and the local key of a slot.
     ///
     /// # Panics
     /// When there is no such slot.

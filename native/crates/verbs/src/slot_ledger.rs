@@ -1,4 +1,4 @@
-//! Counts the slots of a shared receive queue that closed queue pairs took with them.
+//! Counts the slots of a shared receive queue that were lost when queue pairs closed.
 
 /// A queue pair that fails in the middle of a message holds a slot, and its completion may never
 /// be reported: Broadcom's provider skips flushed receives (`bnxt_re_poll_err_rcqe`), and
@@ -38,7 +38,7 @@ impl SlotLedger {
         self.closed_pairs += 1;
     }
 
-    /// A queue pair receives one message at a time, so each closed one has lost at most one slot.
+    /// Returns the number of lost slots. Each closed queue pair can have lost at most one.
     pub(crate) fn lost(&self) -> usize {
         let overtaken = self.newest_completed.saturating_sub(self.completions);
         overtaken.min(self.closed_pairs) as usize

@@ -1,4 +1,4 @@
-/// What the data plane knows a block by: 16 bytes of keyed hash.
+/// The identifier of a block on data nodes: 16 bytes of a keyed hash of its key.
 pub type BlockId = [u8; 16];
 
 /// Context of the key derivation; a new form of id needs a new string.

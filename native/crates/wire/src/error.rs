@@ -42,7 +42,7 @@ pub enum WireError {
     /// The peer does not speak this protocol at all.
     #[error("these bytes are not the Holdfast block protocol (first bytes {found:02x?})")]
     BadMagic {
-        /// What stood where the magic should.
+        /// The bytes found in place of the magic number.
         found: [u8; 4],
     },
     /// Header and body do not match their checksum.

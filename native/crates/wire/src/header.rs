@@ -9,7 +9,7 @@ use crate::{AnswerStatus, WireError};
 pub const HEADER_BYTES: usize = 40;
 
 wire_enum! {
-    /// What a frame is. An answer has its request's kind with the top bit set, and its number.
+    /// The type of a frame. Most responses have their request's kind with the top bit set.
     Kind: u8, "frame kind" {
         /// First frame of a connection.
         Hello = 0x01,
@@ -27,11 +27,11 @@ wire_enum! {
         PutOffered = 0x07,
         /// Remove blocks.
         Delete = 0x08,
-        /// Keep blocks for a while.
+        /// Protect blocks from eviction for some time.
         Pin = 0x09,
-        /// Facts about blocks.
+        /// Read the metadata of blocks.
         Stat = 0x0A,
-        /// The caller found a block's bytes not to match: look and drop it.
+        /// Report blocks that failed their checksum, so that the node verifies and drops them.
         Report = 0x0B,
         /// Blocks of some groups, page by page (between nodes).
         List = 0x0C,
@@ -40,7 +40,7 @@ wire_enum! {
         Offer = 0x0D,
         /// Takes an offered region back.
         Withdraw = 0x0E,
-        /// Answers at once: is the connection alive.
+        /// Check that the connection is alive.
         Ping = 0x0F,
         /// Read blocks into offered regions (RDMA). Answered by `GetAnswer`, without payload.
         GetOffered = 0x10,
@@ -86,8 +86,8 @@ wire_enum! {
         View = 0x91,
         /// Answer to `Connect`: the node's side of the queue pair.
         ConnectAnswer = 0x92,
-        /// The node has ended the queue pair, and dropped what came through it; the text says why.
-        /// The stream goes on.
+        /// The node has closed the queue pair and dropped its requests; the text says why. The
+        /// stream stays open.
         QueuePairEnded = 0x93,
         /// Answer to `Probe`.
         ProbeAnswer = 0x94,
@@ -107,12 +107,12 @@ pub struct Header {
     pub body_bytes: u32,
     /// What the frame is.
     pub kind: Kind,
-    /// Of an answer: what became of the request. Of a request: `Ok`.
+    /// The outcome of the request in a response. It is always `Ok` in a request.
     pub status: AnswerStatus,
     /// The caller's number for the request, unique among those in flight on the connection.
     pub request: u32,
-    /// Of a request: time left, milliseconds, at most [`DEADLINE_MS_MAX`]. The wire never
-    /// carries a time of day.
+    /// A request's timeout in milliseconds, at most [`DEADLINE_MS_MAX`]. It is relative, so the
+    /// clocks of the two sides need not agree.
     pub deadline_ms: u32,
     /// Bytes of payload behind the body, at most [`PAYLOAD_BYTES_MAX`].
     pub payload_bytes: u64,

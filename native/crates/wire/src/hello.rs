@@ -11,8 +11,8 @@ pub const MAGIC: [u8; 4] = *b"HFBP";
 pub const VERSION_MIN: u16 = 1;
 /// Newest protocol version that this build speaks.
 pub const VERSION_MAX: u16 = 1;
-/// Feature bit: a queue pair can be opened beside the stream, through which payload moves (RDMA).
-/// Callers and nodes offer it where they have a network card for it; both sides use common bits.
+/// Feature bit: payload can move by RDMA, through a queue pair next to the stream. Each side offers
+/// it if it has an RDMA NIC. A connection uses the features that both sides offer.
 pub const FEATURE_RDMA: u64 = 1;
 /// Feature bit: the welcome ends with [`Welcome::rails`].
 pub const FEATURE_RAILS: u64 = 1 << 1;
@@ -32,7 +32,7 @@ wire_enum! {
     }
 }
 
-/// What a caller says first.
+/// The body of `Hello`, the first frame that a caller sends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
     /// Oldest version that the caller speaks.
@@ -100,7 +100,7 @@ impl Hello {
     }
 }
 
-/// What a node answers to a hello, also when it refuses: a refusal names the node's values.
+/// The node's response to a hello. A refusal carries it too, to show the node's own values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Welcome {
     /// Version that both speak from here on; on a version skew 0.

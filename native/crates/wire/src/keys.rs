@@ -12,8 +12,8 @@ pub const EXISTS_PREFETCHES: u32 = 2;
 /// Argument of an `Exists` that starts reading the blocks before the first missing one from flash.
 pub const EXISTS_MATCHES: u32 = 3;
 
-/// Argument of a node's `Get` whose blocks are to be compared with their checksums before they are
-/// sent: they arrived with other bytes.
+/// Argument of a node's `Get` that makes the peer verify the checksums of its in-memory blocks, and
+/// drop corrupt ones, before it sends them.
 pub const GET_CHECKED: u32 = 1;
 
 /// Body of `Exists`, `Get`, `Delete`, `Pin`, `Stat` and `Report`.
@@ -151,7 +151,7 @@ impl GetAnswer {
 pub struct StatEntry {
     /// `Hit` or `Miss`.
     pub status: KeyStatus,
-    /// How deep in its prefix, in the engine's classes.
+    /// The engine's class for the block's position in its prompt prefix.
     pub position_class: u8,
     /// How often it was used, saturating.
     pub touches: u8,

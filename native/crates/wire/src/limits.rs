@@ -8,7 +8,7 @@ pub const KEYS_PER_REQUEST_MAX: u32 = 65_536;
 pub const PAYLOAD_BYTES_MAX: u64 = 1 << 30;
 /// Largest block, bytes.
 pub const BLOCK_BYTES_MAX: u32 = 256 << 20;
-/// What a block counts for at least against the payload that a node grants, bytes.
+/// The minimum number of bytes that a block counts against a node's grant limit.
 pub const BLOCK_CHARGE_BYTES_MIN: u64 = 1024;
 /// Requests that one connection may have unanswered; a further one is a protocol error.
 pub const REQUESTS_IN_FLIGHT_MAX: u32 = 256;
@@ -18,7 +18,7 @@ pub const SPACES_PER_CONNECTION_MAX: usize = 1024;
 pub const REGIONS_PER_CONNECTION_MAX: usize = 256;
 /// Pieces (contiguous runs of caller's memory) in one offered put.
 pub const PIECES_PER_REQUEST_MAX: u32 = 131_072;
-/// Smallest room for messages that one side of a queue pair may have, bytes.
+/// The minimum message size that each side of a queue pair must accept, in bytes.
 pub const RDMA_MESSAGE_BYTES_MIN: u32 = 8 << 10;
 /// Longest time left that a request may state, milliseconds (ten minutes).
 pub const DEADLINE_MS_MAX: u32 = 600_000;
@@ -26,5 +26,5 @@ pub const DEADLINE_MS_MAX: u32 = 600_000;
 pub const HELLO_DEADLINE_MS: u32 = 5_000;
 /// Longest text in an answer, bytes of UTF-8.
 pub const MESSAGE_BYTES_MAX: usize = 1024;
-/// Addresses of a node beside that of the cluster map: one for each further lane of a caller.
+/// The maximum number of additional addresses (rails) that a node may announce.
 pub const RAILS_MAX: u32 = 15;

@@ -2,16 +2,16 @@ use crate::limits::{BODY_BYTES_MAX, KEYS_PER_REQUEST_MAX};
 use crate::reader::Reader;
 use crate::{BlockId, WireError};
 
-/// Added to the cursor of a `List` that asks for what the node was told to delete of late instead
-/// of what it holds; the rest of the cursor is the number of the first delete wanted.
+/// The cursor bit that makes a `List` return the node's recent deletes instead of its blocks. The
+/// other bits give the position in the node's delete log.
 ///
-/// A node that does not know this answers that there is nothing.
+/// A node that does not support this returns an empty page.
 pub const LIST_DELETED: u64 = 1 << 63;
 
 /// Body of `List`: one page of the blocks of some placement groups. Needs a node ticket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListRequest {
-    /// 0 to begin, then what the page before answered.
+    /// 0 for the first page, then the previous page's `next`.
     pub cursor: u64,
     /// Most blocks to answer with.
     pub limit: u32,
@@ -50,7 +50,7 @@ impl ListRequest {
     }
 }
 
-/// One stored block as a node tells it to another.
+/// The description of one stored block in a `List` response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListedBlock {
     /// Its id.
@@ -65,7 +65,7 @@ pub struct ListedBlock {
     pub crc: u32,
     /// The write that stored it.
     pub write_id: u32,
-    /// Its place in its prefix, as far as the node kept it. At most 65,535 is sent.
+    /// The block's position in its prompt prefix, as far as the node kept it, capped at 65,535.
     pub position: u32,
     /// The time since its last use in milliseconds, of which the 11 leading bits are sent.
     pub idle_ms: u64,

@@ -15,11 +15,11 @@ wire_enum! {
     /// How far a node's records can be relied on, from least to most.
     #[derive(PartialOrd, Ord)]
     SyncState: u8, "sync state" {
-        /// It started with a new disk and has not yet recovered what the old one held.
+        /// The node started with a new disk, and has not yet recovered what the old one held.
         Recovering = 0,
-        /// It has everything that it acknowledged, but may have missed writes.
+        /// The node has every write that it acknowledged, but may have missed others.
         Behind = 1,
-        /// It has compared its records with its peers' and was never marked down since.
+        /// The node has compared its records with its peers', and was not marked down since.
         Current = 2,
     }
 }
@@ -81,7 +81,7 @@ pub struct ProbeEntry {
     /// False if the node has seen an equal or higher stamp. Always true for a probe that only
     /// reads.
     pub is_granted: bool,
-    /// What the node has.
+    /// The node's record of the key.
     pub record: Record,
 }
 
@@ -94,9 +94,9 @@ pub struct ProbeAnswer {
     pub highest: Stamp,
     /// How many more blocks of the space the node has room for.
     pub free_blocks: u32,
-    /// How it would refuse the next one.
+    /// The status with which the node would refuse a block beyond `free_blocks`.
     pub refusal: AnswerStatus,
-    /// The reason for that, if it has no room for all keys of the probe.
+    /// The reason for the refusal, if the node has no room for all keys of the probe.
     pub text: String,
     /// One entry for each key.
     pub entries: Vec<ProbeEntry>,

@@ -7,7 +7,7 @@ use crate::{BlockId, KeyStatus, Verdict, WireError};
 pub struct PutEntry {
     /// Its id.
     pub id: BlockId,
-    /// Its place in its prefix, 0 for the first block.
+    /// The block's position in its prompt prefix, 0 for the first block.
     pub position: u32,
 }
 

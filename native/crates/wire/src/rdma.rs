@@ -11,25 +11,25 @@ pub struct Endpoint {
     pub queue_pair: u32,
     /// Number of the first packet that it sends, 24 bits.
     pub first_packet: u32,
-    /// Address of its port.
+    /// The GID of the sender's port.
     pub gid: [u8; 16],
-    /// The same within an InfiniBand subnet; 0 on Ethernet.
+    /// The local identifier (LID) of the port within an InfiniBand subnet, or 0 on Ethernet.
     pub lid: u16,
     /// Largest packet that its port sends: 1 for 256 bytes, each further one twice as much, up to
     /// 5 for 4,096.
     pub mtu: u8,
-    /// RDMA reads that it answers at a time.
+    /// The number of concurrent RDMA reads that this side can serve.
     pub reads_max: u8,
-    /// Messages that may be under way to it.
+    /// The number of unanswered messages that this side accepts.
     pub messages: u32,
-    /// Bytes of the largest of them.
+    /// The size of the largest message that this side accepts, in bytes.
     pub message_bytes: u32,
-    /// It sends a packet without answer again after 4.096 microseconds times two to the power of
-    /// this. A caller names what fits its deadlines, and the node does likewise; 0 leaves it open.
+    /// The retransmission timeout, which is 4.096 microseconds times two to this power. The caller
+    /// picks one that fits its deadlines (0 for no preference), and the node replies with its own.
     pub ack_timeout: u8,
-    /// Of the packets of both sides, as the node says; a caller sends 0.
+    /// The traffic class that both sides use. The node sets it, and a caller sends 0.
     pub traffic_class: u8,
-    /// Likewise.
+    /// The service level that both sides use. The node sets it, and a caller sends 0.
     pub service_level: u8,
 }
 
@@ -81,17 +81,17 @@ impl Endpoint {
     }
 }
 
-/// Body of `Offer` on a connection with a queue pair: memory of the caller that the node's card may
+/// Body of `Offer` on a connection with a queue pair: memory of the caller that the node's NIC may
 /// read and write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RdmaRegion {
     /// The caller's number for it on this connection.
     pub region: u32,
-    /// What opens it, to this queue pair's protection domain alone.
+    /// The region's remote key, which is valid only in this queue pair's protection domain.
     pub key: u32,
     /// Its size, bytes.
     pub bytes: u64,
-    /// Its first byte in the caller's process.
+    /// The region's start address in the caller's process.
     pub address: u64,
 }
 
@@ -126,7 +126,7 @@ impl RdmaRegion {
 pub struct OfferedKey {
     /// Its id.
     pub id: BlockId,
-    /// How many pieces it goes to, in order.
+    /// The number of pieces that the block is written to.
     pub pieces: u32,
 }
 

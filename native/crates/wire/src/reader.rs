@@ -46,7 +46,7 @@ impl<'a> Reader<'a> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
-    /// A count that the limit bounds before anything is allocated for it.
+    /// Reads a `u32` count, and rejects one above `limit` before anything is allocated for it.
     pub(crate) fn count(&mut self, what: &'static str, limit: u32) -> Result<usize, WireError> {
         let value = self.u32()?;
         if value > limit {

@@ -1,4 +1,4 @@
-//! What a node knows about one key of a durable space, and the order of that knowledge.
+//! The records that a node keeps for the keys of durable spaces, and the stamps that order them.
 
 use std::time::SystemTime;
 
@@ -13,7 +13,7 @@ use crate::{BlockId, WireError};
 pub struct Stamp {
     /// Epoch of the cluster map that the writer used.
     pub epoch: u32,
-    /// At most [`Stamp::COUNTER_MAX`].
+    /// The order within the epoch, at most [`Stamp::COUNTER_MAX`].
     pub counter: u64,
 }
 
@@ -156,8 +156,8 @@ impl RecordKey {
     /// Size of an encoded key.
     pub const BYTES: usize = 20;
 
-    /// The key of the tombstone whose counter tells a flash from an older image of it. No space has
-    /// this number.
+    /// The key of a special tombstone, whose counter distinguishes a node's flash from an older
+    /// image of it. No real space has this space number.
     pub const MARK: Self = Self {
         head: 0,
         tail: [0; 8],

@@ -123,7 +123,7 @@ impl RegionOffer {
 pub struct Piece {
     /// The region's number.
     pub region: u32,
-    /// Bytes.
+    /// The length of the piece in bytes.
     pub bytes: u32,
     /// First byte in the region.
     pub offset: u64,
@@ -177,7 +177,7 @@ impl Piece {
 pub struct OfferedEntry {
     /// Its id.
     pub id: BlockId,
-    /// Its place in its prefix.
+    /// The block's position in its prompt prefix.
     pub position: u32,
     /// The caller's checksum of its bytes; the node compares it with its own copy's.
     pub crc: u32,

@@ -39,7 +39,7 @@ wire_enum! {
         PermissionDenied = 6,
         /// Too much in flight on this connection or tenant; try again later.
         Busy = 7,
-        /// The time that the request gave was over before it was done.
+        /// The request's deadline passed before it was done.
         DeadlineExceeded = 8,
         /// The node has a newer cluster map, in which it does not own these keys.
         StaleEpoch = 9,
@@ -65,13 +65,13 @@ wire_enum! {
         Stored = 2,
         /// put: a committed block of this key was there already.
         Present = 3,
-        /// put: another put of this key is under way, or no room just now. get: no buffers now.
+        /// put: a concurrent put has this key, or memory is short. get: no buffers are free.
         Busy = 4,
         /// put: never possible as asked (quota, size, not owner).
         Refused = 5,
         /// put: it may or may not have been stored (the connection ended before the answer).
         Unknown = 6,
-        /// get: bytes arrived that do not match their checksum. put: likewise, at the node.
+        /// The block failed its checksum, at the caller for a get or at the node for a put.
         Corrupt = 7,
         /// This node does not own the key's group in its newer map.
         NotOwner = 8,
@@ -87,19 +87,19 @@ wire_enum! {
 }
 
 wire_enum! {
-    /// A node's word on one key of a put before any payload moves.
+    /// A node's decision about one key of a put, made before any payload is sent.
     Verdict: u8, "put verdict" {
         /// Send this block's payload.
         Want = 0,
         /// Already stored: no payload.
         Present = 1,
-        /// Not now: no payload.
+        /// The node cannot take the block now. No payload is sent.
         Busy = 2,
-        /// Not as asked: no payload.
+        /// The node can never take the block as requested. No payload is sent.
         Refused = 3,
         /// The node does not own this key's group: no payload.
         NotOwner = 4,
-        /// Named earlier in the same request; has that one's result: no payload.
+        /// The key repeats an earlier one of the request and shares its result. No payload.
         Duplicate = 5,
     }
 }

@@ -59,7 +59,7 @@ wire_enum! {
     }
 }
 
-/// Why a ticket does not open anything.
+/// The reason why a ticket is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TicketError {
     /// Not a ticket of a known version.
@@ -71,7 +71,7 @@ pub enum TicketError {
     /// The signature does not match.
     #[error("ticket's signature does not match its content")]
     BadSignature,
-    /// Of another cluster.
+    /// The ticket belongs to another cluster.
     #[error("ticket is for cluster {found}, this node belongs to {expected}")]
     WrongCluster {
         /// Cluster in the ticket, hex.
@@ -79,10 +79,10 @@ pub enum TicketError {
         /// The node's cluster, hex.
         expected: String,
     },
-    /// Past its end.
+    /// The ticket expired this many seconds ago.
     #[error("ticket expired {0} s ago: ask the metadata leader for a new one")]
     Expired(u64),
-    /// Of another kind than needed.
+    /// The ticket is not of the required kind.
     #[error("ticket is of kind {found:?}, expected {expected}")]
     WrongKind {
         /// Kind in the ticket.
@@ -92,7 +92,7 @@ pub enum TicketError {
     },
 }
 
-/// A right, signed by the metadata leader, that a data node checks by itself.
+/// A capability token that the metadata leader signs, and that a data node verifies locally.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ticket {
     /// What it is for.
@@ -115,16 +115,16 @@ pub struct Ticket {
     pub copies: u8,
     /// Whether the space's blocks are acknowledged from stable storage only, and never evicted.
     pub durable: bool,
-    /// Of a space ticket: the operations that it allows. Of a tenant ticket: anything less than
+    /// In a space ticket, the allowed operations. In a tenant ticket, anything less than
     /// [`Rights::ALL`] keeps the connection from mapping the node's memory.
     pub rights: Rights,
-    /// Of a space ticket: requests that write name their blocks by [`crate::WriteKey`], not by id.
+    /// Whether writes to the space must name their blocks by [`crate::WriteKey`] instead of by id.
     pub needs_write_keys: bool,
-    /// Of a node ticket: its holder.
+    /// The id of the node that holds a node ticket.
     pub node: u64,
     /// When it was signed, Unix seconds.
     pub issued_at_s: u64,
-    /// When it ends, Unix seconds.
+    /// The expiry time in Unix seconds.
     pub expires_at_s: u64,
 }
 
@@ -235,10 +235,10 @@ impl TicketVerifier {
         Self { cluster, keys }
     }
 
-    /// Checks signature, cluster and end, in that order.
+    /// Checks a ticket's signature, cluster and expiry, in that order, and returns its content.
     ///
     /// # Errors
-    /// [`TicketError`] naming what does not hold.
+    /// [`TicketError`] for the first check that fails.
     pub fn verify(&self, bytes: &[u8; TICKET_BYTES], now_s: u64) -> Result<Ticket, TicketError> {
         let ticket = Ticket::decode(bytes)?;
         let key = self

@@ -8,17 +8,17 @@ use crate::connection::outgoing::RequestInfo;
 /// The bytes that a connection has queued.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Levels {
-    /// Blocks of responses that wait for the network.
+    /// The bytes of response blocks that wait to be sent.
     pub(crate) responses: u64,
-    /// Blocks that wait for flash.
+    /// The bytes of blocks that wait to be read from flash.
     pub(crate) flash_reads: u64,
-    /// Blocks of puts that are not received or synced yet.
+    /// The bytes of put blocks that are not received or synced yet.
     pub(crate) puts: u64,
 }
 
 impl Levels {
-    /// Blocks from flash go on to wait for the network, which must not look like new arrivals. They
-    /// count only while a response waits, so that a hanging disk leaves other gets alone.
+    /// Returns the bytes queued for gets. Flash reads are included, or they would later look like
+    /// new arrivals, but only while a response waits, so that a hung disk blocks no other get.
     fn gets(self) -> u64 {
         match self.responses {
             0 => 0,
@@ -33,7 +33,7 @@ pub(crate) struct Backlog {
     gets: DrainMeter,
     flash_reads: DrainMeter,
     puts: DrainMeter,
-    /// Whether flash could not deliver a block to the present request in time.
+    /// Whether a flash read for the current request would miss the request's deadline.
     pub(crate) is_flash_overloaded: bool,
 }
 
@@ -53,7 +53,7 @@ impl Backlog {
             let time_us = meter.drain_time_us(level + bytes, info.deadline_us(), now_us);
             time_us.is_some_and(|time_us| time_us > wait_us_max)
         };
-        // A small get overtakes what is queued, for the network as for flash.
+        // A small get bypasses both the network queue and the flash queue.
         let is_bulk = bytes > SMALL_BYTES_MAX;
         self.is_flash_overloaded = is_bulk && is_overloaded(&self.flash_reads, levels.flash_reads);
         match info.kind {
@@ -62,7 +62,7 @@ impl Backlog {
         }
     }
 
-    /// Notes the levels after an admitted request was started.
+    /// Records the queue sizes after an admitted request has started.
     pub(crate) fn note_started(&mut self, levels: Levels) {
         self.gets.note_added(levels.gets());
         self.flash_reads.note_added(levels.flash_reads);

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What a block counts for at least, bytes: its slot, and what is noted of it while it moves.
+/// The minimum charge for a block in flight, in bytes. It covers the slot and the bookkeeping.
 const BLOCK_CHARGE_MIN: u64 = holdfast_wire::limits::BLOCK_CHARGE_BYTES_MIN;
 
-/// What a block counts for while it moves, bytes.
+/// Returns the bytes that a block in flight is charged to a budget.
 pub(crate) fn charge_of(block_bytes: u64) -> u64 {
     block_bytes.max(BLOCK_CHARGE_MIN)
 }
@@ -34,7 +34,6 @@ impl Budget {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether so many bytes could be taken.
     pub(crate) fn has_capacity(&self, bytes: u64) -> bool {
         self.used_bytes() + bytes <= self.limit_bytes
     }
@@ -63,7 +62,7 @@ impl Budget {
     }
 }
 
-/// Bytes taken from a connection's budget and its tenant's, given back when dropped.
+/// Bytes taken from a connection's budget and its tenant's. Dropping the charge refunds them.
 #[derive(Debug)]
 pub(crate) struct Charge {
     connection: Arc<Budget>,
@@ -93,7 +92,7 @@ impl Charge {
         self.bytes
     }
 
-    /// Hands `bytes` of what was taken over to another charge.
+    /// Splits `bytes` off this charge into a new one.
     pub(crate) fn split(&mut self, bytes: u64) -> Self {
         debug_assert!(bytes <= self.bytes, "hands over more than it took");
         self.bytes -= bytes;
@@ -104,7 +103,7 @@ impl Charge {
         }
     }
 
-    /// Charges all of it to other budgets, if they have room for it.
+    /// Moves the whole charge to other budgets. If they have no room, it stays where it is.
     pub(crate) fn moved_to(self, connection: &Arc<Budget>, tenant: &Arc<Budget>) -> Self {
         let mut moved = Self::none(connection, tenant);
         match moved.take(self.bytes, 1) {
@@ -113,7 +112,7 @@ impl Charge {
         }
     }
 
-    /// Gives `bytes` of what was taken back at once.
+    /// Refunds `bytes` of the charge now.
     pub(crate) fn give_back(&mut self, bytes: u64) {
         debug_assert!(bytes <= self.bytes, "gives back more than it took");
         self.connection.give_back(bytes);

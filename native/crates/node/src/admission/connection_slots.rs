@@ -6,22 +6,22 @@ use std::sync::Arc;
 use crate::admission::budget::{Budget, Charge};
 use crate::connection::session::Caller;
 
-/// One connection slot in so many is kept for other nodes: what they have to copy from here must
-/// not wait for clients to leave.
+/// One in this many connection slots is reserved for peer nodes, so that clients cannot starve
+/// rebalancing and rebuilds.
 const KEPT_PART: u32 = 8;
-/// The fewest slots that are kept for them, unless that is more than a quarter of all.
+/// The minimum number of reserved slots, unless that is more than a quarter of all slots.
 const KEPT_MIN: u32 = 4;
-/// The most slots that are kept for them.
+/// The maximum number of reserved slots.
 const KEPT_MAX: u32 = 1024;
-/// A tenant leaves one in so many of the common slots to other tenants.
+/// A tenant must leave one in this many of the common slots to other tenants.
 const LEFT_PART: u64 = 16;
 
-/// The places of authenticated connections, over all callers.
+/// The node's slots for authenticated connections.
 #[derive(Debug)]
 pub(crate) struct ConnectionSlots {
-    /// For whoever comes.
+    /// The slots that any caller may take.
     common: Arc<Budget>,
-    /// For other nodes alone.
+    /// The slots that are reserved for peer nodes.
     kept: Arc<Budget>,
 }
 
@@ -45,12 +45,11 @@ impl ConnectionSlots {
         (common - common.div_ceil(LEFT_PART)).max(1)
     }
 
-    /// A place for one more connection of a caller with this share, until it is dropped; `None`
-    /// when none is left for it.
+    /// Takes a slot for a connection and counts it against the caller's `share`. Returns `None` if
+    /// no slot is free for this caller. Dropping the charge frees the slot.
     pub(crate) fn take(&self, caller: Caller, share: &Arc<Budget>) -> Option<Charge> {
         let take = |connection_slots: &Arc<Budget>| {
-            // The share first: who has used his up must not hold a connection slot even for a
-            // moment.
+            // Charge the share first, so that a caller over its share never holds a slot.
             let mut connection_slot = Charge::none(share, connection_slots);
             (connection_slot.take(1, 1) == 1).then_some(connection_slot)
         };
@@ -60,12 +59,12 @@ impl ConnectionSlots {
         }
     }
 
-    /// Whether a connection that arrives now could not be authenticated, whoever it is.
+    /// Returns whether all slots are taken, including the reserved ones.
     pub(crate) fn are_taken(&self) -> bool {
         !self.common.has_capacity(1) && !self.kept.has_capacity(1)
     }
 
-    /// Words for a caller for whom none is left.
+    /// Returns the error message for a caller that got no slot.
     pub(crate) fn refusal(&self) -> String {
         let limit = self.common.limit_bytes() + self.kept.limit_bytes();
         let tenant_max = self.tenant_max();
@@ -100,7 +99,7 @@ mod tests {
             assert!(!nodes.is_empty() && connection_slots.are_taken());
             let tenant_max = first.len();
             drop((first, second, nodes));
-            // More than are kept for them, where there are some.
+            // Peer nodes may take common slots in addition to the reserved ones.
             assert_eq!(take_all(Caller::Node(1)).len(), tenant_max);
         }
     }

@@ -1,4 +1,4 @@
-//! What a request is expected to cost, and what a turn did cost.
+//! The estimated cost of a request, and the measured cost of a connection's turn.
 
 use holdfast_qos::SMALL_BYTES_MAX;
 use holdfast_wire::Kind;
@@ -9,15 +9,15 @@ use crate::connection::session::Session;
 
 /// A request occupies a reactor about as long as sending this many bytes does.
 const REQUEST_COST_BYTES: u64 = 8 << 10;
-/// The same for each of its keys.
+/// Each key of a request occupies a reactor about as long as sending this many bytes does.
 const KEY_COST_BYTES: u64 = 256;
 
 /// The most that a request can take of its tenant's limits.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Cost {
-    /// Its operations.
+    /// The number of keys. Each counts as one operation.
     pub(crate) keys: u64,
-    /// Its payload if every block is moved.
+    /// The payload bytes if every block is transferred.
     pub(crate) bytes: u64,
 }
 
@@ -65,7 +65,7 @@ pub(crate) struct Work {
 }
 
 impl Work {
-    /// Notes that the connection does not use the network.
+    /// Reclassifies the sent and received bytes as local, for a connection within the host.
     pub(crate) fn count_as_local(&mut self) {
         self.local_bytes += self.sent_bytes + self.received_bytes;
         (self.sent_bytes, self.received_bytes) = (0, 0);

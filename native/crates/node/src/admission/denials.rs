@@ -1,4 +1,4 @@
-//! Counts the requests that were refused for their ticket, until the audit log takes them.
+//! Counts the requests that were denied access, until the audit log collects the counts.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,24 +11,24 @@ use crate::connection::Context;
 use crate::connection::session::{Caller, Denied};
 use crate::node::Node;
 
-/// Different denials of one tenant. Further ones are only counted.
+/// The maximum number of distinct denials per tenant. Further ones are counted without details.
 const DETAILED_PER_TENANT_MAX: usize = 16;
 const DETAILED_MAX: usize = 128;
-/// With the two counters of no tenant, this fills one report to the metadata cluster.
+/// These entries and the two overflow counters of tenant 0 fill one report to the metadata cluster.
 const ENTRIES_MAX: usize = 254;
 
-/// What equal denials have in common. The texts are empty in a mere count.
+/// The key by which denials are counted. The strings are empty in an overflow counter.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Denial {
     /// The tenant of the connection; 0 before the handshake, and for another node.
     pub tenant: u32,
-    /// Whether the ticket was valid, and lacked the permission.
+    /// Whether the caller had a valid ticket that lacked the permission.
     pub is_authenticated: bool,
     /// The caller's address; none on the Unix socket.
     pub address: Option<IpAddr>,
     /// The kind of the request.
     pub request: String,
-    /// What the caller was told.
+    /// The error message that was sent to the caller.
     pub reason: String,
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn note_denial(
 ) {
     let is_authenticated = match denied.status {
         AnswerStatus::Unauthenticated => false,
-        // These two ask whether a faster transport is available.
+        // `Connect` and `Offer` only probe for a faster transport, so they are not audited.
         AnswerStatus::PermissionDenied if !matches!(kind, Kind::Connect | Kind::Offer) => true,
         _ => return,
     };

@@ -14,47 +14,47 @@ use crate::connection::outgoing::RequestInfo;
 use crate::server::route::Route;
 use crate::server::shared::Shared;
 
-/// Payload read by one call, bytes: large enough to spare system calls, small enough to be still
-/// in the processor's cache when it is checksummed (measured: docs/decisions/0001).
+/// The maximum payload of one read, in bytes: large enough to save system calls, and small enough
+/// to still be in the CPU cache when it is checksummed (see docs/decisions/0001).
 const PIECE_BYTES: usize = 256 << 10;
-/// Slots that one call reads into at most.
+/// The maximum number of slots that one read fills.
 const PIECE_SLOTS_MAX: usize = 64;
-/// Bytes of the checksum behind the payload, for each block.
+/// The size of each block's checksum. The checksums follow the blocks in the payload.
 pub(crate) const CHECKSUM_BYTES: u64 = 4;
 
-/// Room that the engine gave for one key of a put.
+/// The memory that the engine has reserved for one key of a put.
 pub(crate) struct WantedBlock {
-    /// The key's place in the request.
+    /// The index of the key in the request.
     pub(crate) key: u32,
     pub(crate) id: BlockId,
     pub(crate) slot: ReservedBlock,
 }
 
-/// A put whose keys were looked at: what is settled, and room for what is wanted. Dropped, it
-/// gives the room back.
+/// A put whose keys have been checked. Each key has either a final status or reserved memory for
+/// its block. Dropping the put releases the memory.
 pub(crate) struct AdmittedPut {
     pub(crate) info: RequestInfo,
     pub(crate) space: u32,
     /// How many nodes hold each of its blocks.
     pub(crate) copies: u8,
-    /// Whether it is answered from stable storage only.
+    /// Whether the blocks must be synced to flash before the response.
     pub(crate) durable: bool,
-    /// Of a durable put by a caller that uses stamps: names the promises of its keys.
+    /// Identifies the promises for the keys of a durable put, if its caller uses stamps.
     pub(crate) tag: Option<u32>,
-    /// One a key; `Unknown` for wanted ones until they are settled.
+    /// The status of each key. It is `Unknown` while the key's block is still expected.
     pub(crate) statuses: Vec<KeyStatus>,
-    /// The oldest map by which a key was declined, if one was. The caller compares it with its own
-    /// to see whether asking again is of use.
+    /// The epoch of the oldest map under which a key was declined as not owned. The caller compares
+    /// it with its own epoch to decide whether to retry.
     pub(crate) declined_by: Option<u64>,
-    /// Keys named before in the same request, and where.
+    /// The repeated keys of the request, as pairs of the index and the index of the first use.
     pub(crate) duplicates: Vec<(u32, u32)>,
     pub(crate) wanted: Vec<WantedBlock>,
-    /// Held for as long as the room is.
+    /// The budget charge for the reserved memory.
     pub(crate) charge: Charge,
 }
 
 impl AdmittedPut {
-    /// Stores the blocks whose checksum is the caller's, and answers.
+    /// Stores the blocks whose checksums match the `expected` ones, and responds.
     pub(crate) fn finish(
         self,
         exchange: &mut Exchange,
@@ -70,7 +70,7 @@ impl AdmittedPut {
         exchange.put_done(info, (&statuses, epoch), context);
     }
 
-    /// Epoch of the map by which it is answered.
+    /// Returns the map epoch to report in the response.
     pub(crate) fn epoch(&self, shared: &Shared) -> u64 {
         self.declined_by.unwrap_or_else(|| shared.route().epoch())
     }
@@ -81,8 +81,8 @@ impl AdmittedPut {
         self.declined_by.get_or_insert(route.epoch());
     }
 
-    /// Stores the blocks whose checksum is the caller's and returns every key's status, and the
-    /// epoch by which they were decided.
+    /// Stores the blocks whose checksums match the `expected` ones. Returns the status of each key
+    /// and the map epoch that decided ownership.
     fn commit(
         mut self,
         shared: &Shared,
@@ -108,8 +108,8 @@ impl AdmittedPut {
         (self.settle_duplicates(), epoch)
     }
 
-    /// Takes out the blocks that are to be stored, with their checksums, and settles the others.
-    /// Space and route are looked at again: both may have changed while the payload moved.
+    /// Returns the blocks to store, with their checksums, and sets the status of the others. The
+    /// space and the route are checked again, because both may have changed during the transfer.
     pub(crate) fn matching(
         &mut self,
         shared: &Shared,
@@ -138,7 +138,7 @@ impl AdmittedPut {
         kept
     }
 
-    /// Gives the room back; wanted keys end as `status`.
+    /// Releases the reserved memory and returns all statuses, with `status` for the expected keys.
     pub(crate) fn abandon(mut self, status: KeyStatus) -> Vec<KeyStatus> {
         for wanted in self.wanted.drain(..) {
             self.statuses[wanted.key as usize] = status;
@@ -160,11 +160,11 @@ pub(crate) struct Received {
     pub(crate) bytes: usize,
     /// Whether the socket is empty.
     pub(crate) drained: bool,
-    /// Whether everything is here.
+    /// Whether all blocks and checksums have arrived.
     pub(crate) complete: bool,
 }
 
-/// A put whose payload is expected, or arriving, in place.
+/// A put whose payload is read from the socket directly into its reserved slots.
 pub(crate) struct GrantedPut {
     pub(crate) put: AdmittedPut,
     block_bytes: usize,
@@ -189,12 +189,12 @@ impl GrantedPut {
         }
     }
 
-    /// Bytes that its `PutData` must carry: blocks and checksums.
+    /// Returns the payload size that the `PutData` frame must have: blocks plus checksums.
     pub(crate) fn payload_bytes(&self) -> u64 {
         self.blocks_bytes() + self.trailer.len() as u64
     }
 
-    /// Bytes of them that have not arrived.
+    /// Returns the payload bytes that have not arrived yet.
     pub(crate) fn remaining_bytes(&self) -> u64 {
         self.payload_bytes() - self.received - self.trailer_received as u64
     }
@@ -228,7 +228,7 @@ impl GrantedPut {
         })
     }
 
-    /// Lists where the next bytes go; returns how many they are.
+    /// Fills `pieces` with the destinations of the next read, and returns their total size.
     fn gather(&mut self, pieces: &mut Vec<IoVector>) -> usize {
         pieces.clear();
         let mut bytes = 0;

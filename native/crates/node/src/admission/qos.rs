@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use super::tenant_qos::{Demand, TenantQos};
 use crate::{Node, TenantTraffic};
 
-/// The link may save up this much time. It covers a reactor's late wakeup, and bounds the queue in
-/// the NIC that a small response meets.
+/// The burst size of the link's token buckets, as time at the full rate. It covers a reactor's late
+/// wakeup, and limits how long a small response queues in the NIC.
 const LINK_BURST_US: u64 = 4000;
 
 /// How a node schedules its work.
@@ -22,7 +22,7 @@ pub struct QosSettings {
     pub repair_weight: u32,
     /// The work of one turn while another tenant makes small requests, bytes.
     pub short_turn_bytes: usize,
-    /// The service to others that a pausing tenant keeps its claim on, bytes.
+    /// The most scheduling credit that a tenant can accumulate while it is idle, in bytes.
     pub credit_bytes: u64,
     /// A request is refused as busy if it would wait for more than this part of its deadline.
     pub wait_percent_max: u8,

@@ -8,11 +8,11 @@ use mio::Token;
 use super::cost::Work;
 use super::qos::{Qos, QosSettings};
 
-/// The work of one turn while nobody else makes small requests, bytes.
+/// The byte limit of a full turn, which applies while no other tenant makes small requests.
 const TURN_BYTES: usize = 2 << 20;
-/// The requests of such a turn.
+/// The request limit of a full turn.
 const TURN_REQUESTS: usize = 64;
-/// The requests of a short turn.
+/// The request limit of a short turn.
 const SHORT_TURN_REQUESTS: usize = 8;
 /// Other tenants' turns stay short for this long after a small request.
 const SHORT_TURNS_US: u64 = 1_000_000;
@@ -23,12 +23,12 @@ const LINK_PAUSE_US: u64 = 1000;
 /// What a connection may do in one turn.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Quantum {
-    /// Bytes for each of sending, receiving and copying.
+    /// The byte limit, which applies separately to sending, receiving and copying.
     pub(crate) bytes: usize,
     pub(crate) requests: usize,
-    /// Bytes that the link takes now.
+    /// The bytes that the link's rate limit allows this turn to send.
     pub(crate) link_send_bytes: usize,
-    /// Payload that the link delivers now.
+    /// The payload bytes that the link's rate limit allows this turn to receive.
     pub(crate) link_receive_bytes: usize,
 }
 
@@ -45,15 +45,15 @@ impl Quantum {
     }
 }
 
-/// The connections of one reactor that are ready, or wait for a time.
+/// Holds the connections of one reactor that are ready for a turn or wait for a timer.
 pub(crate) struct Scheduler {
     pub(crate) settings: QosSettings,
     ready: FairQueue<Token>,
-    /// Connections that are due for a turn at a time, in microseconds.
+    /// The pending timers: the time in microseconds, and the connection that then gets a turn.
     timers: BTreeSet<(u64, Token)>,
-    /// The last two flows that made small requests, and until when that counts.
+    /// The last two flows that made small requests, each with the end of its short-turn period.
     latency_bound: [(u32, u64); 2],
-    /// Until when sending and receiving wait for the link.
+    /// The times until which the link's rate limit pauses sending and receiving.
     link_closed_until_us: [u64; 2],
 }
 

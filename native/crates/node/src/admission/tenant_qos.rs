@@ -9,15 +9,15 @@ use super::cost::Cost;
 use crate::metrics::cache_use::CacheUse;
 use crate::metrics::traffic::TrafficCounters;
 
-/// A tenant may save up this much time of its rate.
+/// The burst size of a tenant's token buckets, as time at the full rate.
 const BURST_US: u64 = 250_000;
 
-/// What a tenant asked of one limit during some time.
+/// A tenant's demand on one rate limit during a reporting period.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Demand {
     /// The cost of its requests, including those that were refused.
     pub requested: u64,
-    /// The cost that is not paid for yet, at the end of that time.
+    /// The cost that tokens have not yet covered at the end of the period.
     pub debt: u64,
     /// Whether the limit delayed or refused a request.
     pub was_throttled: bool,
@@ -28,27 +28,28 @@ struct Limit {
     demand: Demand,
 }
 
-/// A request's places in the lines for bytes and for operations, where it costs any.
+/// A request's queue positions in the byte and operation buckets; `None` where it costs nothing.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reservation([Option<Position>; 2]);
 
 /// What the limits decide about a new request.
 pub(crate) enum Admission {
     Start,
-    /// It may start after about so many microseconds.
+    /// The request may start after about this many microseconds.
     Wait(Reservation, u64),
-    /// It would have to wait too long for the limit of this name.
+    /// The request would have to wait too long for the named limit.
     Refuse(&'static str),
 }
 
-/// Shared by all connections of a tenant.
+/// A tenant's weight, rate limits and counters, which all its connections share.
 pub(crate) struct TenantQos {
     number: u32,
     weight: AtomicU32,
-    /// Spares tenants without limits the lock.
+    /// Whether any limit is set. It lets tenants without limits skip the lock.
     is_limited: AtomicBool,
     limits: Mutex<[Limit; 2]>,
-    /// Prefetches have the tenant's bandwidth once more. The gets that follow them pay for the rest.
+    /// A separate bucket that limits prefetches to the tenant's bandwidth. The gets that follow
+    /// them are charged to `limits`.
     prefetches: Mutex<TokenBucket>,
     pub(crate) counters: TrafficCounters,
     pub(crate) cache_use: Mutex<CacheUse>,

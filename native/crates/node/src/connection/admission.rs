@@ -15,7 +15,7 @@ use crate::metrics::counters::Counters;
 use crate::requests;
 use crate::server::shared::Shared;
 
-/// A deferred request is looked at this often at least, because its tenant's rates may change.
+/// The longest interval between checks of a deferred request, whose tenant's rates may change.
 const RECHECK_US_MAX: u64 = 50_000;
 /// All connections that are not authenticated share one flow.
 const UNAUTHENTICATED: Flow = Flow {
@@ -58,8 +58,8 @@ impl Connection {
         }
     }
 
-    /// Returns how its next turn is scheduled. With no request in progress, that turn reads a new
-    /// one, whose caller may be waiting for just that.
+    /// Returns the flow and priority of the connection's next turn. An idle connection is urgent,
+    /// because its next turn reads a new request that may be sensitive to latency.
     pub(crate) fn class(&self) -> (Flow, Priority) {
         let flow = self.tenant_qos().map_or(UNAUTHENTICATED, TenantQos::flow);
         match self.requests_in_flight {
@@ -115,8 +115,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Starts the deferred requests that are due, and refuses those that a lower rate has made
-    /// late.
+    /// Starts the deferred requests that are due, and refuses those that can no longer be on time.
     pub(super) fn resume_deferred(&mut self, context: &mut Context<'_>) -> Result<(), End> {
         let now_us = context.now_us;
         if self.deferred.check_at_us.is_none_or(|at_us| now_us < at_us) {
@@ -147,7 +146,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Notes that the last response to a request is out.
+    /// Updates the counters after the final response to a request has been sent.
     pub(super) fn note_answered(
         &mut self,
         info: &RequestInfo,

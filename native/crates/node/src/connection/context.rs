@@ -33,21 +33,21 @@ pub(crate) struct Scratch {
     pub(super) incoming: Vec<u8>,
 }
 
-/// What a connection's turn works with.
+/// The state that a reactor lends to a connection for one turn.
 pub(crate) struct Context<'a> {
     pub(crate) shared: &'a Shared,
     pub(crate) counters: &'a Counters,
     pub(crate) inbox: &'a Arc<Inbox>,
     pub(crate) token: Token,
     pub(crate) scratch: &'a mut Scratch,
-    /// What this reactor has on the node's RDMA devices.
+    /// The reactor's resources on the node's RDMA devices.
     pub(crate) device_contexts: &'a mut DeviceContexts,
     pub(crate) now_us: u64,
-    /// Whose share of the node this turn takes.
+    /// The fair-queueing flow that this turn is charged to.
     pub(crate) flow: Flow,
     pub(crate) quantum: Quantum,
     pub(crate) work: Work,
-    /// The payload that the request being started will move, as its handler has found.
+    /// The payload bytes that the current request will transfer. Its handler sets this.
     pub(crate) payload_bytes: u64,
     pub(crate) wait_percent_max: u8,
 }
@@ -62,12 +62,12 @@ impl Context<'_> {
         self.now_us / 1000
     }
 
-    /// How another thread lets this connection have its turn.
+    /// Returns a handle with which another thread can schedule a turn for this connection.
     pub(crate) fn wakeup(&self) -> Wakeup {
         Wakeup::new(self.inbox, self.token)
     }
 
-    /// Epoch of the newest map that this node was told of.
+    /// Returns the epoch of the node's current cluster map.
     pub(crate) fn epoch(&self) -> u64 {
         self.shared.route().epoch()
     }

@@ -7,13 +7,13 @@ use crate::connection::session::{Caller, Denied};
 
 /// How long a request may overrun its deadline before its connection is cut, milliseconds.
 const GRACE_MS: u64 = 250;
-/// The same for what a NIC moves. It notices by itself when the other side is gone.
+/// The grace period for RDMA transfers. It is long because the NIC detects a dead peer itself.
 const RDMA_GRACE_MS: u64 = 5_000;
-/// How often a connection looks for views that are no longer its tenant's, milliseconds.
+/// How often a connection checks for views of memory that its tenant no longer owns.
 const VIEWS_CHECK_MS: u64 = 1000;
 
 impl Connection {
-    /// Looks at every deadline of this connection.
+    /// Enforces all deadlines of this connection.
     pub(crate) fn tick(&mut self, context: &mut Context<'_>) -> Turn {
         match self.check_deadlines(context) {
             Ok(()) => self.next_turn(context),
@@ -64,7 +64,7 @@ impl Connection {
         Ok(())
     }
 
-    /// A queue pair whose NIC moves nothing is given up at the next turn.
+    /// Fails the queue pair if a transfer is overdue. The next turn then closes it.
     fn check_rdma(&mut self, now_ms: u64) {
         if let Some(rdma) = &mut self.exchange.rdma
             && let Some(expires_ms) = rdma.first_expires_ms()
@@ -74,9 +74,9 @@ impl Connection {
         }
     }
 
-    /// Answers on their way out: what is overdue and not begun shrinks to a word, and a peer
-    /// that does not take what it is sent is cut off. While the socket has room it is this node
-    /// that is late, held up by its disk or its machine.
+    /// Replaces overdue, unsent responses with a deadline error, and disconnects a peer that does
+    /// not read. A peer whose socket is writable is spared, because the delay is then this node's,
+    /// caused by its disk or its machine.
     fn check_readers(&mut self, now_ms: u64, context: &Context<'_>) -> Result<(), End> {
         let overdue = |expires_ms: u64| now_ms >= expires_ms.saturating_add(GRACE_MS);
         // Blocks that were sent by reference stay pinned until the peer has acknowledged them.
@@ -96,7 +96,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Puts under way: a peer that does not deliver is cut off, a copy that takes too long ends.
+    /// Disconnects a peer whose put payload is overdue, and fails overdue shared-memory copies.
     fn check_writers(&mut self, now_ms: u64, context: &Context<'_>) -> Result<(), End> {
         let waiting = self.exchange.grants.values().chain(&self.receiving);
         for grant in waiting {

@@ -26,12 +26,12 @@ pub(crate) struct Request<'a> {
     pub(crate) info: RequestInfo,
 }
 
-/// Why a request is not done.
+/// The reason why a request failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// The request is refused; the connection goes on.
     Refused(Denied),
-    /// The request is not of this protocol; the connection ends.
+    /// The request violates the protocol, so the connection is closed.
     Malformed(Denied),
 }
 
@@ -47,7 +47,7 @@ impl From<WireError> for Failure {
     }
 }
 
-/// What requests of one connection have under way.
+/// The state of one connection's requests in progress.
 #[derive(Default)]
 pub(crate) struct Exchange {
     pub(crate) outgoing: Outgoing,
@@ -57,35 +57,34 @@ pub(crate) struct Exchange {
     pub(crate) copies: VecDeque<OfferedCopy>,
     /// Requests that wait for another thread.
     pub(crate) parked: Vec<Box<dyn Parked>>,
-    /// Blocks from flash whose places were told a moment ago.
+    /// Pins on blocks that were loaded from flash and whose locations the caller just received.
     pub(crate) read_pins: ReadPins,
     pub(crate) regions: Regions,
     pub(crate) views: Views,
     /// The caller's queue pair, if there is one.
     pub(crate) rdma: Option<RdmaPair>,
-    /// How many the caller has asked for; only the last one is wanted.
+    /// The number of `Connect` requests so far. Only the latest one may open a queue pair.
     pub(crate) connects: u64,
-    /// Lives while a thread looks for the port of one.
+    /// Alive while a thread searches for the RDMA port for a `Connect` request.
     pub(crate) searching: Weak<Charge>,
-    /// Puts whose blocks were read out of the caller's memory and are to be summed, in order.
+    /// Puts whose blocks have been read by RDMA and wait to be checksummed, in order.
     pub(crate) fetched: VecDeque<FetchedPut>,
 }
 
 impl Exchange {
-    /// Queues the last answer to a request.
+    /// Queues the final response to a request.
     pub(crate) fn answer(&mut self, info: RequestInfo, body: &[u8], context: &Context<'_>) {
         self.answer_as(answer_kind(info.kind), info, body, context.epoch());
     }
 
-    /// The same under another kind than the request's usual one, or by an older map than the
-    /// present one.
+    /// Queues the final response to a request, with an explicit frame kind and map epoch.
     pub(crate) fn answer_as(&mut self, kind: Kind, info: RequestInfo, body: &[u8], epoch: u64) {
         let mut header = Header::new(kind, info.request);
         header.epoch = epoch;
         self.respond(&header, body, info);
     }
 
-    /// Sends the last answer to a request back the way that the request came.
+    /// Queues a response on the transport that carried the request: the stream or the queue pair.
     fn respond(&mut self, header: &Header, body: &[u8], info: RequestInfo) {
         let Some(message) = info.message else {
             return self.outgoing.push(header, body, Some(info));
@@ -97,7 +96,7 @@ impl Exchange {
         }
     }
 
-    /// The queue pair that a message came through, if it is still there.
+    /// Returns the queue pair on which `message` arrived, if it is still open.
     pub(crate) fn rdma_of(&mut self, message: Message) -> Option<&mut RdmaPair> {
         self.rdma
             .as_mut()
@@ -113,7 +112,7 @@ impl Exchange {
         }
     }
 
-    /// The same without counting it.
+    /// Queues a refusal without updating the counters.
     pub(crate) fn send_refusal(
         &mut self,
         info: RequestInfo,
@@ -149,7 +148,7 @@ impl Exchange {
         self.outgoing.recycle(body);
     }
 
-    /// Ends everything that is under way, except what is on its way out.
+    /// Drops all requests in progress and their resources, but keeps the queued responses.
     pub(crate) fn release_expired(&mut self) {
         self.grants.clear();
         self.copies.clear();
@@ -160,7 +159,7 @@ impl Exchange {
         self.views = Views::default();
     }
 
-    /// Queues the last answer to a put, whose keys were decided by the map of this epoch.
+    /// Queues the final response to a put. `epoch` is that of the map that decided ownership.
     pub(crate) fn put_done(
         &mut self,
         info: RequestInfo,

@@ -9,10 +9,10 @@ use crate::admission::budget::Charge;
 use crate::connection::Context;
 use crate::server::wakeup::Wakeup;
 
-/// Blocks on their way from flash to one request.
+/// The flash reads that one request waits for.
 ///
-/// It lives until the last read has ended, also when the request has been answered before: as long
-/// as memory is being read into, somebody is charged for it.
+/// This value lives until the last read has completed, even if the request was answered earlier, so
+/// that the memory being read into stays charged to a budget.
 pub(crate) struct FlashReads {
     state: Mutex<State>,
     wakeup: Wakeup,
@@ -23,12 +23,12 @@ struct State {
     left: usize,
     arrived: Vec<(u32, Fetched)>,
     charge: Charge,
-    /// The request has been answered; what arrives now is let go.
+    /// Whether the request has been answered. Blocks that arrive afterwards are dropped.
     over: bool,
 }
 
 impl FlashReads {
-    /// Begins to read blocks, for which and for whatever else the request holds `charge` was taken.
+    /// Starts the reads. `charge` covers these blocks and any others that the request holds.
     pub(crate) fn begin(cold: &[Cold], charge: Charge, context: &Context<'_>) -> Arc<Self> {
         let flash_reads = Arc::new(Self {
             state: Mutex::new(State {
@@ -57,20 +57,19 @@ impl FlashReads {
             None
         };
         drop(state);
-        // Letting go of a block enters the engine's lock.
+        // Dropping a block takes the engine's lock, so do it after releasing the state lock.
         drop(unwanted);
         if complete {
             self.wakeup.wake();
         }
     }
 
-    /// Whether all have arrived.
     pub(crate) fn is_complete(&self) -> bool {
         self.state.lock().left == 0
     }
 
-    /// What has arrived, and what was charged for it and for so many further blocks that the
-    /// request holds. The rest stays charged until its reads have ended.
+    /// Returns the results so far, with the charge for their blocks and for `held` other blocks of
+    /// the request. The remainder stays charged until all reads have completed.
     pub(crate) fn take(&self, held: u64, charged_bytes: u64) -> (Vec<(u32, Fetched)>, Charge) {
         let mut state = self.state.lock();
         state.over = true;

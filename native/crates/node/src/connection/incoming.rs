@@ -8,9 +8,9 @@ use std::os::fd::OwnedFd;
 use holdfast_transport::{DESCRIPTORS_PER_MESSAGE_MAX, Family, Stream};
 use holdfast_wire::{HEADER_BYTES, Header, WireError};
 
-/// Bytes read ahead at most, unless one frame is larger.
+/// The size of the receive buffer. It grows only for a larger frame.
 const BUFFER_BYTES: usize = 64 << 10;
-/// Descriptors that may wait for their offers: those of one read, and of the frame that it cut.
+/// The limit on file descriptors that wait for their `Offer`: one read's, plus one partial frame's.
 const UNCLAIMED_MAX: usize = 2 * DESCRIPTORS_PER_MESSAGE_MAX;
 /// Largest body before the hello is accepted, bytes.
 const HELLO_BODY_BYTES_MAX: u32 = 1024;
@@ -22,18 +22,18 @@ pub(crate) struct Frame {
     pub(crate) body: Range<usize>,
 }
 
-/// What one read brought.
+/// The outcome of one read from the socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReadResult {
-    /// So many bytes; more may be there.
+    /// This many bytes were read, and the socket may hold more.
     Bytes(usize),
-    /// So many bytes, and the socket is empty.
+    /// This many bytes were read, and the socket is now empty.
     Drained(usize),
-    /// The peer ended its side.
+    /// The peer has closed its side of the connection.
     End,
 }
 
-/// Bytes received and not yet understood.
+/// The bytes that a connection has received but not yet parsed.
 #[derive(Default)]
 pub(crate) struct Incoming {
     buffer: Vec<u8>,
@@ -45,7 +45,7 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
-    /// The next frame, if it is here whole.
+    /// Returns the next frame, if it has arrived completely.
     pub(crate) fn next_frame(&mut self, authenticated: bool) -> Result<Option<Frame>, WireError> {
         let Some(head) = self.buffer[self.start..self.end].first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
@@ -68,7 +68,7 @@ impl Incoming {
         Ok(Some(Frame { header, body }))
     }
 
-    /// Whether bytes lie here that belong to no frame handed out so far.
+    /// Returns whether the buffer holds unparsed bytes.
     pub(crate) fn has_rest(&self) -> bool {
         self.start != self.end
     }
@@ -98,19 +98,19 @@ impl Incoming {
         }
     }
 
-    /// From now on descriptors that come along are taken. Before, the kernel drops them: a
-    /// stranger's may be one that never closes.
+    /// Starts accepting file descriptors from the peer. Until then the kernel drops them, because
+    /// an unauthenticated peer could send one whose `close` blocks forever.
     pub(crate) fn take_descriptors(&mut self) {
         self.takes_descriptors = true;
     }
 
-    /// The descriptor that came with an offer, in the order of arrival.
+    /// Returns the oldest unclaimed file descriptor, which belongs to the next `Offer`.
     pub(crate) fn take_descriptor(&mut self) -> Option<OwnedFd> {
         self.descriptors.pop_front()
     }
 
-    /// Reads more. With `exact` not a byte beyond the frame that is begun, because payload
-    /// follows that belongs elsewhere.
+    /// Reads from the socket. With `exact`, the read stops at the end of the current frame, because
+    /// the payload that may follow must be read directly into its slots.
     pub(crate) fn read(&mut self, stream: &Stream, exact: bool) -> io::Result<ReadResult> {
         let frame_bytes = self.frame_bytes();
         self.make_room(frame_bytes);
@@ -137,21 +137,20 @@ impl Incoming {
         self.end += read;
         Ok(match read {
             0 => ReadResult::End,
-            // Descriptors end a read early, so only TCP tells by a short read that it is empty.
+            // A short read proves that a TCP socket is empty. On Unix, descriptors also cause one.
             _ if read < wanted && stream.family() == Family::Tcp => ReadResult::Drained(read),
             _ => ReadResult::Bytes(read),
         })
     }
 
-    /// Drops what was received.
     pub(crate) fn discard(&mut self) {
         (self.start, self.end) = (0, 0);
         self.takes_descriptors = false;
         self.descriptors.clear();
     }
 
-    /// Bytes of the frame that is begun, as far as is known. The header was checked when
-    /// [`Incoming::next_frame`] looked at it.
+    /// Returns the size of the partial frame, or the header size if the header is incomplete.
+    /// [`Incoming::next_frame`] has already validated a complete header.
     fn frame_bytes(&self) -> usize {
         match self.buffer[self.start..self.end].first_chunk::<4>() {
             Some(length) if self.end - self.start >= HEADER_BYTES => {
@@ -171,7 +170,7 @@ impl Incoming {
         }
         let needed = frame_bytes.max(BUFFER_BYTES);
         if self.end == 0 && self.buffer.len() > BUFFER_BYTES && needed == BUFFER_BYTES {
-            // A large body is rare; its room is not kept.
+            // Large bodies are rare, so shrink the buffer back to its normal size.
             self.buffer.truncate(BUFFER_BYTES);
             self.buffer.shrink_to_fit();
         }

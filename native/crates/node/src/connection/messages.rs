@@ -10,14 +10,14 @@ use crate::rdma::DeviceContexts;
 use crate::requests::connect;
 
 impl Connection {
-    /// Notes what an RDMA device has done for this connection.
+    /// Passes an RDMA completion to the connection's queue pair.
     pub(crate) fn note_completion(&mut self, end: &Completion) {
         if let Some(rdma) = &mut self.exchange.rdma {
             rdma.note(end);
         }
     }
 
-    /// Ends the queue pair, if there is one, and what came through it; the stream goes on.
+    /// Closes the queue pair, if any, and drops its requests. The stream stays open.
     pub(crate) fn end_rdma(&mut self, device_contexts: &mut DeviceContexts, now_ms: u64) {
         if let Some(rdma) = self.exchange.rdma.take() {
             let unanswered = rdma.unanswered();
@@ -28,7 +28,7 @@ impl Connection {
         }
     }
 
-    /// Returns whether messages wait, blocks that have arrived, work to post, or the pair's end.
+    /// Returns when the connection needs its next turn for RDMA work.
     pub(super) fn next_rdma_turn(&self, quantum: &Quantum) -> Turn {
         match &self.exchange.rdma {
             _ if !self.exchange.fetched.is_empty() => Turn::Again,
@@ -90,7 +90,7 @@ impl Connection {
         }
     }
 
-    /// Takes what the NIC has done for this connection, and gives it what there is to do.
+    /// Processes the queue pair's completed transfers, and posts its pending work requests.
     pub(super) fn drive_rdma(&mut self, context: &mut Context<'_>) -> Result<(), End> {
         let Some(rdma) = &mut self.exchange.rdma else {
             return Ok(());
@@ -130,7 +130,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Opens a queue pair beside the stream.
+    /// Handles a `Connect` request, which opens a queue pair in addition to the stream.
     pub(super) fn connect(
         &mut self,
         request: &Request<'_>,
@@ -141,7 +141,7 @@ impl Connection {
             let text = "a queue pair can only be opened on a TCP connection";
             Denied::new(AnswerStatus::PermissionDenied, text)
         })?;
-        // A caller that opens another one has given up the first.
+        // A new queue pair replaces the caller's previous one.
         self.end_rdma(context.device_contexts, context.now_ms());
         let Phase::Open(session) = &self.phase else {
             return Ok(());
@@ -150,7 +150,7 @@ impl Connection {
     }
 }
 
-/// Header and body of a message, which is one whole frame.
+/// Splits an RDMA message, which must be exactly one frame, into its header and body.
 fn decode(message: &[u8]) -> Result<(Header, &[u8]), WireError> {
     let truncated = |have| WireError::Truncated {
         what: "message",

@@ -27,22 +27,22 @@ pub(crate) mod sync_watch;
 
 pub(crate) use context::{Context, Scratch};
 
-/// What a socket queues beyond the data in flight. Bytes that wait longer have left the processor's
-/// cache when they are read, and small responses wait behind them.
+/// The limit on unsent bytes in a socket's buffer. With more, the bytes would leave the CPU cache
+/// before they are read, and small responses would queue behind them.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
-/// How long the last frame may take to reach the peer, milliseconds.
+/// How long a closing connection waits for its last frame to reach the peer, in milliseconds.
 const CLOSING_MS: u64 = 1000;
 
 /// Why a connection ends.
 #[derive(Debug)]
 pub(crate) enum End {
-    /// The peer is gone, or the stream is broken; there is nobody to tell.
+    /// The peer has disconnected or the stream is broken, so no `Goodbye` is sent.
     Gone,
-    /// The peer did not take an answer in time: it is cut off in the middle of it.
+    /// The peer did not read a response in time, so the connection is reset.
     SlowReader,
-    /// The peer is told why.
+    /// The connection closes with a `Goodbye` frame that carries this error.
     Goodbye(Denied),
-    /// The peer was told why by its last answer.
+    /// A response that is already queued tells the peer why the connection closes.
     Refused,
 }
 
@@ -69,26 +69,26 @@ impl From<io::Error> for End {
     }
 }
 
-/// What the end of a turn leaves.
+/// The outcome of a turn, which tells the reactor when to schedule the next one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Turn {
     /// There is more to do at once.
     Again,
     /// There is more to do when the link has capacity again.
     Throttled,
-    /// Nothing to do until the socket says so.
+    /// There is nothing to do until the next socket event or wakeup.
     Wait,
     /// The connection is over.
     Over,
 }
 
-/// Where a connection is in its life.
+/// The lifecycle state of a connection.
 enum Phase {
-    /// The hello is awaited until a time, monotonic milliseconds.
+    /// The node waits for the hello until this time, in monotonic milliseconds.
     Handshake(u64),
     /// Requests are served.
     Open(Box<Session>),
-    /// The last frame is on its way; what arrives is dropped, until a time.
+    /// The last frame is being sent. Input is discarded until the peer closes or this time.
     Closing(u64),
 }
 
@@ -96,17 +96,17 @@ enum Phase {
 pub(crate) struct Connection {
     stream: Stream,
     phase: Phase,
-    /// Whether the socket may have bytes, as far as is known.
+    /// Whether the socket may have bytes to read.
     readable: bool,
-    /// Whether the peer has ended its side: an empty socket is no longer a reason to wait.
+    /// Whether the peer has closed its side, so that reads must continue until end of file.
     ended: bool,
-    /// Whether the socket may take bytes, as far as is known.
+    /// Whether the socket may accept more bytes.
     writable: bool,
     /// Whether the buffer may hold whole frames that a turn had no time for.
     has_frames: bool,
-    /// Whether a turn is due (kept by the reactor).
+    /// Whether the reactor has queued this connection for a turn.
     pub(crate) is_queued: bool,
-    /// Until when the reactor does not check its deadlines, unless it gets work.
+    /// The time until which the reactor skips this idle connection's deadline checks.
     pub(crate) rests_until_ms: Option<u64>,
     incoming: Incoming,
     exchange: Exchange,
@@ -150,24 +150,23 @@ impl Connection {
         &self.exchange
     }
 
-    /// Whether its hello was accepted and it is not at its end.
+    /// Returns whether the handshake has succeeded and the connection is not closing.
     pub(crate) fn is_open(&self) -> bool {
         matches!(self.phase, Phase::Open(_))
     }
 
-    /// Whether nothing was said to it yet.
     pub(crate) fn awaits_hello(&self) -> bool {
         matches!(self.phase, Phase::Handshake(_))
     }
 
-    /// Notes what the poller saw.
+    /// Records the readiness events that the poller reported.
     pub(crate) fn note_ready(&mut self, readable: bool, ended: bool, writable: bool) {
         self.readable |= readable | ended;
         self.ended |= ended;
         self.writable |= writable;
     }
 
-    /// Whether anything is under way that a deadline watches.
+    /// Returns whether a request, a zero-copy send, the handshake or the close is in progress.
     pub(crate) fn is_busy(&self) -> bool {
         self.requests_in_flight > 0 || self.is_referenced() || !matches!(self.phase, Phase::Open(_))
     }
@@ -227,7 +226,7 @@ impl Connection {
         self.send(context)
     }
 
-    /// Reads and handles until the turn's share is used up or the socket is empty.
+    /// Reads and handles requests until the turn's quantum is used up or the socket is empty.
     fn receive(&mut self, context: &mut Context<'_>) -> Result<(), End> {
         let (mut bytes, mut requests) = (0, 0);
         self.has_frames = false;
@@ -278,7 +277,7 @@ impl Connection {
         }
     }
 
-    /// Reads payload into the slots of the put whose turn it is; returns how many bytes.
+    /// Reads payload into the slots of the put being received, and returns the bytes read.
     fn receive_payload(&mut self, context: &mut Context<'_>) -> Result<usize, End> {
         let Some(grant) = &mut self.receiving else {
             return Ok(0);
@@ -294,7 +293,7 @@ impl Connection {
         Ok(received.bytes)
     }
 
-    /// Handles the next frame that is here whole; false when there is none.
+    /// Handles the next complete frame in the buffer. Returns false if there is none.
     fn handle_next(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
         let authenticated = matches!(self.phase, Phase::Open(_));
         let Some(frame) = self.incoming.next_frame(authenticated)? else {
@@ -349,7 +348,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Matches a payload with its grant; from here on the stream carries the blocks.
+    /// Matches a `PutData` frame with its grant. The next bytes on the stream are its blocks.
     fn begin_payload(
         &mut self,
         header: &Header,
@@ -381,7 +380,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Copies a turn's share of the oldest put out of offered memory.
+    /// Copies the blocks of shared-memory puts, oldest first, up to the turn's quantum.
     fn copy(&mut self, context: &mut Context<'_>) {
         let mut share = context.quantum.bytes;
         while share > 0
@@ -403,7 +402,7 @@ impl Connection {
         }
     }
 
-    /// Drops a turn's share of what still arrives.
+    /// Reads and discards input, up to the turn's quantum.
     fn discard(&mut self, context: &mut Context<'_>) -> Result<(), End> {
         let mut bytes = 0;
         while self.readable && bytes < context.quantum.bytes {
@@ -420,7 +419,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Begins the end: tells the peer if it can be told, and lets everything else go.
+    /// Starts closing the connection: queues a `Goodbye` if needed, and drops all requests.
     fn end(&mut self, end: End, context: &mut Context<'_>) -> Turn {
         if matches!(self.phase, Phase::Closing(_)) {
             return Turn::Over;
@@ -460,7 +459,7 @@ fn malformed(text: String) -> End {
     Denied::new(AnswerStatus::Malformed, text).into()
 }
 
-/// The time a request gives; one that names none has the longest.
+/// Returns the request's timeout, or the maximum if the header sets none.
 fn deadline_ms(header: &Header) -> u32 {
     match header.deadline_ms {
         0 => DEADLINE_MS_MAX,

@@ -13,49 +13,49 @@ use holdfast_wire::{AnswerStatus, Header, Kind, Refusal};
 
 use crate::admission::budget::Charge;
 
-/// Buffers kept for the next answers.
+/// The maximum number of frame buffers that are kept for reuse.
 const SPARE_BUFFERS: usize = 8;
-/// Largest buffer that is kept, bytes.
+/// The capacity of the largest frame buffer that is kept for reuse.
 const SPARE_BYTES_MAX: usize = 64 << 10;
-/// Frames waiting to be written, beyond which a connection reads no more requests, bytes.
+/// A connection stops reading requests while its queued frames exceed this many bytes.
 const BACKLOG_BYTES_MAX: usize = 8 << 20;
 
-/// Blocks are sent by reference if they have at least this size, and their response is a bulk one.
-/// Below that, pinning pages and reading the kernel's report cost more than a copy.
+/// The minimum block size for a zero-copy send (a send by reference) of a bulk response. For
+/// smaller blocks, pinning pages and reading the kernel's report cost more than a copy.
 const REFERENCED_BYTES_MIN: usize = 32 << 10;
 
-/// The request that an answer ends.
+/// The facts about a request that are needed to respond to it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RequestInfo {
     pub(crate) kind: Kind,
     pub(crate) request: u32,
     pub(crate) started_us: u64,
-    /// When its time is over, monotonic milliseconds.
+    /// The request's deadline, in monotonic milliseconds.
     pub(crate) expires_ms: u64,
-    /// Set when it came through a queue pair: its answer goes back that way, or nowhere.
+    /// Set if the request arrived on a queue pair. The response must use that same queue pair.
     pub(crate) message: Option<Message>,
 }
 
 impl RequestInfo {
-    /// Returns the time that the request had when it arrived, in microseconds.
+    /// Returns the time from the request's arrival to its deadline, in microseconds.
     pub(crate) fn deadline_us(&self) -> u64 {
         (self.expires_ms * 1000).saturating_sub(self.started_us)
     }
 }
 
-/// A request that came through a queue pair.
+/// The origin of a request that arrived on a queue pair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Message {
-    /// The queue pair, as [`crate::rdma::RdmaPair::serial`] tells it from others.
+    /// The queue pair's [`crate::rdma::RdmaPair::serial`] number.
     pub(crate) pair: u64,
-    /// Where it lies.
+    /// The receive slot that holds the request.
     pub(crate) slot: u64,
 }
 
 /// One frame to be written, and the blocks that follow it.
 pub(crate) struct Answer {
     frame: Vec<u8>,
-    /// Held in place until the kernel has taken their bytes.
+    /// The payload blocks, which stay pinned until the kernel has taken their bytes.
     blocks: IntoIter<PinnedBlock>,
     charge: Option<Charge>,
     descriptor: Option<Arc<OwnedFd>>,
@@ -65,8 +65,8 @@ pub(crate) struct Answer {
     yields_bytes: u64,
 }
 
-/// What must outlive one send by reference. A slot that was reused before the kernel has read it
-/// would send another block's bytes, perhaps those of another tenant.
+/// The blocks and charges that must outlive one zero-copy send. If a slot were reused before the
+/// kernel had read it, another block's bytes would be sent, perhaps those of another tenant.
 #[derive(Default)]
 struct Referenced {
     blocks: Vec<PinnedBlock>,
@@ -79,21 +79,21 @@ struct Referenced {
 pub(crate) struct Written {
     /// Bytes that the kernel took.
     pub(crate) bytes: usize,
-    /// Whether it takes no more now.
+    /// Whether the socket's send buffer is full.
     pub(crate) full: bool,
 }
 
-/// Answers on their way out, in order, except that small reads overtake bulk reads.
+/// A connection's queued responses. They are sent in order, but small reads overtake bulk reads.
 #[derive(Default)]
 pub(crate) struct Outgoing {
     /// Whether the peer matches responses by their numbers. Other nodes rely on the order.
     pub(crate) may_reorder: bool,
     queue: VecDeque<Answer>,
-    /// Of the first answer's frame.
+    /// The bytes of the first response's frame that have been sent.
     frame_sent: usize,
-    /// Of the first answer's first remaining block.
+    /// The bytes of the first response's current block that have been sent.
     block_sent: usize,
-    /// Whether any byte of the first answer is out.
+    /// Whether any byte of the first response has been sent.
     begun: bool,
     backlog_bytes: usize,
     spare: Vec<Vec<u8>>,
@@ -113,7 +113,7 @@ impl Outgoing {
         self.spare.pop().unwrap_or_default()
     }
 
-    /// Takes back a buffer that was not used for an answer.
+    /// Keeps a buffer for reuse, unless it is too large or enough are kept.
     pub(crate) fn recycle(&mut self, mut buffer: Vec<u8>) {
         if self.spare.len() < SPARE_BUFFERS && buffer.capacity() <= SPARE_BYTES_MAX {
             buffer.clear();
@@ -121,7 +121,6 @@ impl Outgoing {
         }
     }
 
-    /// Queues a frame.
     pub(crate) fn push(&mut self, header: &Header, body: &[u8], info: Option<RequestInfo>) {
         let mut frame = self.buffer();
         header.encode(body, &mut frame);
@@ -169,7 +168,7 @@ impl Outgoing {
         }
     }
 
-    /// Queues a frame with which a descriptor travels.
+    /// Queues a frame that passes a file descriptor to the peer.
     pub(crate) fn push_descriptor(
         &mut self,
         header: &Header,
@@ -189,7 +188,7 @@ impl Outgoing {
         });
     }
 
-    /// Queues a small answer ahead of the bulk answers at the end that are not begun.
+    /// Queues a small response ahead of the unsent bulk responses at the tail of the queue.
     fn overtake(&mut self, answer: Answer, payload_bytes: u64) {
         let bytes = answer.frame.len() as u64 + payload_bytes;
         let mut index = self.queue.len();
@@ -210,24 +209,24 @@ impl Outgoing {
         self.queue.is_empty()
     }
 
-    /// Whether so much waits that no further request should be read.
+    /// Returns whether the queue is so long that the connection must stop reading requests.
     pub(crate) fn is_backlogged(&self) -> bool {
         self.backlog_bytes > BACKLOG_BYTES_MAX
     }
 
-    /// Drops every answer that is not begun.
+    /// Drops all queued responses except one that is partly sent.
     pub(crate) fn drop_unbegun(&mut self) {
         self.queue.truncate(usize::from(self.begun));
         self.backlog_bytes = self.queue.iter().map(|answer| answer.frame.len()).sum();
     }
 
-    /// When the time of the first answer that ends a request is over, monotonic milliseconds.
+    /// Returns the deadline of the first queued final response, in monotonic milliseconds.
     pub(crate) fn first_expires_ms(&self) -> Option<u64> {
         let info = self.queue.iter().find_map(|answer| answer.info)?;
         Some(info.expires_ms)
     }
 
-    /// Returns when the time is over of the oldest response whose blocks the kernel still refers to.
+    /// Returns the deadline of the oldest zero-copy send that the kernel has not released.
     pub(crate) fn referenced_expires_ms(&self) -> Option<u64> {
         self.referenced.oldest().map(|it| it.expires_ms)
     }
@@ -247,8 +246,8 @@ impl Outgoing {
         self.drop_unbegun();
     }
 
-    /// Replaces answers whose time is over, and of which nothing is out, by a word that says so.
-    /// Their blocks are let go. Returns how many.
+    /// Replaces each unsent get response that has missed its deadline with a deadline error, and
+    /// unpins its blocks. Returns the number of responses replaced.
     pub(crate) fn expire(&mut self, now_ms: u64, epoch: u64) -> usize {
         let mut expired = 0;
         for answer in self.queue.iter_mut().skip(usize::from(self.begun)) {
@@ -277,8 +276,8 @@ impl Outgoing {
         expired
     }
 
-    /// Writes once, at most about `bytes_max` bytes. Blocks that are out are appended to
-    /// `released`, requests that are answered to `ended`.
+    /// Writes up to about `bytes_max` bytes with one system call. Appends the blocks that can be
+    /// unpinned to `released`, and the requests whose responses are complete to `ended`.
     pub(crate) fn write(
         &mut self,
         stream: &Stream,
@@ -336,7 +335,8 @@ impl Outgoing {
         }
     }
 
-    /// Lists what comes next in so many answers, up to one with a descriptor; returns its bytes.
+    /// Fills `pieces` from at most `answers` responses, and returns the total size. It stops before
+    /// a response that passes a file descriptor.
     fn gather(&self, answers: usize, bytes_max: usize, pieces: &mut Vec<IoVector>) -> usize {
         pieces.clear();
         let mut bytes = 0;
@@ -411,7 +411,7 @@ impl Outgoing {
     }
 }
 
-/// The kind of the (last) answer to a request.
+/// Returns the frame kind of the response to a request of this kind.
 pub(crate) fn answer_kind(request: Kind) -> Kind {
     match request {
         Kind::Hello => Kind::HelloAnswer,

@@ -7,20 +7,19 @@ use crate::connection::outgoing::RequestInfo;
 use crate::connection::session::Session;
 use crate::connection::{Connection, Context};
 
-/// Part of a request's time that is left for its answer when it has waited too long.
+/// A parked request stops waiting when 1/N of its time is left, so that its response is on time.
 const ANSWER_PART: u64 = 8;
-/// Most of it, milliseconds.
+/// The upper limit on the time that is reserved for sending the response, in milliseconds.
 const ANSWER_MS_MAX: u64 = 100;
 
-/// A request that waits for another thread while others of its connection go on.
+/// A request that waits for another thread while its connection serves other requests.
 pub(crate) trait Parked: Send {
-    /// The request that it ends.
     fn info(&self) -> RequestInfo;
 
     /// Whether nothing is left to wait for.
     fn is_ready(&self) -> bool;
 
-    /// Answers with what is there.
+    /// Responds with the results that are available so far.
     fn answer(
         self: Box<Self>,
         exchange: &mut Exchange,
@@ -29,15 +28,15 @@ pub(crate) trait Parked: Send {
     );
 }
 
-/// When a request is answered with what is there by then, monotonic milliseconds: early enough for
-/// the answer to reach its caller in time.
+/// Returns the time at which a parked request must respond with partial results, so that the
+/// response reaches the caller before the deadline. The time is in monotonic milliseconds.
 fn answer_by_ms(info: &RequestInfo) -> u64 {
     let time_ms = info.expires_ms.saturating_sub(info.started_us / 1000);
     info.expires_ms - (time_ms / ANSWER_PART).min(ANSWER_MS_MAX)
 }
 
 impl Exchange {
-    /// Answers parked requests that are ready, or whose time is over.
+    /// Responds to the parked requests that are ready or cannot wait any longer.
     pub(crate) fn answer_parked(&mut self, session: &Session, context: &mut Context<'_>) {
         if self.parked.is_empty() {
             return;
@@ -55,7 +54,7 @@ impl Exchange {
         }
     }
 
-    /// When the next parked request has waited long enough, monotonic milliseconds.
+    /// Returns the earliest time at which a parked request or a read pin expires.
     fn parked_until_ms(&self) -> Option<u64> {
         let times = self
             .parked
@@ -66,7 +65,7 @@ impl Exchange {
 }
 
 impl Connection {
-    /// When this connection wants to look at its deadlines at the latest, monotonic milliseconds.
+    /// Returns when the next parked request or read pin expires, in monotonic milliseconds.
     pub(crate) fn next_look_ms(&self) -> Option<u64> {
         self.exchange().parked_until_ms()
     }

@@ -11,8 +11,8 @@ impl Connection {
         self.exchange.outgoing.referenced_expires_ms().is_some()
     }
 
-    /// Ends a connection that is being closed. Returns true if the kernel still refers to its blocks.
-    /// It must then be kept until [`Connection::is_still_sending`] is false.
+    /// Aborts the zero-copy sends of a closing connection. Returns true if the kernel still refers
+    /// to its blocks; the caller must then keep it until [`Connection::is_still_sending`] is false.
     pub(crate) fn abort_sends(&mut self) -> bool {
         if !self.is_still_sending() {
             return false;

@@ -17,7 +17,7 @@ use crate::admission::budget::{Budget, Charge};
 use crate::admission::tenant_qos::TenantQos;
 use crate::server::shared::{DEFERRED_BYTES_MAX, Shared, TenantBudgets};
 
-/// Why a request is refused as a whole: a status and words for a human.
+/// The status and error message with which a whole request is refused.
 #[derive(Debug)]
 pub(crate) struct Denied {
     pub(crate) status: AnswerStatus,
@@ -33,7 +33,7 @@ impl Denied {
     }
 }
 
-/// In whose name a connection speaks.
+/// The authenticated identity of a connection's peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
     Tenant(u32),
@@ -50,23 +50,23 @@ struct Binding {
     expires_at_s: u64,
 }
 
-/// What a connection's tickets established.
+/// The state of an authenticated connection: its caller, bound spaces, rights and budgets.
 pub(crate) struct Session {
     pub(crate) caller: Caller,
     pub(crate) transport: TransportKind,
-    /// Whether the caller may map the node's extents, which hold every space of its tenant.
+    /// Whether the caller may map arena extents, which hold blocks of all its tenant's spaces.
     pub(crate) maps_extents: bool,
     /// Whether the caller orders its durable writes by stamps.
     pub(crate) uses_stamps: bool,
     pub(crate) tenant: Arc<TenantBudgets>,
-    /// Payload granted to this connection and not yet delivered.
+    /// The budget for put payload that is granted but not yet received.
     pub(crate) grants: Arc<Budget>,
-    /// Blocks held in place by its queued answers.
+    /// The budget for blocks that are pinned by queued responses.
     pub(crate) pins: Arc<Budget>,
-    /// Blocks that are read from flash for it, and those that wait with them: a disk that hangs
-    /// leaves the room of other answers alone.
+    /// The budget for the blocks of requests that wait for flash. It is separate from `pins`, so
+    /// that a hung disk cannot block responses from memory.
     pub(crate) reads: Arc<Budget>,
-    /// Bodies of its requests that wait for the tenant's limits.
+    /// The budget for the bodies of requests that wait for the tenant's rate limits.
     pub(crate) deferred: Arc<Budget>,
     /// The tenant's weight and limits, or the weight of repair.
     pub(crate) qos: Arc<TenantQos>,
@@ -77,7 +77,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// The session that a tenant or node ticket opens.
+    /// Opens a session with a tenant ticket or a node ticket.
     pub(crate) fn open(shared: &Shared, ticket: &Ticket, hello: &Hello) -> Result<Self, Denied> {
         let transport = hello.transport;
         let caller = match ticket.kind {
@@ -129,7 +129,7 @@ impl Session {
         })
     }
 
-    /// Takes a further ticket: a space's, or a newer one of the connection's own kind.
+    /// Binds a space with a space ticket, or renews the session with a tenant or node ticket.
     pub(crate) fn bind(&mut self, shared: &Shared, ticket: &Ticket) -> Result<(), Denied> {
         let caller = match ticket.kind {
             TicketKind::Node => Caller::Node(ticket.node),
@@ -197,8 +197,8 @@ impl Session {
         Ok(())
     }
 
-    /// Makes sure that one more space can be bound. When there are too many, those go that cannot
-    /// be used any more: deleted ones, and those whose ticket is over.
+    /// Makes room for one more bound space. At the limit, it unbinds the spaces that were deleted
+    /// or whose tickets have expired.
     fn make_room(&mut self, shared: &Shared) -> Result<(), Denied> {
         if self.spaces.len() < SPACES_PER_CONNECTION_MAX {
             return Ok(());
@@ -215,7 +215,7 @@ impl Session {
         ))
     }
 
-    /// Checks that the connection's own ticket has not ended.
+    /// Checks that the connection's own ticket has not expired.
     pub(crate) fn check_alive(&self, now_s: u64) -> Result<(), Denied> {
         if now_s < self.expires_at_s {
             return Ok(());
@@ -229,7 +229,7 @@ impl Session {
         ))
     }
 
-    /// The space that a tenant's request names, if its ticket is valid and grants `right`.
+    /// Returns the settings of a bound space, if its ticket is valid and grants `right`.
     pub(crate) fn space(
         &self,
         shared: &Shared,
@@ -297,8 +297,8 @@ impl Session {
         self.spaces.get(&space)?.key.as_ref()
     }
 
-    /// How many nodes hold each block of a space, as far as its caller's ticket tells: nodes ask
-    /// for any copy.
+    /// Returns how many nodes hold each block of a space, according to its ticket. For an unbound
+    /// space it returns the maximum, because peer nodes bind no spaces and may read any copy.
     pub(crate) fn copies(&self, space: u32) -> u8 {
         self.spaces
             .get(&space)
@@ -332,7 +332,7 @@ impl Session {
         self.spaces.get(&space).is_some_and(|it| it.durable)
     }
 
-    /// Checks a get, which nodes may do on any space.
+    /// Checks that the caller may read a space. Peer nodes may read any space.
     pub(crate) fn check_readable(&self, shared: &Shared, space: u32) -> Result<(), Denied> {
         match self.caller {
             Caller::Node(_) => self.check_alive(shared.clock.wall_s()),
@@ -340,7 +340,7 @@ impl Session {
         }
     }
 
-    /// Checks a list, which only nodes may do.
+    /// Checks that the caller is a peer node with a valid ticket, as list requests require.
     pub(crate) fn check_node(&self, shared: &Shared) -> Result<(), Denied> {
         match self.caller {
             Caller::Node(_) => self.check_alive(shared.clock.wall_s()),

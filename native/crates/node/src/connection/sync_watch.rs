@@ -18,7 +18,7 @@ impl SyncWatch {
         Self(Arc::new((OnceLock::new(), wakeup)))
     }
 
-    /// What the store calls when the sync has ended, well or not.
+    /// Returns the callback that the store calls when the sync has succeeded or failed.
     pub(crate) fn callback(&self) -> DeleteDone {
         let watch = Arc::clone(&self.0);
         Box::new(move |result| {
@@ -37,8 +37,8 @@ impl SyncWatch {
 }
 
 impl Shared {
-    /// Writes durable blocks within repair's share of the disk, and waits `wait` at most. Returns
-    /// what became of those that have ended by then.
+    /// Writes durable blocks within repair's share of the disk. Returns the results of the writes
+    /// that complete within `wait`.
     pub(crate) fn commit_synced(
         &self,
         reservations: Vec<(ReservedBlock, u32)>,
@@ -47,7 +47,7 @@ impl Shared {
         let count = reservations.len();
         let (sender, info) = channel();
         let done: DurableDone = Arc::new(move |_, result| {
-            // Whoever waits no longer does not want to know.
+            // The send fails only if the receiver has timed out.
             let _ = sender.send(result);
         });
         let now_ms = self.clock.monotonic_ms();
@@ -69,7 +69,7 @@ impl Shared {
     ) -> Vec<bool> {
         let (sender, end) = channel();
         let done = Box::new(move |result| {
-            // Whoever waits no longer does not want to know.
+            // The send fails only if the receiver has timed out.
             let _ = sender.send(result);
         });
         let now_ms = self.clock.monotonic_ms();

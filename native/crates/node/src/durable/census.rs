@@ -10,7 +10,7 @@ use super::survey::Pass;
 use crate::repair::peer_connection::Origin;
 use crate::{Clock, NodeError, SurveyRequest};
 
-/// A block of which some node has a part that no delete has superseded.
+/// A durable block that has at least one copy or shard which no delete has superseded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CountedBlock {
     /// Its space and id.
@@ -55,10 +55,10 @@ pub struct Census {
 }
 
 impl Census {
-    /// `request` describes the cluster map of `epoch`, and `tls` verifies its nodes.
+    /// Creates a census. `request` describes the map of `epoch`, and `tls` verifies its nodes.
     ///
     /// # Errors
-    /// As of [`crate::Node::survey`].
+    /// The same as for [`crate::Node::survey`].
     pub fn new(
         (cluster, epoch): ([u8; 16], u64),
         tls: TlsClient,
@@ -96,7 +96,7 @@ impl Census {
             let group = key.group(request.group_count());
             let holders = &self.pass.poll(request, (group, rules), row);
             let poll = Poll { rules, holders };
-            // A node that is no holder any more may keep a part of which the holders know nothing.
+            // A former holder may still have a copy or shard that no current holder lists.
             let records = row.iter().map(|(_, listed)| listed.record);
             let left = records.max_by_key(Record::rank).unwrap_or_default();
             let newest = Some(poll.newest()).filter(|it| it.content.is_some());

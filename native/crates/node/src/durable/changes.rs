@@ -14,15 +14,15 @@ use crate::connection::sync_watch::SyncWatch;
 use crate::requests::answer_statuses;
 use crate::server::shared::Shared;
 
-/// What a request does to its keys.
+/// The kind of record change that a request makes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
     Delete,
     Confirm,
 }
 
-/// Changes the records of keys, and answers once that is on stable storage. A key that cannot be
-/// changed now is answered as busy: its writer probes again.
+/// Changes the records of the request's keys, and responds once the changes are synced. A key that
+/// cannot be changed now gets the status `Busy`, which makes its writer probe again.
 pub(crate) fn change_records(
     exchange: &mut Exchange,
     session: &Session,
@@ -41,7 +41,7 @@ pub(crate) fn change_records(
     for (place, (id, from)) in iter::zip(keys.ids, records).enumerate() {
         let to = match tag {
             Some(tag) if may_delete => promised(shared, (keys.space, id), tag, change, from),
-            // A higher stamp would let this node's block outrank another one on other nodes.
+            // Keep the old stamp: a higher one could outrank another block on other nodes.
             Some(tag) => promised(shared, (keys.space, id), tag, change, from).map(|_| from),
             None => Some(deleted_without_promise(from)),
         };
@@ -82,7 +82,7 @@ pub(crate) fn change_records(
     Ok(())
 }
 
-/// The record that a write leaves, if its promise still stands.
+/// Returns the record that results from a write, or `None` if its promise is no longer valid.
 fn promised(
     shared: &Shared,
     (space, id): (u32, &BlockId),
@@ -109,14 +109,14 @@ fn deleted_without_promise(from: Record) -> Record {
     }
 }
 
-/// Changes that are applied, and answered when they are on stable storage.
+/// A parked request whose record changes are applied and wait for their sync.
 struct ChangedRecords {
     sync: SyncWatch,
     space: u32,
     ids: Vec<BlockId>,
     tag: Option<u32>,
     statuses: Vec<KeyStatus>,
-    /// Of the map by which the statuses were found.
+    /// The epoch of the map that decided the statuses.
     epoch: u64,
     info: RequestInfo,
 }

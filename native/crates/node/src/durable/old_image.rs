@@ -19,9 +19,9 @@ use crate::{Node, NodeError, SurveyRequest};
 pub struct Purged {
     /// Blocks that the cluster has deleted, and that are now gone here.
     pub dropped: u64,
-    /// Blocks that stay because no other node can tell, as in a space with one copy.
+    /// Blocks that are kept because no other node can confirm them, as with a single copy.
     pub unconfirmed: u64,
-    /// Blocks about which a node that did not answer must be asked.
+    /// Blocks that cannot be decided until an unresponsive node answers.
     pub undecided: u64,
 }
 
@@ -49,11 +49,11 @@ impl Node {
         (self.shared).change_synced(RecordKey::MARK.space, &[change], wait)[0]
     }
 
-    /// Drops every durable block of which the other holders prove that it does not exist. Nobody
-    /// may read from this node meanwhile. Blocks the calling thread for a whole pass.
+    /// Drops every durable block that the other holders prove to be deleted. The node must not
+    /// serve reads meanwhile. Blocks the calling thread for a whole pass.
     ///
     /// # Errors
-    /// As of [`Node::survey`].
+    /// The same as for [`Node::survey`].
     pub fn purge_old_image(&self, request: &SurveyRequest) -> Result<Purged, NodeError> {
         request.check()?;
         let (shared, mut purged) = (&*self.shared, Purged::default());

@@ -9,38 +9,38 @@ use std::collections::HashMap;
 use holdfast_wire::{BlockId, ProbeEntry, Record, RecordKey, Stamp};
 use parking_lot::Mutex;
 
-/// Open promises of all spaces, some 150 MB: two calls of the largest size.
+/// The limit on open promises in all spaces: about 150 MB, or two calls of the largest size.
 const PROMISES_MAX: usize = 1 << 21;
-/// Keys that are remembered as outdated until repair asks for them.
+/// The limit on possibly outdated keys that are remembered until repair collects them.
 const SUSPECTS_MAX: usize = 1 << 16;
-/// Nodes of which missed writes are counted until the daemon asks for them.
+/// The limit on the nodes whose missed writes are counted until the daemon collects the counts.
 const ABSENT_NODES_MAX: usize = 1 << 12;
 
-/// An open promise.
+/// A promise whose write has not been acknowledged yet.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Promise {
     pub(crate) stamp: Stamp,
-    /// The record that the writer was told.
+    /// The record that the probe's response reported to the writer.
     pub(crate) told: Record,
-    /// When the writer's call ends, monotonic milliseconds.
+    /// The deadline of the writer's call, in monotonic milliseconds.
     expires_ms: u64,
 }
 
 #[derive(Default)]
 struct SpacePromises {
-    /// No stamp up to this one is promised any more.
+    /// Only stamps above this one may be promised in the space.
     floor: Stamp,
     open: HashMap<BlockId, Promise>,
 }
 
 #[derive(Default)]
 struct Table {
-    /// As the floor of a space, for all of them.
+    /// Only stamps above this one may be promised in any space.
     floor: Stamp,
     spaces: HashMap<u32, SpacePromises>,
     /// Keys of which other nodes may have newer records.
     suspects: Vec<RecordKey>,
-    /// By node, how many acknowledged writes it has missed.
+    /// The number of acknowledged writes that each node has missed, by node id.
     missed: HashMap<u64, u64>,
 }
 
@@ -49,7 +49,7 @@ struct Table {
 pub(crate) struct Promises(Mutex<Table>);
 
 impl Table {
-    /// The space with the most promises gives up all of them; its writers try again.
+    /// Drops the promises of the space that has most, if the table is full. Its writers retry.
     fn make_room(&mut self, wanted: usize) {
         let open = |space: &SpacePromises| space.open.len();
         if self.spaces.values().map(open).sum::<usize>() + wanted > PROMISES_MAX
@@ -69,11 +69,11 @@ impl Table {
 }
 
 impl Promises {
-    /// Promises `stamp` for each id that has seen none as high. Returns the entries of the answer
-    /// and the highest stamp that was in the way; `None` if `records` does.
+    /// Promises `stamp` for each id that has only seen lower stamps. Returns the response entries
+    /// and the highest conflicting stamp, or `None` if `records` returns `None`.
     ///
-    /// The records are read under the lock that [`Promises::redeem`] takes: so a write is either
-    /// among them, or is never acknowledged.
+    /// The records are read under the lock that [`Promises::redeem`] takes, so a concurrent write
+    /// either appears in them or is never acknowledged.
     pub(crate) fn grant(
         &self,
         (space, ids): (u32, &[BlockId]),
@@ -123,7 +123,7 @@ impl Promises {
         open.remove(id).map(|promise| promise.stamp)
     }
 
-    /// Promises no stamp up to this one any more, in any space.
+    /// Stops promising stamps up to and including `stamp`, in all spaces.
     pub(crate) fn raise_floor(&self, stamp: Stamp) {
         let mut table = self.0.lock();
         table.floor = table.floor.max(stamp);
@@ -156,8 +156,8 @@ impl Promises {
         std::mem::take(&mut self.0.lock().missed)
     }
 
-    /// Ends the promises whose writers' calls are over. Returns their keys, which may have been
-    /// written on other nodes only, together with those that readers found outdated.
+    /// Removes the expired promises and returns their keys, which may have been written on other
+    /// nodes only, together with the keys that were reported as outdated.
     pub(crate) fn take_suspects(&self, now_ms: u64) -> Vec<RecordKey> {
         let mut table = self.0.lock();
         let mut expired = Vec::new();

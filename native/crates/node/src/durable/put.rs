@@ -19,7 +19,7 @@ use crate::server::route::Route;
 use crate::server::shared::Shared;
 use crate::server::wakeup::Wakeup;
 
-/// How many more blocks of a durable space this node takes, and how it refuses the next one.
+/// Returns how many more blocks of a durable space fit, and the error for exceeding that.
 pub(crate) fn capacity(session: &Session, spec: &SpaceSpec, shared: &Shared) -> (u64, Denied) {
     let (blocks, reason) = shared.engine.durable_capacity(spec);
     let status = match status_of(Err(reason), session.uses_stamps) {
@@ -30,7 +30,7 @@ pub(crate) fn capacity(session: &Session, spec: &SpaceSpec, shared: &Shared) -> 
     (blocks, Denied::new(status, reason.to_string()))
 }
 
-/// Refuses a put into a durable space whose blocks this node cannot take now, with the numbers.
+/// Refuses a put into a durable space if this node cannot store another block of it now.
 pub(crate) fn check_capacity(
     session: &Session,
     spec: &SpaceSpec,
@@ -45,8 +45,8 @@ pub(crate) fn check_capacity(
     }
 }
 
-/// Takes room for one block of a put. With a `tag`, the put's position field is the block's digest,
-/// and the writer has decided that the block which it was told of is to be replaced.
+/// Reserves memory for one block of a durable put. With a `tag`, the put's position field is the
+/// block's digest, and the block replaces the one that the writer's probe reported.
 ///
 /// A writer that may not delete replaces nothing. Its block gets the lowest stamp that supersedes
 /// this node's record, so that it cannot outrank a block that only other nodes have.
@@ -88,10 +88,10 @@ pub(crate) fn reserve(
     }
 }
 
-/// Takes room for a block with this digest, and drops the block of `record` if there is one.
+/// Reserves memory for a block with this digest, and drops the old block of `record`, if any.
 ///
-/// A dead block leaves a tombstone with its own stamp, which keeps older blocks dead. A surplus
-/// chunk of the same block leaves none: that could hide the block's other chunks.
+/// An old block with another digest leaves a tombstone with its stamp, so that older blocks stay
+/// deleted. A surplus chunk of the same block leaves none, which could hide its other chunks.
 pub(crate) fn reserve_over(
     shared: &Shared,
     spec: &SpaceSpec,
@@ -117,15 +117,15 @@ pub(crate) fn reserve_over(
     let (key, mut found) = (PutKey { id, position: 0 }, Vec::new());
     let reserved = engine.reserve_durable(spec, &[key], digest, now_ms, &mut found);
     match reserved.ok().and(found.pop()) {
-        // Another write was faster.
+        // A concurrent write has stored the key first.
         None | Some(Reservation::Present) => Reservation::Busy,
         Some(reservation) => reservation,
     }
 }
 
 impl Shared {
-    /// Whether a write that is on stable storage may be acknowledged: its promise still stands, and
-    /// no newer map has come by which another node may have listed this one without it.
+    /// Returns whether a synced write may be acknowledged. Its promise must still be valid, and the
+    /// map unchanged: under a newer map, a peer may have listed this node before the write.
     pub(crate) fn may_acknowledge(
         &self,
         (space, id): (u32, &BlockId),
@@ -139,13 +139,13 @@ impl Shared {
     }
 }
 
-/// What became of a block, as far as is known; `None` while it is written.
+/// The result of a block's write, or `None` while the write is in progress.
 type BlockResult = Option<Result<(), NotDurable>>;
 
-/// Blocks on their way to stable storage.
+/// The blocks of one put that are being written and synced.
 ///
-/// Their memory stays charged until the last of them has ended, also when the put has been answered
-/// before. That bounds what waits for the disk: flash refuses no durable block because others wait.
+/// Their memory stays charged until the last write completes, even if the put was answered earlier.
+/// This charge is what bounds the disk's queue, since flash itself sets no limit on it.
 struct Syncing {
     state: Mutex<State>,
     wakeup: Wakeup,
@@ -153,7 +153,7 @@ struct Syncing {
 
 struct State {
     told: Vec<BlockResult>,
-    /// How many blocks have not ended.
+    /// The number of writes that have not completed.
     left: usize,
     charge: Option<Charge>,
 }
@@ -191,7 +191,7 @@ impl State {
     }
 }
 
-/// A put that is answered when its blocks are on stable storage, or its time is over.
+/// A parked put that responds when its blocks are synced or its deadline is near.
 struct SyncedPut {
     put: AdmittedPut,
     /// The key and id of each block that is written.
@@ -200,7 +200,7 @@ struct SyncedPut {
 }
 
 impl AdmittedPut {
-    /// Writes the blocks whose checksum is the caller's, and answers once that is done.
+    /// Writes the blocks whose checksums match `expected`, and responds after the sync.
     pub(crate) fn sync(
         mut self,
         exchange: &mut Exchange,
@@ -211,7 +211,7 @@ impl AdmittedPut {
         let route = context.shared.route();
         let matching = self.matching(context.shared, &route, checksums, expected);
         if matching.is_empty() {
-            // No sync would end, and so nobody would wake the connection for its answer.
+            // Respond now: with nothing to sync, no callback would wake the connection.
             let (info, epoch) = (self.info, self.declined_by.unwrap_or(route.epoch()));
             let statuses = self.settle_duplicates();
             return exchange.put_done(info, (&statuses, epoch), context);
@@ -250,8 +250,8 @@ impl Parked for SyncedPut {
         _: &Session,
         context: &mut Context<'_>,
     ) {
-        // A block that is visible while the route holds is found by whoever lists the group by the
-        // next one. One that came too late for that is not this node's to promise.
+        // Hold the route, so that a peer that lists the group under the next map sees every block
+        // acknowledged here. A block whose group has moved away in the meantime is declined.
         let route = context.shared.hold_route();
         let told = self.syncing.state.lock().told.clone();
         let (space, tag) = (self.put.space, self.put.tag);
@@ -273,11 +273,11 @@ impl Parked for SyncedPut {
     }
 }
 
-/// What a caller is told of a block. Callers without stamps do not know the status `Full`.
+/// Maps a write result to a key status. Callers without stamps do not know the status `Full`.
 fn status_of(result: Result<(), NotDurable>, knows_full: bool) -> KeyStatus {
     match result {
         Ok(()) => KeyStatus::Stored,
-        // The disk may have it all the same.
+        // The block may have reached the disk despite the error.
         Err(reason) if reason.is_unknown() => KeyStatus::Unknown,
         Err(reason) if reason.is_passing() => KeyStatus::Busy,
         Err(reason) if reason.is_full() && knows_full => KeyStatus::Full,

@@ -13,29 +13,29 @@ use crate::repair::rebuild::{Lost, Plan};
 use crate::server::shared::Shared;
 use crate::{Node, NodeError, Rebuilt, SurveyRequest, Surveyed};
 
-/// Torn blocks that are watched at a time, some 80 MB; further ones get their turn later.
+/// The limit on tracked chunks of unrecoverable blocks (about 80 MB). Others are tracked later.
 const ORPHANS_MAX: usize = 1 << 20;
 
 /// What one call of [`Node::repair`] did.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Repaired {
-    /// The counts, as for cache blocks.
+    /// The counts of the rebuilt copies and chunks.
     pub rebuilt: Rebuilt,
-    /// Whether all that was stored came from previous owners that hand over in good order.
+    /// Whether the step only migrated blocks from previous owners, and repaired no loss.
     pub is_move: bool,
     /// Groups of the last survey in which this node now has every acknowledged write. Each is
     /// named once.
     pub complete: Vec<u32>,
 }
 
-/// Why a survey should not wait for its regular time.
+/// The events that call for a survey ahead of schedule.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RepairNeeds {
     /// Groups in which this node has lost a block, or may have missed a write.
     pub groups: Vec<u32>,
-    /// Blocks that it dropped because they could not be read.
+    /// The number of blocks that this node dropped because they could not be read.
     pub damaged: u64,
-    /// Whether tombstones take more than half of their room.
+    /// Whether the number of tombstones exceeds half of its limit.
     pub has_many_tombstones: bool,
 }
 
@@ -43,7 +43,7 @@ pub struct RepairNeeds {
 #[derive(Default)]
 pub(crate) struct RepairState {
     state: Mutex<State>,
-    /// Copies and chunks that are lacking, without those that a move brings.
+    /// The number of missing copies and chunks, excluding those that rebalancing will bring.
     missing: AtomicU64,
 }
 
@@ -57,14 +57,14 @@ struct State {
     /// Groups that the last survey covered, until they are reported as complete.
     covered: Vec<u32>,
     missing: u64,
-    /// The stamp of each torn chunk, and since when every survey has found it so.
+    /// For each chunk of an unrecoverable block: its stamp, and when it was first found.
     orphans: HashMap<RecordKey, (Stamp, u64)>,
-    /// Those of them that the survey under way has not found again.
+    /// The entries taken from `orphans` that the current survey has not found again yet.
     orphaned_before: HashMap<RecordKey, (Stamp, u64)>,
 }
 
 impl RepairState {
-    /// Copies and chunks that are lacking here, as far as is known. Never waits.
+    /// Returns the number of copies and chunks that are known to be missing. It takes no lock.
     pub(crate) fn missing(&self) -> u64 {
         self.missing.load(Ordering::Relaxed)
     }
@@ -87,8 +87,8 @@ impl State {
         (self.unsettled.entry(key.group(self.group_count))).or_default()
     }
 
-    /// Acts on what a step found, as far as that takes no payload. Returns how many blocks it
-    /// dropped.
+    /// Applies the record changes that a survey step found, and plans the fetches. Returns the
+    /// number of blocks dropped.
     fn absorb(&mut self, shared: &Shared, request: &SurveyRequest, mut findings: Findings) -> u64 {
         let now_ms = shared.clock.monotonic_ms();
         for (key, record) in findings.orphans {
@@ -153,12 +153,12 @@ pub(super) fn apply(
 }
 
 impl Node {
-    /// One step of a survey of durable spaces: compares this node's records with those of the other
-    /// nodes, applies the deletes that it missed, and plans what it has to fetch. `first_group` is
-    /// 0 to begin, and the result's `next_group` is 0 at the end. Blocks the calling thread.
+    /// Runs one step of a survey of durable spaces: compares this node's records with those of the
+    /// other nodes, applies missed deletes, and plans the fetches. `first_group` is 0 to begin, and
+    /// the result's `next_group` is 0 at the end. Blocks the calling thread.
     ///
     /// # Errors
-    /// As of [`Node::survey`].
+    /// The same as for [`Node::survey`].
     pub fn survey_durable(&self, request: &SurveyRequest) -> Result<Surveyed, NodeError> {
         request.check()?;
         let state = &mut *self.repair.state.lock();
@@ -190,7 +190,7 @@ impl Node {
     /// are applied. Returns how many blocks it dropped. Blocks the calling thread.
     ///
     /// # Errors
-    /// As of [`Node::survey`].
+    /// The same as for [`Node::survey`].
     pub fn catch_up_durable(
         &self,
         request: &SurveyRequest,
@@ -228,13 +228,13 @@ impl Node {
         }
     }
 
-    /// By node, the acknowledged writes that writers have reported it to miss since the last call.
+    /// Returns how many acknowledged writes each node was reported to miss since the last call.
     pub fn take_missed_writes(&self) -> HashMap<u64, u64> {
         self.shared.promises.take_missed()
     }
 
-    /// What has happened since the last call that asks for a survey of durable spaces. Damaged
-    /// blocks count as missing from here on, until the next survey has ended.
+    /// Returns the events since the last call that require a survey of durable spaces. Damaged
+    /// blocks count as missing until the next survey has ended.
     pub fn take_repair_needs(&self, group_count: u32) -> RepairNeeds {
         let shared = &self.shared;
         let damaged = shared.engine.take_damaged();

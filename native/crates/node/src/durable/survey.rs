@@ -18,25 +18,25 @@ use crate::{SurveyRequest, SurveyedSpace};
 
 /// Records that one step asks for, over all nodes.
 const STEP_RECORDS: usize = 1 << 17;
-/// Bounds of what it asks of one node, whose store is locked meanwhile.
+/// The minimum and maximum records per page. A node's store is locked while it lists a page.
 const PAGE_RECORDS: (usize, usize) = (64, 4096);
-/// The age from which a tombstone may be forgotten. It must outlast a copy of the deleted block
-/// that is still on its way to some node, and a step of repair takes a few seconds at most.
+/// The minimum age at which a tombstone may be removed. It must exceed the time for which a copy of
+/// the deleted block can be in transit; a repair step takes a few seconds at most.
 const TOMBSTONE_AGE_S_MIN: u32 = 30;
 
 /// What is known of one node during a pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PeerState {
     Unasked,
-    /// It has answered every page, with at least this trust; the flag says that it has no more.
+    /// The node has returned every page so far. Holds its lowest trust, and whether it is done.
     Heard(NodeTrust, bool),
     Unheard,
 }
 
-/// What one step found this node has to do.
+/// The work that one survey step found for this node.
 #[derive(Default)]
 pub(super) struct Findings {
-    /// The key, this node's record, and what it is to become.
+    /// The record changes to apply: the key, the current record and the new record.
     pub(super) changes: Vec<(RecordKey, Record, Record)>,
     pub(super) lost: Vec<Lost>,
     /// Keys that only nodes which did not answer can settle.
@@ -47,7 +47,7 @@ pub(super) struct Findings {
     pub(super) useless: Vec<(RecordKey, Stamp)>,
 }
 
-/// A pass that is under way. Every step must be given the same request.
+/// A survey pass in progress. Every step must be given the same request.
 pub(super) struct Pass {
     /// Where the next step begins; `None` at the end.
     next: Option<RecordKey>,
@@ -125,7 +125,7 @@ impl Pass {
         (0..self.peers.len()).filter(|node| self.peers[*node] == PeerState::Unheard)
     }
 
-    /// The records from `from` up to the new `next`, each with the index of its node.
+    /// Returns the records from `from` up to the updated `self.next`, with their nodes' indices.
     fn read_pages(
         &mut self,
         origin: &dyn Origin,
@@ -142,14 +142,14 @@ impl Pass {
             groups: request.groups.clone(),
         };
         let mut pages = Vec::new();
-        // This node comes last: what was written meanwhile is here by then.
+        // List this node last, so that concurrent writes do not appear to be missing here.
         for node in (0..self.peers.len())
             .filter(|it| Some(*it) != own)
             .chain(own)
         {
             let before = match self.peers[node] {
                 PeerState::Heard(_, true) => continue,
-                // This node counts also while the map says that it is down.
+                // This node lists its own records even while the map marks it as down.
                 PeerState::Unheard if Some(node) != own => continue,
                 PeerState::Heard(trust, false) => Some(trust),
                 PeerState::Unasked | PeerState::Unheard => None,
@@ -180,7 +180,7 @@ impl Pass {
         listed
     }
 
-    /// The holders of a group with what they listed of one key.
+    /// Returns the holders of a group, each with the record that it listed for one key.
     pub(super) fn poll(
         &self,
         request: &SurveyRequest,
@@ -222,7 +222,7 @@ impl Pass {
         let is_own = |holder: &Holder| holder.node == own_node && holder.place.is_some();
         let poll = Poll { rules, holders };
         let Some(own) = holders.iter().position(is_own) else {
-            // A node that moved back in the row keeps the group, but deletes no longer reach it.
+            // A node beyond the space's first owners keeps the group, but receives no deletes.
             let is_holder = holders.iter().any(|holder| holder.node == own_node);
             if !is_holder && let Some(tombstone) = poll.delete_that_supersedes(record) {
                 findings.changes.push((key, record, tombstone));
@@ -241,7 +241,7 @@ impl Pass {
         }
     }
 
-    /// The groups of the request for which the nodes that answered can speak in every space.
+    /// Returns the requested groups for which enough holders responded, in every space.
     pub(super) fn covered(&self, shared: &Shared, request: &SurveyRequest) -> Vec<u32> {
         let own = request.own_index(shared);
         if own.is_none_or(|own| self.peers[own] == PeerState::Unheard) {
@@ -267,7 +267,7 @@ fn ask(
     node: usize,
     wanted: &RecordsRequest,
 ) -> Option<RecordsAnswer> {
-    // Each node has its own time: one that hangs must not make the others count as unheard.
+    // Each node gets its own timeout, so that one hung node cannot make the others time out.
     let deadline_us = origin.clock().monotonic_us() + u64::from(request.deadline_ms) * 1000;
     let connection = PeerConnection::open(origin, &request.nodes[node], deadline_us);
     connection

@@ -6,12 +6,12 @@ use parking_lot::Mutex;
 use crate::Node;
 use crate::server::shared::Shared;
 
-/// Set by the daemon, which knows the heartbeats. A node without a daemon trusts itself.
+/// The sync state and node lease, as set by the daemon. Without a daemon, they are always valid.
 pub(crate) struct Trust(Mutex<State>);
 
 struct State {
     sync: SyncState,
-    /// Monotonic milliseconds.
+    /// When the node lease expires, in monotonic milliseconds.
     lease_until_ms: u64,
     /// An earlier process of this node may have made promises in epochs below this one.
     first_epoch: u64,
@@ -43,19 +43,19 @@ impl Shared {
 }
 
 impl Node {
-    /// Says how far this node's records can be relied on, and for how many more milliseconds the
-    /// cluster cannot have marked it down.
+    /// Sets the sync state of this node's records, and the node lease: the milliseconds for which
+    /// the cluster cannot mark this node down.
     pub fn set_trust(&self, sync: SyncState, lease_ms: u64) {
         let mut state = self.shared.trust.0.lock();
         state.sync = sync;
         state.lease_until_ms = self.shared.clock.monotonic_ms().saturating_add(lease_ms);
     }
 
-    /// Refuses durable writes under maps older than the one that this process joined with. Promises
-    /// are kept in memory only, so this is what keeps those of an earlier process.
+    /// Refuses durable writes under maps older than the one that this process joined with. This
+    /// upholds the promises of an earlier process, which were only kept in memory.
     ///
-    /// Below feature level 7 a join may leave the epoch as it is. Then only the clock, which stamps
-    /// follow, keeps them.
+    /// Below feature level 7, a join may not change the epoch. The old promises then hold only
+    /// because stamps follow the clock.
     pub fn set_first_epoch(&self, epoch: u64) {
         self.shared.promises.raise_floor(Stamp::now(epoch));
         self.shared.trust.0.lock().first_epoch = epoch;

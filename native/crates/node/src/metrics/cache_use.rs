@@ -14,18 +14,18 @@ use crate::connection::Context;
 use crate::connection::session::Session;
 use crate::server::shared::Shared;
 
-/// The samples of all tenants, of about 150 bytes each, unless that leaves one fewer than the least.
+/// The samples (about 150 bytes each) that all tenants share. Each gets `SAMPLES_MIN` at least.
 const NODE_SAMPLES_MAX: usize = 16 * SAMPLES_MAX;
 const SAMPLES_MIN: usize = 256;
 /// A block takes whole pages on flash.
 const PAGE_BYTES: u64 = 4096;
-/// Distances are tracked up to this many times the room that a tenant can have.
+/// Reuse distances are tracked up to this multiple of the capacity available to a tenant.
 const HORIZON_FACTOR: f64 = 8.0;
 /// One pass over the samples looks for evicted blocks among 1/N of them.
 const PROBE_PARTS: u64 = 4;
 /// The least time between two passes, in milliseconds.
 const PASS_MS: u64 = 200;
-/// A younger sample may be a put that is not committed yet, in milliseconds.
+/// The minimum age at which a missing sample counts as evicted, not as an uncommitted put.
 const PROBE_AGE_MS_MIN: u64 = 500;
 
 /// What was read and stored in one cache space since the node started.
@@ -33,9 +33,9 @@ const PROBE_AGE_MS_MIN: u64 = 500;
 pub struct SpaceTraffic {
     /// The space's tenant.
     pub tenant: u32,
-    /// The blocks that gets found, of which this node is the first owner.
+    /// The number of blocks that gets found, counting only those whose first owner is this node.
     pub read_blocks: u64,
-    /// The blocks that puts brought, of which this node is the first owner.
+    /// The number of blocks that were put, counting only those whose first owner is this node.
     pub stored_blocks: u64,
     /// The payload that gets found.
     pub served_bytes: u64,

@@ -12,7 +12,7 @@ pub(crate) fn bucket_of(elapsed_us: u64) -> usize {
     (elapsed_us.max(1).ilog2() as usize).min(BUCKETS - 1)
 }
 
-/// One counter: only ever grows, read without stopping anybody.
+/// A monotonic counter that can be read without a lock.
 #[derive(Debug, Default)]
 pub(crate) struct Counter(AtomicU64);
 
@@ -49,9 +49,9 @@ macro_rules! counters {
 counters! {
     /// Connections taken.
     connections_accepted,
-    /// Connections refused because there were too many.
+    /// Connections refused because the connection limit was reached.
     connections_refused,
-    /// Connections dropped before their hello because there were too many such.
+    /// Unauthenticated connections dropped because too many were waiting for their hello.
     strangers_dropped,
     /// Bytes read from sockets.
     bytes_received,
@@ -61,7 +61,7 @@ counters! {
     bytes_copied,
     /// Keys of exists and get that were stored here.
     keys_hit,
-    /// Keys of exists and get that were not.
+    /// Keys of exists and get requests that were not found.
     keys_missed,
     /// Blocks stored by puts.
     keys_stored,
@@ -75,41 +75,41 @@ counters! {
     keys_full,
     /// Blocks whose bytes did not match the caller's checksum when they arrived.
     keys_corrupt_received,
-    /// Blocks dropped because a reader found their bytes wrong and the node agreed.
+    /// Stored blocks dropped after a reader reported a checksum mismatch that the node confirmed.
     keys_corrupt_stored,
     /// Keys of groups that this node does not own.
     keys_not_owned,
-    /// Requests whose time was over before they were answered.
+    /// Requests whose deadline passed before they were answered.
     requests_expired,
-    /// Requests that were answered with what flash had delivered when their time was nearly over.
+    /// Requests answered with partial results because their deadline was near.
     requests_cut_short,
-    /// Requests refused for want of a right.
+    /// Requests that their handler refused, for example for a missing right.
     requests_denied,
     /// Handshakes and requests whose refusal goes to the audit log.
     access_denied,
-    /// Connections cut because the peer did not take its answers in time.
+    /// Connections closed because the peer did not read its responses in time.
     readers_cut,
-    /// Connections cut because the peer did not deliver its payload in time.
+    /// Connections closed because the peer did not send its payload in time.
     writers_cut,
-    /// Connections closed because nothing was asked for long.
+    /// Connections closed by the idle timeout.
     idle_closed,
-    /// Connections ended because of bytes that are not of this protocol.
+    /// Connections closed because of a protocol violation.
     protocol_errors,
     /// Hellos refused.
     hellos_refused,
-    /// Queue pairs opened beside connections.
+    /// RDMA queue pairs opened.
     remote_opened,
-    /// Those that failed.
+    /// RDMA queue pairs that failed.
     remote_failures,
-    /// Pieces of work that RDMA devices were given.
+    /// Work requests posted to RDMA devices.
     remote_work_requests,
-    /// Times that they told a reactor of what they had done.
+    /// Reactor wakeups caused by RDMA completion events.
     remote_wakes,
     /// Bytes that RDMA devices wrote to callers' memory.
     remote_bytes_written,
-    /// Bytes that they read from there.
+    /// Bytes that RDMA devices read from callers' memory.
     remote_bytes_read,
-    /// Connections ended by a bug of this node.
+    /// Connections closed because their handler panicked.
     panics,
 }
 

@@ -22,12 +22,12 @@ const HASHES: u64 = 1 << 32;
 const BUCKETS_PER_DOUBLING: f64 = 8.0;
 const DISTANCE_BYTES_MIN: f64 = (1 << 20) as f64;
 
-/// What a node has estimated for one tenant since it started. Those of several nodes can be added.
+/// A node's reuse estimates for one tenant since it started. Estimates of nodes can be summed.
 #[derive(Debug, Clone, Default)]
 pub struct TenantReuse {
     /// The blocks that were read or stored, of which this node is the first owner.
     pub references: u64,
-    /// The sample's estimate of the same.
+    /// The number of references as estimated from the sample.
     pub sampled: f64,
     /// The references that were sampled.
     pub samples: u64,
@@ -45,7 +45,7 @@ struct Sample {
     time: usize,
     bytes: u64,
     used_ms: u64,
-    /// Whether the node still held it at the last look.
+    /// Whether the node still stored the block when it was last checked.
     is_stored: bool,
 }
 
@@ -115,7 +115,7 @@ impl ReuseSampler {
         }
     }
 
-    /// Forgets a block, which no cache of any size would hold.
+    /// Forgets a block's sample, so that its next use does not count as a reuse.
     pub(super) fn forget(&mut self, key: &Key) {
         if let Some(sample) = self.samples.remove(key) {
             self.add(sample.time, sample.bytes.wrapping_neg());
@@ -179,8 +179,8 @@ impl ReuseSampler {
         self.samples.insert(key, Sample { time, ..sample });
     }
 
-    /// Rewrites the log without outdated entries and samples beyond the horizon. It lowers the
-    /// threshold until an eighth of the samples is free.
+    /// Rewrites the log without outdated entries and samples beyond the horizon, and lowers the
+    /// sampling threshold until an eighth of the sample capacity is free.
     fn compact(&mut self) {
         let mut kept: Vec<(Key, Sample)> = Vec::with_capacity(self.samples.len());
         let (mut bytes, bytes_max) = (0.0, self.bounds.horizon_bytes / self.weight());
@@ -195,7 +195,7 @@ impl ReuseSampler {
             self.threshold -= self.threshold.div_ceil(16);
             kept.retain(|(key, _)| hash_of(key) < self.threshold);
         }
-        // A caller chooses its ids, and can give them all the lowest hash.
+        // Lowering the threshold may not suffice: a caller can choose ids with the lowest hash.
         kept.truncate(room);
         self.sums = vec![0; 2 * kept.len() + 64];
         self.log = Vec::with_capacity(self.sums.len());

@@ -36,32 +36,32 @@ const REQUESTS: [(Kind, &str); 19] = [
     (Kind::ListRecords, "list_records"),
 ];
 
-/// Counters since the node started, and what is true now.
+/// A node's counters since it started, and its current gauges.
 #[derive(Debug, Clone, Default)]
 pub struct NodeStats {
-    /// The engine's.
+    /// The statistics of the in-memory store.
     pub engine: EngineStats,
-    /// Those of the flash below it, if there is any.
+    /// The statistics of the flash tier, if the node has one.
     pub flash: Option<TierStats>,
     /// Counters by name; they only grow.
     pub counters: BTreeMap<&'static str, u64>,
     /// Requests by name.
     pub requests: BTreeMap<&'static str, u64>,
-    /// Times from a request's arrival to its last answer's end, by request: one count a bucket.
+    /// A latency histogram for each request kind, from arrival until the response is sent.
     pub latency: BTreeMap<&'static str, [u64; LATENCY_BUCKETS]>,
-    /// What each tenant has asked for, by its number.
+    /// The traffic of each tenant, by tenant number.
     pub tenant_traffic: BTreeMap<u32, TenantTraffic>,
     /// Each tenant's reuse distances in its cache spaces.
     pub tenant_reuse: BTreeMap<u32, TenantReuse>,
     /// What was read and stored in each cache space.
     pub space_traffic: BTreeMap<u32, SpaceTraffic>,
-    /// Connections now.
+    /// The number of open connections.
     pub connections: u32,
-    /// Epoch of the newest map that the node was told of.
+    /// The epoch of the node's current cluster map.
     pub epoch: u64,
     /// Payload granted and not yet delivered, bytes.
     pub granted_bytes: u64,
-    /// Blocks held in place by queued answers and by requests that wait for flash, bytes.
+    /// The bytes pinned by queued responses and by requests that wait for flash.
     pub pinned_bytes: u64,
     /// Chunks that this node lacks and can rebuild, as far as is known.
     pub chunks_to_rebuild: u64,

@@ -9,9 +9,9 @@ use super::counters::{BUCKETS, Counter, Counters, bucket_of};
 pub struct TenantTraffic {
     /// Counters by name; they only grow.
     pub counters: [(&'static str, u64); 7],
-    /// Latencies of gets, one count a bucket.
+    /// The latency histogram of gets.
     pub read_latency: [u64; BUCKETS],
-    /// Latencies of puts, one count a bucket.
+    /// The latency histogram of puts.
     pub write_latency: [u64; BUCKETS],
 }
 

@@ -14,25 +14,25 @@ use parking_lot::RwLock;
 use super::RdmaSettings;
 use crate::admission::budget::Budget;
 
-/// Callers whose ports are looked for at a time, each by a thread.
+/// The limit on concurrent searches for a caller's RDMA port. Each search takes a thread.
 pub(crate) const SEARCHES_MAX: u64 = 256;
 
-/// One device, and the arena as it reaches it.
+/// An RDMA device and its registration of the arena.
 pub(crate) struct RdmaDevice {
     pub(crate) domain: Arc<Domain>,
     arena: Arc<ArenaRegions>,
 }
 
-/// The arena's extents as they are registered with one device. Never open to other machines.
+/// The arena's extents as registered with one device, for local access only.
 struct ArenaRegions {
     domain: Arc<Domain>,
     first_byte: usize,
     extent_bytes: usize,
-    /// One an extent; none where other memory was put in its place and not needed yet.
+    /// The registration of each extent. It is `None` from a remapping until the next use.
     extents: Vec<RwLock<Option<MemoryRegion>>>,
 }
 
-/// Where a caller's queue pair ends on this node.
+/// The local device and port of a caller's queue pair.
 pub(crate) struct RdmaPath {
     pub(super) rdma_device: Arc<RdmaDevice>,
     pub(super) port: Port,
@@ -43,7 +43,7 @@ pub(crate) struct RdmaDevices {
     pub(crate) settings: RdmaSettings,
     pub(crate) searches: Arc<Budget>,
     ports: Ports,
-    /// Ports that were chosen so far.
+    /// The number of ports chosen so far, for round-robin selection.
     turn: AtomicUsize,
     rdma_devices: HashMap<String, Arc<RdmaDevice>>,
     /// Devices that cannot be used, and why.
@@ -51,8 +51,8 @@ pub(crate) struct RdmaDevices {
 }
 
 impl RdmaDevices {
-    /// Opens every device that may be used and registers the arena with it, which takes a second
-    /// for some gigabytes.
+    /// Opens every allowed device and registers the arena with it. Registration takes about a
+    /// second for a few gigabytes.
     pub(crate) fn open(settings: Option<RdmaSettings>, engine: &Engine) -> Self {
         let ports = Ports::default();
         let mut rdma_devices = HashMap::new();
@@ -97,7 +97,7 @@ impl RdmaDevices {
         !self.rdma_devices.is_empty()
     }
 
-    /// Names of all devices that may be used, with why one cannot be.
+    /// Returns the name of each allowed device, with the reason if it is unusable.
     pub(crate) fn states(&self) -> Vec<(String, Option<String>)> {
         let usable = self.rdma_devices.keys().map(|name| (name.clone(), None));
         let unusable = self.unusable.iter().cloned();
@@ -106,7 +106,7 @@ impl RdmaDevices {
             .collect()
     }
 
-    /// The device and port for a caller whose stream ends at `local`. May take a second.
+    /// Chooses the device and port for a caller that connected to `local`. May take a second.
     pub(crate) fn path_to(&self, local: IpAddr, peer: &Endpoint) -> Result<RdmaPath, String> {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let ports = self
@@ -144,7 +144,7 @@ impl RdmaDevice {
         })
     }
 
-    /// What opens a block of the arena to this device's work. The block must be held.
+    /// Returns the device's local key for the arena block at `address`, which must be pinned.
     pub(crate) fn key_of(&self, address: *const u8) -> io::Result<u32> {
         self.arena.key_of(address).map_err(io::Error::other)
     }
@@ -165,8 +165,8 @@ impl ArenaRegions {
             return Ok(region.local_key());
         }
         let address = (self.first_byte + extent * self.extent_bytes) as *mut u8;
-        // SAFETY: the arena is mapped for as long as the node has an engine, which it drops after
-        // its connections and their work; before other memory is put here, this one is let go.
+        // SAFETY: the arena stays mapped while the node has an engine, which outlives its
+        // connections and their work. The region is deregistered before its extent is remapped.
         let region = unsafe {
             self.domain
                 .register(address, self.extent_bytes, Access::Local)?

@@ -16,19 +16,19 @@ use crate::connection::session::Caller;
 
 /// Messages that one caller may have unanswered.
 pub(crate) const MESSAGES: u32 = 16;
-/// Receive slots for each caller. One that has its answer may send the next message
-/// before this side knows that the answer has arrived, and has its slot back.
+/// The receive slots per caller. There are two per message, because a caller may send its next
+/// message before this node sees the previous response complete and reposts its slot.
 pub(super) const SLOTS: u32 = 2 * MESSAGES;
 /// Bytes of the largest message.
 pub(crate) const MESSAGE_BYTES: u32 = 16 << 10;
-/// Work that one queue pair may have under way.
+/// The limit on outstanding work requests of one queue pair.
 pub(super) const WORK_MAX: u32 = 128;
-/// Pieces of the arena in one work: their list is no larger than an answer that is taken at once.
+/// The scatter/gather limit per work request. The list is then no larger than an inline send.
 const PIECES_MAX: u32 = 16;
-/// How long a device may take to tell the end of what a failed queue pair had under way. Closing
-/// the queue pair ends it in any case.
+/// The longest wait for the completions of a failed queue pair's outstanding work requests. After
+/// that the queue pair is destroyed, which cancels them.
 const LEFTOVER_MS_MAX: u64 = 5_000;
-/// How long it has in any case, to give back the slot of a message that had half arrived.
+/// The shortest wait, so that the device can return the slot of a half-received message.
 const LEFTOVER_MS_MIN: u64 = 10;
 
 /// One reactor's queues on one RDMA device.
@@ -41,7 +41,7 @@ pub(crate) struct DeviceContext {
     rdma_device: Arc<RdmaDevice>,
     owners: HashMap<u32, Token>,
     pairs_max: usize,
-    /// Until when it is polled, monotonic microseconds; `None` while its device interrupts instead.
+    /// The end of busy polling, in monotonic microseconds, or `None` in interrupt mode.
     pub(super) polled_until_us: Option<u64>,
 }
 
@@ -79,7 +79,7 @@ impl DeviceContext {
         PIECES_MAX.min(self.rdma_device.domain.limits().pieces_max)
     }
 
-    /// Why one more queue pair does not fit, if so. Those that are ending have their places still.
+    /// Returns why `caller` cannot open another queue pair, if so. Closing ones still count.
     pub(super) fn refusal(&self, caller: Caller) -> Option<&'static str> {
         if self.shares.pairs_of(caller) >= self.shares.pairs_max() {
             return Some(
@@ -96,8 +96,8 @@ impl DeviceContext {
         is_full.then_some("the node has reached its limit on queue pairs (rdma.pairs_max)")
     }
 
-    /// A queue pair for a connection, with slots for as many messages as its caller may send.
-    /// `timeout`: as [`QueuePairSettings::timeout`].
+    /// Opens a queue pair for a connection, with receive slots for the caller's messages. For
+    /// `timeout`, see [`QueuePairSettings::timeout`].
     pub(super) fn open(
         &mut self,
         port: &Port,
@@ -119,8 +119,8 @@ impl DeviceContext {
         Ok(pair)
     }
 
-    /// Takes a queue pair back whose connection has ended. What its work holds is kept until the
-    /// NIC has let go of it, and the next look has found the messages that came before.
+    /// Starts closing a connection's queue pair. The memory of its work requests is kept until the
+    /// NIC has completed them and a later poll has collected the pending messages.
     pub(super) fn take_back(&mut self, pair: RdmaPair, now_ms: u64) {
         let number = pair.number();
         self.owners.remove(&number);
@@ -128,28 +128,28 @@ impl DeviceContext {
         self.leftovers.insert(number, leftover);
     }
 
-    /// Whether queue pairs are ending.
+    /// Returns whether any queue pair is still closing.
     pub(super) fn is_ending(&self) -> bool {
         !self.leftovers.is_empty()
     }
 
-    /// Closes queue pairs that have ended, after a look at what has been done.
+    /// Destroys the closing queue pairs that are finished. Call it after polling for completions.
     pub(super) fn close_ended(&mut self, now_ms: u64) {
         let ended = |_: &u32, leftover: &mut Leftover| leftover.has_ended(now_ms);
         let ended: Vec<(u32, Leftover)> = self.leftovers.extract_if(ended).collect();
         for (number, leftover) in ended {
             let slots = leftover.into_slots();
-            // First, so that no slot is posted to the queue pair that was just closed.
+            // Forget the queue pair first, so that no slot is reposted to it.
             self.shares.forget(number);
             for slot in slots {
-                // A device that takes no slots has failed, and tells no messages either.
+                // Reposting fails only on a failed device, which delivers no more messages anyway.
                 let _ = self.give_back(slot);
             }
         }
     }
 
-    /// The connection that an end belongs to. One of a queue pair that has ended is dealt with
-    /// here.
+    /// Returns the connection that a completion belongs to. If its queue pair is closing, the
+    /// completion is handled here and `None` is returned.
     pub(super) fn owner_of(&mut self, completion: &Completion) -> Option<Token> {
         let owner = self.owners.get(&completion.queue_pair).copied();
         if matches!(completion.done, Done::Received(_) | Done::NotReceived(_))
@@ -176,18 +176,18 @@ impl DeviceContext {
         owner
     }
 
-    /// The bytes of a slot.
+    /// Returns the buffer of a receive slot.
     pub(super) fn slot(&mut self, slot: u64) -> &mut [u8] {
         self.receives_of(slot).bytes(slot)
     }
 
-    /// Where a slot lies, for the NIC.
+    /// Returns the address and local key of a receive slot.
     pub(super) fn place(&mut self, slot: u64) -> (*const u8, u32) {
         let (address, key) = self.receives_of(slot).place(slot);
         (address.cast_const(), key)
     }
 
-    /// Gives a slot back for the next message.
+    /// Reposts a receive slot for the next message.
     pub(super) fn give_back(&mut self, slot: u64) -> io::Result<()> {
         self.shares
             .receives_of(slot)

@@ -18,25 +18,25 @@ use crate::admission::cost::Work;
 use crate::admission::scheduler::Quantum;
 use crate::connection::session::{Caller, Denied};
 
-/// Cards that one reactor serves at most.
+/// The maximum number of RDMA devices that one reactor uses.
 pub(crate) const DEVICES_MAX: usize = 8;
-/// How long a device is polled after its last news, microseconds: some round trips, so that the end
-/// of a small transfer costs no interrupt.
+/// How long a device is busy-polled after its last completion, in microseconds. This covers a few
+/// round trips, so that a small transfer completes without an interrupt.
 const POLL_US: u64 = 50;
-/// What callers may ask for as [`Endpoint::ack_timeout`]: 67 ms to 1.1 s. With all tries a silent
-/// one is given up after 0.5 to 7.5 s, and holds its blocks no longer.
+/// The allowed range of [`Endpoint::ack_timeout`]: 67 ms to 1.1 s. With all retries, the queue pair
+/// of an unresponsive caller fails after 0.5 to 7.5 s, which unpins its blocks.
 const ACK_TIMEOUT_MIN: u8 = 14;
 const ACK_TIMEOUT_MAX: u8 = 18;
 
-/// What one reactor has on the node's NICs, made when the first caller needs it.
+/// One reactor's resources on all RDMA devices. Each context is created on first use.
 pub(crate) struct DeviceContexts {
     registry: Registry,
-    /// Token of the first device context's completions at the poller.
+    /// The poller token of the first context's completion queue. The others follow it.
     first_token: usize,
     device_contexts: Vec<DeviceContext>,
     chain: Chain,
     completions: Vec<Completion>,
-    /// Queue pairs opened so far.
+    /// The number of queue pairs opened so far.
     opened: u64,
 }
 
@@ -52,7 +52,7 @@ impl DeviceContexts {
         }
     }
 
-    /// A queue pair for a connection, and this side of it.
+    /// Opens a queue pair for a connection, and returns it with the local endpoint.
     pub(crate) fn open(
         &mut self,
         settings: &RdmaSettings,
@@ -70,7 +70,7 @@ impl DeviceContexts {
         let mut pair = device_context
             .open(&path.port, (caller, token), ack_timeout)
             .map_err(refused)?;
-        // A number that is hard to guess, so that packets of an earlier connection do not fit.
+        // A random first sequence number makes the NIC reject packets of an earlier connection.
         let first_packet = RandomState::new().hash_one(peer.queue_pair) as u32 & 0xFF_FFFF;
         let peer = Peer {
             queue_pair: peer.queue_pair,
@@ -86,7 +86,7 @@ impl DeviceContexts {
         {
             Ok(known) => known,
             Err(error) => {
-                // It has a place at the device context, which only this gives back.
+                // The queue pair counts against the context's limit until it is handed back.
                 device_context.take_back(RdmaPair::new(pair, serial, 0), now_ms);
                 return Err(refused(error));
             }
@@ -108,7 +108,7 @@ impl DeviceContexts {
         Ok((pair, endpoint))
     }
 
-    /// The device context of a NIC, which is made if there is none.
+    /// Returns the index of a device's context, which it creates if necessary.
     fn place_of(&mut self, rdma_device: &Arc<RdmaDevice>, pairs_max: u32) -> Result<usize, Denied> {
         let known = |device_context: &DeviceContext| {
             device_context.rdma_device().domain.name() == rdma_device.domain.name()
@@ -133,9 +133,8 @@ impl DeviceContexts {
             .register(&mut SourceFd(&descriptor), token, Interest::READABLE)
     }
 
-    /// Takes what the NICs have done; ends are appended with their connections. `told` has a bit
-    /// for each device context of which the poller had news; a reactor that is `awake` looks at
-    /// all.
+    /// Polls the devices, and appends each completion with its connection's token. `told` has one
+    /// bit for each context that signalled an event. If `awake` is set, all contexts are polled.
     pub(crate) fn take_completions(
         &mut self,
         (told, awake): (u32, bool),
@@ -155,8 +154,8 @@ impl DeviceContexts {
                 .take_if(|until_us| now_us >= *until_us)
                 .is_some()
             {
-                // Before the look: what ends after it makes the descriptor readable again. A device
-                // that has failed ends its connections by their deadlines.
+                // Arm the interrupt before polling, so that no completion is missed. If the device
+                // has failed, the error is ignored and its connections time out.
                 let _ = device_context.completions().arm();
             }
             while let Ok(more) = device_context.completions().poll(&mut self.completions) {
@@ -176,14 +175,14 @@ impl DeviceContexts {
         }
     }
 
-    /// Whether a device is being polled: it would not wake a reactor that slept.
+    /// Returns whether a device is being busy-polled. It would not wake a sleeping reactor.
     pub(crate) fn are_polled(&self) -> bool {
         self.device_contexts
             .iter()
             .any(|device_context| device_context.polled_until_us.is_some())
     }
 
-    /// Whether queue pairs are ending: they are closed by the next looks.
+    /// Returns whether any queue pair is closing and needs further polls.
     pub(crate) fn are_ending(&self) -> bool {
         self.device_contexts.iter().any(DeviceContext::is_ending)
     }
@@ -195,8 +194,7 @@ impl DeviceContexts {
         out.extend_from_slice(&message[..message.len().min(bytes as usize)]);
     }
 
-    /// Begins what waits on a queue pair, as far as there is room; returns how many requests its
-    /// NIC was given.
+    /// Posts a queue pair's pending work requests as far as they fit, and returns their number.
     pub(crate) fn post(
         &mut self,
         pair: &mut RdmaPair,
@@ -211,25 +209,25 @@ impl DeviceContexts {
         )
     }
 
-    /// Takes what has ended on a queue pair.
+    /// Moves the results of a queue pair's completed jobs into `ended`.
     pub(crate) fn take_ended(&mut self, pair: &mut RdmaPair, ended: &mut Ended) -> io::Result<()> {
         pair.take_ended(&mut self.device_contexts[pair.device_context], ended)
     }
 
-    /// What opens a block of the arena to the NIC of a queue pair. The block must be held.
+    /// Returns the local key of a pinned arena block on the queue pair's device.
     pub(crate) fn key_of(&self, pair: &RdmaPair, address: *const u8) -> io::Result<u32> {
         self.device_contexts[pair.device_context]
             .rdma_device()
             .key_of(address)
     }
 
-    /// Ends a queue pair.
+    /// Starts closing a queue pair.
     pub(crate) fn take_back(&mut self, pair: RdmaPair, now_ms: u64) {
         self.device_contexts[pair.device_context].take_back(pair, now_ms);
     }
 }
 
-/// Connects a queue pair; what it moves at once, bytes, and this side of it.
+/// Connects a queue pair. Returns its maximum transfer size in bytes, and its own address.
 fn connect(
     pair: &mut QueuePair,
     first_packet: u32,
@@ -241,7 +239,7 @@ fn connect(
     Ok((run_bytes_max, own))
 }
 
-/// A NIC that does not do what it should is no reason to end a connection: it goes on as it is.
+/// Reports an RDMA error as `Busy`, so that the connection continues over TCP.
 fn refused(error: impl Into<RefusedBy>) -> Denied {
     Denied::new(AnswerStatus::Busy, error.into().0)
 }

@@ -6,10 +6,10 @@ use super::job::Fetched;
 use crate::connection::Context;
 use crate::connection::exchange::Exchange;
 
-/// Summed in one go, bytes: fits the second-level cache.
+/// The bytes that are checksummed in one step. They fit into the L2 cache.
 const SLICE_BYTES: usize = 256 << 10;
 
-/// A put whose blocks have arrived: their checksums are made from what lies here, turn by turn.
+/// A put whose blocks have arrived by RDMA, and are checksummed over several turns.
 pub(crate) struct FetchedPut {
     fetched: Box<Fetched>,
     block: usize,
@@ -29,7 +29,7 @@ impl FetchedPut {
         }
     }
 
-    /// Sums about `bytes_max` bytes; returns how many, and whether all are done.
+    /// Checksums about `bytes_max` bytes. Returns the number, and whether all blocks are done.
     fn advance(&mut self, bytes_max: usize) -> (usize, bool) {
         let mut done = 0;
         while let Some(wanted) = self.fetched.put.wanted.get_mut(self.block) {
@@ -52,7 +52,7 @@ impl FetchedPut {
 }
 
 impl Exchange {
-    /// Sums a turn's share of what callers' memory was read into, and ends puts that are whole.
+    /// Checksums up to about `bytes_max` bytes of RDMA puts, and finishes the completed puts.
     pub(crate) fn store_fetched(&mut self, bytes_max: usize, context: &mut Context<'_>) {
         let mut share = bytes_max;
         while share > 0

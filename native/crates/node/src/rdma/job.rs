@@ -8,10 +8,10 @@ use crate::admission::budget::Charge;
 use crate::admission::grant::AdmittedPut;
 use crate::connection::outgoing::RequestInfo;
 
-/// Runs are joined up to so many bytes: beyond that the cost of a request is lost in its payload.
+/// Adjacent runs are merged up to this size, beyond which the cost per work request is negligible.
 const JOINED_BYTES_MAX: u32 = 1 << 20;
 
-/// One run between the arena and a caller's memory.
+/// A contiguous transfer between the arena and a caller's memory.
 pub(super) struct Step {
     pub(super) local: *mut u8,
     pub(super) local_key: u32,
@@ -21,27 +21,26 @@ pub(super) struct Step {
 // SAFETY: the address is that of a block or a slot which the job holds; only the NIC uses it.
 unsafe impl Send for Step {}
 
-/// Work for a NIC that belongs together, done in order.
+/// The work requests for one client request. The NIC executes them in order.
 pub(super) struct Job {
-    /// What is moved, in the order of the caller's memory.
+    /// The transfers, sorted by their address in the caller's memory.
     pub(super) steps: Vec<Step>,
-    /// Steps that were begun.
+    /// The number of steps that have been posted.
     begun: usize,
-    /// What follows.
     pub(super) then: Then,
 }
 
-/// What a job ends with.
+/// The action that follows a job's transfers.
 pub(super) enum Then {
-    /// The answer to a message goes out behind what was written.
+    /// Send the response after the RDMA writes of a get.
     Answer(Box<Answer>),
-    /// The blocks that were read are compared and stored.
+    /// Verify and store the blocks after the RDMA reads of a put.
     Store(Box<Fetched>),
 }
 
-/// An answer, and what must stay in place until the NIC has taken it.
+/// A response, with the blocks that must stay pinned until the NIC has sent it.
 pub(super) struct Answer {
-    /// Where the request lay, and its answer goes out from.
+    /// The receive slot of the request. It is also the send buffer for the response.
     pub(super) slot: u64,
     pub(super) info: RequestInfo,
     pub(super) frame: Vec<u8>,
@@ -52,13 +51,13 @@ pub(super) struct Answer {
 /// A put whose blocks a NIC reads.
 pub(super) struct Fetched {
     pub(super) put: AdmittedPut,
-    /// The caller's checksums of what is wanted, in that order.
+    /// The caller's checksum for each of the put's wanted blocks.
     pub(super) expected: Vec<u32>,
 }
 
 impl Job {
     pub(super) fn new(mut steps: Vec<Step>, then: Then) -> Self {
-        // In a paged layout it is the same layer of neighbouring blocks that touches.
+        // In a paged layout, one layer of neighbouring blocks is contiguous. Sorting finds that.
         steps.sort_by_key(|step| (step.run.key, step.run.address));
         Self {
             steps,
@@ -71,8 +70,8 @@ impl Job {
         self.begun < self.steps.len()
     }
 
-    /// Appends the next write or read to `chain`, with all steps that it can do. Returns their
-    /// bytes.
+    /// Appends one RDMA write or read to `chain`, which covers as many adjacent steps as it can.
+    /// Returns its size in bytes.
     pub(super) fn begin_next(
         &mut self,
         chain: &mut Chain,
@@ -99,7 +98,7 @@ impl Job {
         left[..count].iter().map(|it| u64::from(it.run.bytes)).sum()
     }
 
-    /// The request that it ends.
+    /// Returns the request that this job serves.
     pub(super) fn info(&self) -> &RequestInfo {
         match &self.then {
             Then::Answer(answer) => &answer.info,

@@ -21,26 +21,26 @@ use crate::connection::outgoing::RequestInfo;
 /// A caller's queue pair: messages that have arrived, and the NIC's work for it.
 pub(crate) struct RdmaPair {
     pair: QueuePair,
-    /// Place of its device context among the reactor's.
+    /// The index of its device context in the reactor.
     pub(super) device_context: usize,
-    /// Which of the reactor's queue pairs it is; devices give their numbers again.
+    /// A number that is unique within the reactor. Devices reuse queue pair numbers.
     serial: u64,
     pub(crate) regions: RdmaRegions,
     run_bytes_max: u32,
-    /// Slots and bytes of messages that nobody has looked at.
+    /// The slot and size of each received message that has not been handled yet.
     arrived: VecDeque<(u64, u32)>,
     /// Slots of all messages that have no answer yet.
     held: Vec<u64>,
     waiting: VecDeque<Job>,
-    /// Jobs that were begun whole, each with the number of its last work.
+    /// The jobs that are fully posted, each with the value of `ended` that completes it.
     posted: VecDeque<(u64, Job)>,
-    /// Work that was begun, and that is known to have ended.
+    /// The numbers of work requests that have been posted, and that have completed.
     begun: u64,
     ended: u64,
     failure: Option<String>,
 }
 
-/// What has ended since it was asked last.
+/// The results of the jobs that have completed since the last collection.
 #[derive(Default)]
 pub(crate) struct Ended {
     pub(crate) answered: Vec<RequestInfo>,
@@ -80,13 +80,13 @@ impl RdmaPair {
         self.pair.number()
     }
 
-    /// Notes what the NIC has told.
+    /// Records a completion from the NIC.
     pub(crate) fn note(&mut self, completion: &Completion) {
         match completion.done {
             Done::Received(bytes) => {
                 self.arrived.push_back((completion.id, bytes));
                 self.held.push(completion.id);
-                // It has taken slots that other messages of its tenant need.
+                // The caller is using slots that its tenant's other messages need.
                 if self.held.len() > SLOTS as usize {
                     self.fail(format!("more than {MESSAGES} messages are unanswered"));
                 }
@@ -104,17 +104,17 @@ impl RdmaPair {
         }
     }
 
-    /// Notes that it cannot be used any more; the first reason stays.
+    /// Marks the queue pair as failed. Only the first reason is kept.
     pub(crate) fn fail(&mut self, why: String) {
         self.failure.get_or_insert(why);
     }
 
-    /// Why it cannot be used any more, if so.
+    /// Returns why the queue pair has failed, if it has.
     pub(crate) fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
     }
 
-    /// The next message: its slot and its bytes. None when nobody could be answered.
+    /// Returns the slot and size of the next message, or `None` if the queue pair has failed.
     pub(crate) fn next_message(&mut self) -> Option<(u64, u32)> {
         match self.failure {
             None => self.arrived.pop_front(),
@@ -122,7 +122,7 @@ impl RdmaPair {
         }
     }
 
-    /// Messages that were looked at and have no answer.
+    /// Returns the number of messages that were handled but are not answered yet.
     pub(crate) fn unanswered(&self) -> u32 {
         (self.held.len() - self.arrived.len()) as u32
     }
@@ -142,12 +142,12 @@ impl RdmaPair {
         })
     }
 
-    /// Work that may be begun on top of what is under way.
+    /// Returns how many more work requests fit into the send queue.
     fn available(&self) -> usize {
         u64::from(WORK_MAX).saturating_sub(self.begun - self.ended) as usize
     }
 
-    /// When the time of the request is over whose blocks are moved next, monotonic milliseconds.
+    /// Returns the deadline of the oldest job's request, in monotonic milliseconds.
     pub(crate) fn first_expires_ms(&self) -> Option<u64> {
         let posted = self.posted.iter().map(|(_, job)| job);
         posted
@@ -183,14 +183,14 @@ impl RdmaPair {
             .push_back(Job::new(steps, Then::Answer(Box::new(answer))));
     }
 
-    /// Queues the reading of a put's blocks.
+    /// Queues the RDMA reads of a put's blocks.
     pub(crate) fn fetch(&mut self, put: AdmittedPut, expected: Vec<u32>, steps: Vec<PlacedRun>) {
         let steps = steps.into_iter().map(|PlacedRun(step)| step).collect();
         let then = Then::Store(Box::new(Fetched { put, expected }));
         self.waiting.push_back(Job::new(steps, then));
     }
 
-    /// The runs between a block, from `local` on, and the pieces that it goes to or comes from.
+    /// Appends the transfers between the block at `local` and its `pieces` of the caller's memory.
     pub(crate) fn place(
         &self,
         (local, local_key): (*mut u8, u32),
@@ -201,7 +201,7 @@ impl RdmaPair {
         self.regions.runs(pieces, self.run_bytes_max, &mut runs);
         steps.extend(runs.into_iter().map(|run| {
             PlacedRun(Step {
-                // Inside the block: its pieces add up to its size.
+                // The offset is inside the block, because the pieces add up to the block's size.
                 local: local.wrapping_add(run.at),
                 local_key,
                 run,
@@ -209,7 +209,7 @@ impl RdmaPair {
         }));
     }
 
-    /// Begins as much work as there is room for; returns how many requests the NIC was given.
+    /// Posts pending work requests as far as they fit, and returns their number.
     pub(crate) fn post(
         &mut self,
         device_context: &mut DeviceContext,
@@ -256,13 +256,13 @@ impl RdmaPair {
         chain.tell_last();
         let begun = chain.len() as u64;
         self.begun += begun;
-        // SAFETY: every step lies in a block or slot that its job holds until its end was told,
-        // also when the connection ends before; frames that are taken at once live until then, too.
+        // SAFETY: each job holds its blocks and slot until its work requests complete, even if the
+        // connection closes first. The frames of inline sends live that long too.
         unsafe { self.pair.post(chain)? };
         Ok(begun)
     }
 
-    /// Takes what has ended; slots of answered messages go back to the device context.
+    /// Moves the results of completed jobs into `ended`, and reposts the answered messages' slots.
     pub(crate) fn take_ended(
         &mut self,
         device_context: &mut DeviceContext,
@@ -291,7 +291,7 @@ impl RdmaPair {
         Ok(())
     }
 
-    /// Ends it: the caller's memory is not touched once what this returns has ended, or is dropped.
+    /// Fails the queue pair. The NIC may access memory until the result has ended or is dropped.
     pub(super) fn end(mut self, within_ms: Range<u64>) -> Leftover {
         self.pair.fail();
         Leftover {
@@ -301,10 +301,10 @@ impl RdmaPair {
     }
 }
 
-/// A run of a block that is held, placed for [`RdmaPair::answer_blocks`] and [`RdmaPair::fetch`].
+/// One transfer of a pinned block, for [`RdmaPair::answer_blocks`] or [`RdmaPair::fetch`].
 pub(crate) struct PlacedRun(Step);
 
-/// A queue pair without connection: it holds what its NIC may still be using.
+/// A closing queue pair, which keeps the memory that the NIC may still be using.
 pub(super) struct Leftover {
     pair: RdmaPair,
     /// When it is closed at the earliest and the latest, monotonic milliseconds.
@@ -312,19 +312,19 @@ pub(super) struct Leftover {
 }
 
 impl Leftover {
-    /// Notes the end of some work.
+    /// Records the completion of a work request.
     pub(super) fn note_end(&mut self, id: u64) {
         self.pair.ended = self.pair.ended.max(id + 1);
     }
 
-    /// Whether the NIC is done with it, as the end of the last work is always told, or has had time
-    /// enough.
+    /// Returns whether all work requests have completed, or the time limit has passed. The last
+    /// work request is always signalled, so its completion does arrive.
     pub(super) fn has_ended(&self, now_ms: u64) -> bool {
         let is_done = self.pair.ended == self.pair.begun && now_ms >= self.within_ms.start;
         is_done || now_ms >= self.within_ms.end
     }
 
-    /// Closes the queue pair; the slots of its messages.
+    /// Destroys the queue pair, and returns the receive slots that it still held.
     pub(super) fn into_slots(self) -> Vec<u64> {
         self.pair.held
     }

@@ -7,16 +7,16 @@ use holdfast_wire::{Piece, RdmaRegion};
 
 use crate::shm::regions::OfferError;
 
-/// Memory of a caller that this node's NIC may reach, by the caller's numbers.
+/// The caller's memory regions that this node's NIC may access, by region number.
 #[derive(Default)]
 pub(crate) struct RdmaRegions {
     regions: HashMap<u32, RdmaRegion>,
 }
 
-/// A run of a block and where in the caller's memory it belongs.
+/// A contiguous range of a block, and its address in the caller's memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Run {
-    /// First byte in the block.
+    /// The offset of the range in the block.
     pub(crate) at: usize,
     pub(crate) bytes: u32,
     pub(crate) address: u64,
@@ -29,8 +29,8 @@ impl Run {
     }
 }
 
-/// How many runs, from the first on, are one range of the caller's memory within `bytes_max`. The
-/// first counts whatever its size.
+/// Returns how many leading runs form one contiguous range of at most `bytes_max` bytes in the
+/// caller's memory. The first run always counts.
 pub(super) fn touching(mut runs: impl Iterator<Item = Run>, bytes_max: u32) -> usize {
     let Some(mut range) = runs.next() else {
         return 0;
@@ -73,8 +73,8 @@ impl RdmaRegions {
         bytes == block_bytes as u64 && pieces.iter().all(lies_inside)
     }
 
-    /// Appends the runs of a covered block, none larger than the NIC moves at once. Pieces that
-    /// touch each other are one.
+    /// Appends the runs of a block whose pieces have passed [`Self::cover`]. Adjacent pieces are
+    /// merged, and no run exceeds `run_bytes_max`.
     pub(crate) fn runs(&self, pieces: &[Piece], run_bytes_max: u32, runs: &mut Vec<Run>) {
         let first = runs.len();
         let mut at = 0;

@@ -2,12 +2,12 @@
 
 use holdfast_verbs::{PortChoice, Priority};
 
-/// Whether and how callers may have payload moved by a NIC.
+/// The settings of a node's RDMA transport.
 #[derive(Debug, Clone)]
 pub struct RdmaSettings {
     /// The ports that are used; empty for whichever a caller's route leads to.
     pub ports: PortChoice,
-    /// Of this node's packets, and of its callers'.
+    /// The network priority of this node's packets and of its callers' packets.
     pub priority: Priority,
     /// Queue pairs of one reactor on one device, 1 to 65,536. Each takes 512 KiB for messages.
     pub pairs_max: u32,

@@ -8,18 +8,18 @@ use holdfast_verbs::{Domain, QueuePair, ReceiveQueue, VerbsError};
 use super::device_context::{MESSAGE_BYTES, SLOTS};
 use crate::connection::session::Caller;
 
-/// The shared receive queues that a tenant may have beyond those that its queue pairs need. One
-/// replaces a queue that has lost too many slots, which lasts until its last queue pair closes.
+/// The extra shared receive queues that a tenant may have. A spare replaces a queue that has lost
+/// too many slots; the old queue remains until its last queue pair closes.
 const SPARE_QUEUES: u32 = 1;
 
-/// What each tenant has of a device context. A receive queue is shared within one tenant only: a
-/// NIC takes messages before anybody can count them, so whoever sends too many empties it. On a
-/// device without shared receive queues each queue pair has a share of its own.
+/// The receive queues of one device context. Tenants never share one, because the NIC accepts
+/// messages before they can be counted, so a flooding caller could exhaust it. On a device without
+/// shared receive queues, each queue pair has its own queue.
 pub(super) struct Shares {
     domain: Arc<Domain>,
-    /// Queue pairs of one tenant.
+    /// The maximum number of queue pairs per tenant.
     pairs_max: u32,
-    /// By the numbers of their receive queues.
+    /// The receive queues with their owners, by queue number.
     shares: HashMap<u32, Share>,
     last_number: u32,
 }
@@ -27,7 +27,7 @@ pub(super) struct Shares {
 struct Share {
     caller: Caller,
     receives: ReceiveQueue,
-    /// Numbers of its queue pairs, those that are ending too.
+    /// The numbers of the queue pairs that use this receive queue, including closing ones.
     pairs: HashSet<u32>,
 }
 
@@ -80,7 +80,7 @@ impl Shares {
         (slots_max / SLOTS).clamp(1, self.pairs_max)
     }
 
-    /// Has `create` make a queue pair on the caller's receive queue, and adds slots for it.
+    /// Calls `create` to make a queue pair on the caller's receive queue, and adds slots for it.
     pub(super) fn open(
         &mut self,
         caller: Caller,
@@ -109,7 +109,7 @@ impl Shares {
         Some(&mut share.receives)
     }
 
-    /// Forgets a queue pair that is closed; a tenant's slots go with its last.
+    /// Removes a closed queue pair, and frees its receive queue if no other queue pair uses it.
     pub(super) fn forget(&mut self, pair: u32) {
         self.shares.retain(|_, share| {
             if share.pairs.remove(&pair) {
@@ -123,7 +123,7 @@ impl Shares {
         self.shares.iter().filter(move |it| it.1.caller == caller)
     }
 
-    /// Prefers the queue that has lost the fewest slots, so that the other one empties.
+    /// Picks the caller's queue with room that has lost the fewest slots, so that others drain.
     fn number_with_room(&self, caller: Caller) -> Option<u32> {
         let with_room = self.shares_of(caller).filter(|(_, it)| it.has_room());
         let best = with_room.max_by_key(|(number, it)| (it.receives.usable_slots_max(), **number));
@@ -131,7 +131,7 @@ impl Shares {
     }
 
     fn add(&mut self, caller: Caller) -> Result<u32, VerbsError> {
-        // Not one that was given up lately: ends of its slots may still be told.
+        // Avoid recently freed numbers, because completions for their slots may still arrive.
         let number = loop {
             self.last_number = (self.last_number + 1) % (1 << 31);
             if !self.shares.contains_key(&self.last_number) {

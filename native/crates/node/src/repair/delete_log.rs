@@ -17,15 +17,15 @@ use crate::repair::peer_connection::{Peer, PeerConnection, PeerError};
 use crate::server::shared::Shared;
 use crate::{Node, NodeError};
 
-/// Deletes that are looked at together, while others may note more.
+/// The number of entries that are copied under one hold of the lock.
 const PART: usize = 4096;
 
-/// Deletes in the order in which they came, numbered from 0; the oldest are forgotten first. Some
-/// 24 MiB when it is full.
+/// A ring of deletes in arrival order, numbered from 0. When it is full (about 24 MiB), the oldest
+/// are dropped.
 struct Log {
-    /// Random: a node that starts again begins another log, also where it kept its blocks.
+    /// The log's random id. A restarted node starts a new log, even if it kept its blocks.
     number: u32,
-    /// Number of the oldest that is remembered.
+    /// The sequence number of the oldest entry.
     first: u64,
     entries: VecDeque<Deletion>,
 }
@@ -45,7 +45,7 @@ impl Log {
             self.first += 1;
         }
         if self.end() == u64::from(u32::MAX) {
-            // A cursor has no room for more: the same deletes become another log.
+            // Sequence numbers would overflow a cursor, so continue under a new log id.
             self.number = (self.number + 1) & (u32::MAX >> 1);
             self.first = 0;
         }
@@ -62,7 +62,7 @@ impl Log {
     }
 }
 
-/// A place in a log, as its cursor names it: 31 bits of the log's own number, 32 of the entry's.
+/// A position in a log. A cursor encodes it as 31 bits of log id and 32 bits of sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Place {
     log: u32,
@@ -86,11 +86,11 @@ impl Place {
 #[derive(Debug, Clone, Copy)]
 struct LogCursor {
     next: Place,
-    /// Whether it had forgotten some that were not read.
+    /// Whether the peer dropped entries from its log before this node had read them.
     has_gap: bool,
 }
 
-/// Deletes that this node was told of, and those that it read on others.
+/// The deletes that this node received from clients (`told`), and read from peers (`heard`).
 pub(crate) struct DeleteLog {
     told: Mutex<Log>,
     heard: Mutex<Log>,
@@ -99,7 +99,7 @@ pub(crate) struct DeleteLog {
 }
 
 impl DeleteLog {
-    /// Goes on from what the node remembers of before its start.
+    /// Creates a log that starts with the deletes recovered from before the node's restart.
     pub(crate) fn new(remembered: Vec<Deletion>) -> Self {
         let delete_log = Self::with_capacity(DELETIONS_MAX);
         delete_log.told.lock().entries = remembered.into();
@@ -115,8 +115,8 @@ impl DeleteLog {
         }
     }
 
-    /// Notes that a caller deletes blocks, before it is done; `written_by` are the puts that wrote
-    /// those that are here.
+    /// Logs a client's delete before it is applied. `written_by` has the write id of each block
+    /// that is stored here; the other blocks are not logged.
     pub(crate) fn note(&self, space: u32, ids: &[BlockId], written_by: &[Option<u32>]) {
         let mut told = self.told.lock();
         for (id, write_id) in ids.iter().zip(written_by) {
@@ -131,8 +131,8 @@ impl DeleteLog {
         }
     }
 
-    /// A page of the log for another node, from the place in `cursor` on, or all of it where that
-    /// is a place in another log.
+    /// Returns a page of the log for a peer, starting at `cursor`. A cursor from a different log
+    /// starts at the oldest entry.
     pub(crate) fn page(&self, cursor: u64, limit: u32) -> ListAnswer {
         let told = self.told.lock();
         let place = Place::of_cursor(cursor);
@@ -157,8 +157,7 @@ impl DeleteLog {
         }
     }
 
-    /// Calls `visit` for every delete that is remembered, whoever was told. Others note theirs
-    /// meanwhile.
+    /// Calls `visit` for every delete in both logs. It holds no lock during the calls.
     pub(crate) fn each(&self, mut visit: impl FnMut(&Deletion)) {
         for log in [&self.told, &self.heard] {
             let (mut next, end) = {
@@ -171,7 +170,7 @@ impl DeleteLog {
                 next = next.max(log.first) + part.len() as u64;
                 drop(log);
                 if part.is_empty() {
-                    // Another log by now, whose numbers begin again.
+                    // The log has restarted its numbering in the meantime.
                     break;
                 }
                 part.iter().for_each(&mut visit);
@@ -179,16 +178,16 @@ impl DeleteLog {
         }
     }
 
-    /// Whether another node had forgotten deletes before they were read here; says so once.
+    /// Returns whether this node has missed entries of a peer's log, and clears that flag.
     pub(crate) fn take_gap(&self, node: u64) -> bool {
         let mut cursors = self.cursors.lock();
         let reading = cursors.get_mut(&node);
         reading.is_some_and(|reading| std::mem::take(&mut reading.has_gap))
     }
 
-    /// Reads what a peer was told to delete since the last time, and drops what of it is here.
-    /// Durable blocks, which peers of an older release name too, go by their stamps only. Returns
-    /// how many blocks were dropped.
+    /// Reads the new entries of a peer's log, drops those blocks here, and returns their number.
+    /// Older releases also log durable blocks. These are skipped, because stamps order their
+    /// deletes.
     pub(crate) fn read_from(
         &self,
         shared: &Shared,
@@ -196,7 +195,7 @@ impl DeleteLog {
         node: u64,
     ) -> Result<u64, PeerError> {
         let known = self.cursors.lock().get(&node).copied();
-        // A node that began empty had nothing to be deleted when it first reads a log.
+        // A node that started empty cannot have missed a delete before its first read of a log.
         let may_have_missed = known.is_some() || shared.engine.began_with_blocks();
         let mut reading = known.unwrap_or(LogCursor {
             next: Place { log: 0, entry: 0 },
@@ -248,7 +247,7 @@ impl DeleteLog {
     }
 }
 
-/// Drops blocks as long as they are still those of the given writes. Returns how many there were.
+/// Drops each block that still has the given write id, and returns the number dropped.
 pub(crate) fn drop_writes(shared: &Shared, space: u32, writes: &[(BlockId, u32)]) -> u64 {
     let mut found = vec![false; writes.len()];
     let now_ms = shared.clock.monotonic_ms();
@@ -258,11 +257,11 @@ pub(crate) fn drop_writes(shared: &Shared, space: u32, writes: &[(BlockId, u32)]
 }
 
 impl Node {
-    /// Drops what a peer was told to delete since it was last asked, and this node still holds.
-    /// Returns how many blocks that were. Blocks the calling thread.
+    /// Reads the new entries of a peer's delete log, drops those blocks here, and returns their
+    /// number. Blocks the calling thread.
     ///
     /// # Errors
-    /// [`NodeError::Pull`] when the peer cannot be reached, refuses, or the time is over.
+    /// [`NodeError::Pull`] when the peer cannot be reached, refuses, or the deadline passes.
     pub fn catch_up(&self, peer: &Peer, deadline_ms: u32) -> Result<u64, NodeError> {
         let shared = &self.shared;
         let deadline_us = shared.clock.monotonic_us() + u64::from(deadline_ms) * 1000;

@@ -17,23 +17,23 @@ use holdfast_wire::{
 use crate::Clock;
 use crate::server::shared::Shared;
 
-/// Payload read by one call, bytes; see `grant`.
+/// The maximum payload of one read, small enough to be checksummed from the CPU cache.
 const PIECE_BYTES: usize = 256 << 10;
-/// Pause before a peer is asked again that has not seen this node's map yet.
+/// The pause before a retry to a peer whose cluster map is older than this node's.
 const PEER_MAP_PAUSE: Duration = Duration::from_millis(5);
 
-/// Another data node, and the ticket with which it is asked.
+/// Another data node, and the ticket for connecting to it.
 #[derive(Debug, Clone)]
 pub struct Peer {
     /// Its id.
     pub node: u64,
     /// Its address in the cluster map: `host:port` or `tls://host:port`.
     pub address: String,
-    /// A node ticket of this node's.
+    /// The node ticket with which the caller authenticates.
     pub ticket: [u8; TICKET_BYTES],
 }
 
-/// Why a peer could not be asked.
+/// The reason why a request to a peer failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
     #[error("the deadline has passed")]
@@ -208,12 +208,12 @@ impl<'a> PeerConnection<'a> {
         }
     }
 
-    /// Asks for blocks; the next call is [`PeerConnection::answers`].
+    /// Sends a get request. The caller must call [`PeerConnection::answers`] next.
     pub(crate) fn ask(&mut self, space: u32, ids: &[BlockId]) -> Result<(), PeerError> {
         self.ask_with(0, space, ids)
     }
 
-    /// Asks for blocks that must not be lost: the peer checks those in its memory first.
+    /// Sends a get for durable blocks, which makes the peer verify its in-memory copies first.
     pub(crate) fn ask_checked(&mut self, space: u32, ids: &[BlockId]) -> Result<(), PeerError> {
         self.ask_with(GET_CHECKED, space, ids)
     }
@@ -233,7 +233,7 @@ impl<'a> PeerConnection<'a> {
         self.send(Kind::Get, &body)
     }
 
-    /// What became of the blocks that were asked for. The payload of the hits follows, in order.
+    /// Reads the response to a get. The payload of the hits follows on the stream, in order.
     pub(crate) fn answers(
         &mut self,
         blocks: usize,
@@ -254,7 +254,7 @@ impl<'a> PeerConnection<'a> {
         Ok(answers)
     }
 
-    /// Fills `target`, handing each piece to `arrived` while it is fresh.
+    /// Fills `target`, and passes each piece to `arrived` while it is still in the CPU cache.
     pub(crate) fn read_payload(
         &mut self,
         target: &mut [u8],
@@ -270,7 +270,7 @@ impl<'a> PeerConnection<'a> {
         Ok(())
     }
 
-    /// Lets some time pass before something is asked for again.
+    /// Sleeps before a retry, but not past the deadline.
     fn pause(&self, pause: Duration) -> Result<(), PeerError> {
         std::thread::sleep(pause.min(Duration::from_millis(self.left_ms()?)));
         Ok(())

@@ -9,15 +9,15 @@ use std::collections::HashMap;
 use holdfast_wire::BlockId;
 use parking_lot::Mutex;
 
-/// Ids that are remembered at most: some 20 MB. While there are more, pulls keep nothing of what
-/// they bring, which to a cache is a miss.
+/// The limit on remembered ids (about 20 MB). While it is exceeded, pulls discard all the blocks
+/// they copy, which only causes cache misses.
 const IDS_MAX: usize = 1 << 18;
-/// Ids that are looked through for outdated ones at least.
+/// The minimum table size at which expired ids are swept out.
 const IDS_SWEPT_MIN: usize = 1 << 10;
-/// Milliseconds between looks while it is full, so that not every delete looks at every id.
+/// The minimum time between sweeps of a full table, so that not every delete scans it.
 const SWEEP_FULL_MS: u64 = 250;
 
-/// Ids that were deleted and whose delete may still be under way at other nodes.
+/// The ids of deleted blocks whose deletes may not have reached all other nodes yet.
 pub(crate) struct RebalanceTombstones {
     inner: Mutex<Inner>,
     ids_max: usize,
@@ -25,15 +25,15 @@ pub(crate) struct RebalanceTombstones {
 
 #[derive(Default)]
 struct Inner {
-    /// The last millisecond in which the delete may be under way, by space and id.
+    /// The deadline of each delete, by space and id.
     until_ms: HashMap<(u32, BlockId), u64>,
-    /// The same of those for which there was no room.
+    /// The latest deadline among the deletes that did not fit into the table.
     lost_until_ms: u64,
     /// When the pages that are being copied were asked for.
     pages: Vec<u64>,
-    /// Number of ids at which outdated ones are looked for.
+    /// The table size that triggers the next sweep.
     sweep_at: usize,
-    /// When that may be done again.
+    /// The earliest time of the next sweep.
     sweep_ms: u64,
 }
 
@@ -57,8 +57,8 @@ impl RebalanceTombstones {
         }
     }
 
-    /// Notes a delete before the engine does it, so that a copy either sees the note or is there
-    /// to be deleted.
+    /// Records a delete before the engine applies it, so that a concurrent copy either sees the
+    /// tombstone or is already stored and gets deleted.
     pub(crate) fn note(&self, space: u32, ids: &[BlockId], until_ms: u64, now_ms: u64) {
         let mut inner = self.inner.lock();
         for id in ids {
@@ -76,7 +76,7 @@ impl RebalanceTombstones {
         }
     }
 
-    /// Begins a page, before it is asked for.
+    /// Registers a page copy. Call it before the page is requested from the peer.
     pub(crate) fn begin_page(&self, now_ms: u64) -> Page<'_> {
         self.inner.lock().pages.push(now_ms);
         Page {
@@ -107,8 +107,8 @@ impl Inner {
 }
 
 impl Page<'_> {
-    /// For each id whether it may have been deleted since the page was asked for, or a delete of
-    /// it was under way then.
+    /// Returns for each id whether a delete of it may have been in progress at any time since the
+    /// page was requested.
     pub(crate) fn removed(&self, space: u32, ids: impl Iterator<Item = BlockId>) -> Vec<bool> {
         let inner = self.rebalance_tombstones.inner.lock();
         let lost = inner.has_forgotten(self.begun_ms);

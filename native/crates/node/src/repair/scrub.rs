@@ -6,7 +6,7 @@ use crate::Node;
 
 /// Blocks that are listed at a time.
 const LIST_BLOCKS: usize = 64;
-/// Marks a cursor on flash, which comes after memory.
+/// The cursor bit for the flash phase of a scrub, which follows the memory phase.
 const ON_FLASH: u64 = 1 << 63;
 /// Longest wait for the disk.
 const FLASH_DEADLINE: Duration = Duration::from_secs(10);
@@ -14,21 +14,20 @@ const FLASH_DEADLINE: Duration = Duration::from_secs(10);
 /// What one call of [`Node::scrub`] did.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Scrubbed {
-    /// Where the next call goes on; 0 at the end.
+    /// The cursor for the next call, or 0 at the end.
     pub next: u64,
     /// Blocks that were read.
     pub blocks: u64,
-    /// Their bytes.
+    /// The total size of the blocks that were read, in bytes.
     pub bytes: u64,
     /// Blocks whose bytes were wrong, and which were dropped.
     pub corrupt: u64,
 }
 
 impl Node {
-    /// Reads blocks from `cursor` on (0 to begin) until about `bytes_max` bytes were read, and
-    /// drops those whose bytes do not match their checksum: first in memory, then on flash, for
-    /// which it waits. Takes no recency. What is written meanwhile may be passed over: its writer's
-    /// checksum was compared when it was committed.
+    /// Verifies about `bytes_max` bytes of blocks from `cursor` on (0 to begin), and drops those
+    /// with a wrong checksum. It covers memory first and then flash, where it blocks, and does not
+    /// change the eviction order. Concurrent writes may be skipped; their commit has verified them.
     pub fn scrub(&self, cursor: u64, bytes_max: u64) -> Scrubbed {
         if cursor & ON_FLASH == 0 {
             self.scrub_memory(cursor, bytes_max)

@@ -11,9 +11,9 @@ use crate::connection::session::Session;
 use crate::durable;
 use crate::metrics::cache_use::BlockUse;
 
-/// Looks at every key of a put: refuses what this node does not own, finds what is stored, and
-/// takes room for the rest as far as the connection's and the tenant's bounds allow. Returns one
-/// verdict a key beside it. `writes` gives the keys; those with `None` are refused.
+/// Decides each key of a put: declines keys that this node does not own, finds those already
+/// stored, and reserves memory for the rest within the connection's and the tenant's budgets. A
+/// `None` in `writes` is refused. Returns the admitted put and one verdict per key.
 pub(super) fn admit(
     session: &Session,
     spec: &SpaceSpec,
@@ -86,7 +86,7 @@ struct Admission {
 }
 
 impl Admission {
-    /// Reserves in as few calls as the bounds allow; what is beyond them stays busy.
+    /// Reserves memory in as few engine calls as possible. Keys beyond the budgets stay `Busy`.
     fn reserve(&mut self, spec: &SpaceSpec, write_id: u32, context: &mut Context<'_>) {
         let now_ms = context.now_ms();
         let scratch = &mut *context.scratch;
@@ -130,7 +130,7 @@ impl Admission {
         }
     }
 
-    /// Of the keys that found no room, those that are stored already need none.
+    /// Changes `Busy` to `Present` for the keys that are already stored and need no memory.
     fn find_stored(&mut self, space: u32, context: &mut Context<'_>) {
         let busy = |key: &u32| self.verdicts[*key as usize] == Verdict::Busy;
         let scratch = &mut *context.scratch;
@@ -151,7 +151,7 @@ impl Admission {
         }
     }
 
-    /// For each duplicate key the first key of the same id.
+    /// Returns the index of each duplicate key with the index of that id's first occurrence.
     fn find_duplicates(&self, context: &Context<'_>) -> Vec<(u32, u32)> {
         if !self.verdicts.contains(&Verdict::Duplicate) {
             return Vec::new();

@@ -3,7 +3,7 @@ use holdfast_wire::{KeyStatus, PutDone};
 use crate::connection::exchange::Exchange;
 use crate::connection::outgoing::{RequestInfo, answer_kind};
 
-/// Answers one status a key, by the map of this epoch.
+/// Responds with one status per key, and with the map epoch that decided them.
 pub(crate) fn answer_statuses(
     exchange: &mut Exchange,
     info: RequestInfo,

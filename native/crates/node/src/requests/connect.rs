@@ -14,10 +14,10 @@ use crate::connection::session::{Denied, Session};
 use crate::rdma::RdmaPath;
 use crate::server::wakeup::Wakeup;
 
-/// What a thread finds out: the way to a caller's port, or why there is none.
+/// The result of a search thread: the path to a caller's RDMA port, or why there is none.
 type Search = Arc<OnceLock<Result<RdmaPath, String>>>;
 
-/// Opens a queue pair beside a stream that ends at `local`.
+/// Starts opening a queue pair for a connection whose local address is `local`.
 pub(crate) fn connect(
     exchange: &mut Exchange,
     session: &Session,
@@ -46,8 +46,8 @@ pub(crate) fn connect(
     Ok(())
 }
 
-/// The kernel waits a second for a port that does not answer, and callers may name any: no reactor
-/// can look for it.
+/// Resolves the path to the caller's port in a new thread. A reactor must not do this, because the
+/// kernel waits a second for an unreachable port, and a caller can name any port.
 fn search(
     exchange: &mut Exchange,
     session: &Session,
@@ -81,7 +81,7 @@ fn search(
 
 struct Connecting {
     info: RequestInfo,
-    /// Which of its connection's it is.
+    /// The sequence number of this `Connect` request on its connection.
     serial: u64,
     peer: Endpoint,
     search: Search,

@@ -10,10 +10,11 @@ use crate::connection::sync_watch::SyncWatch;
 use crate::durable::{Change, change_records};
 use crate::metrics::cache_use::BlockUse;
 
-/// Removes blocks. Those being read stay where they are until they are read.
+/// Deletes blocks. A block that is being read keeps its memory until the read ends.
 ///
-/// A previous owner removes what it still holds, or the block would be read there and taken over
-/// from there. Only a caller that knows of the move is told so: any other has to ask the owner.
+/// A previous owner also deletes its copy, so that it cannot be read or migrated from there. It
+/// reports the hit only to a caller with a current map; others get `NotOwner` and ask the new
+/// owner.
 pub(crate) fn delete(
     exchange: &mut Exchange,
     session: &Session,
@@ -43,8 +44,8 @@ pub(crate) fn delete(
     shared
         .engine
         .delete(keys.space, keys.ids, now_ms, &mut found, told);
-    // Looked at when the blocks are gone: a group that is still owned has not been listed by its
-    // next owner yet.
+    // Read the route after the delete: if this node still owns a group now, the group's next owner
+    // cannot have listed the deleted blocks.
     let route = shared.route();
     let copies = session.copies(keys.space);
     let knows_route = request.header.epoch >= route.epoch();
@@ -70,12 +71,12 @@ pub(crate) fn delete(
     Ok(())
 }
 
-/// A delete whose blocks are gone, and which is answered when they stay so.
+/// A parked delete of cache blocks, which responds once the delete is synced.
 struct ForgottenBlocks {
-    /// If the sync fails, so has the store, which then drops its cache blocks at its next start.
+    /// A failed sync is ignored: a failed store drops all its cache blocks at its next start.
     forgotten: SyncWatch,
     statuses: Vec<KeyStatus>,
-    /// Of the map by which they were found.
+    /// The epoch of the map that decided the statuses.
     epoch: u64,
     info: RequestInfo,
 }

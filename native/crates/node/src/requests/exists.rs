@@ -30,7 +30,7 @@ pub(crate) fn exists(
         true => engine.touch(keys.space, keys.ids, context.now_ms(), &mut found),
         false => engine.exists(keys.space, keys.ids, context.now_ms(), &mut found),
     };
-    // A get follows a prefetch, and its reuse distance must count from the use before that.
+    // A prefetch is not recorded as a use, or the get after it would have a reuse distance of 0.
     if keys.argument == EXISTS_TOUCHES {
         let hits = keys.ids.iter().zip(&found).filter(|it| *it.1);
         session.note_use(
@@ -40,7 +40,7 @@ pub(crate) fn exists(
         );
     }
     if keys.argument == EXISTS_MATCHES {
-        // Blocks behind a missing one cannot be used.
+        // A prefix match cannot use blocks after the first miss, so do not prefetch them.
         let prefix = found.iter().take_while(|found| **found).count();
         cold.retain(|cold| (cold.key as usize) < prefix);
     }

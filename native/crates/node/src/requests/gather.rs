@@ -14,12 +14,12 @@ use crate::connection::parked::Parked;
 use crate::connection::session::Session;
 use crate::metrics::cache_use::BlockUse;
 
-/// What a get has of one key.
+/// The state of one key of a get.
 pub(super) enum Entry {
     Block(PinnedBlock),
     /// There is no block, and there will be none.
     None(KeyStatus),
-    /// It is being read from flash.
+    /// The block is being read from flash.
     Awaited,
 }
 
@@ -30,19 +30,19 @@ impl Entry {
     }
 }
 
-/// What a get has of all its keys.
+/// The state of all keys of a get.
 pub(super) struct Gathered {
     pub(super) entries: Vec<Entry>,
-    /// What each block counts for, bytes.
+    /// The budget charge per block, in bytes.
     charged_bytes: u64,
-    /// For all blocks that are here or awaited.
+    /// The charge for all blocks that are pinned or are to be read from flash.
     pub(super) charge: Charge,
-    /// Those that are awaited.
+    /// The blocks that must be read from flash.
     cold: Vec<Cold>,
 }
 
-/// Holds the blocks of a get that are in memory, and notes those that are on flash, as far as the
-/// connection's and the tenant's bounds allow.
+/// Pins the blocks of a get that are in memory, and lists those that are on flash, as far as the
+/// connection's and the tenant's budgets allow.
 pub(super) fn gather(
     session: &Session,
     header: &Header,
@@ -103,11 +103,10 @@ pub(super) fn gather(
     }
 }
 
-/// Takes room for blocks that are in memory and for blocks on flash, as far as there is any;
-/// returns how many of each.
+/// Charges the budgets for blocks in memory and on flash, and returns how many of each fit.
 ///
-/// What waits for flash is charged apart, with the blocks in memory that wait with it. Where no
-/// read has room, nothing waits.
+/// A get that waits for flash charges all its blocks to the `reads` budgets. If no flash read fits
+/// there, only the blocks in memory are charged, to `pins`, and the get does not wait.
 fn take_budget(
     session: &Session,
     block_bytes: usize,
@@ -128,8 +127,8 @@ fn take_budget(
     (charge, (available, 0))
 }
 
-/// What a block that is not here is: a caller with an older map than this node's is told when
-/// its group belongs to somebody else by now.
+/// Returns the status of a missing block: `NotOwner` if the caller's map is outdated and this node
+/// no longer owns the block, and otherwise `Miss`.
 pub(super) fn absent(
     id: &BlockId,
     copies: u8,
@@ -169,7 +168,7 @@ impl Gathered {
     }
 }
 
-/// Sends a get's entries by one transport. The charge is still that of the reads from flash.
+/// A callback that sends a parked get's response. Its charge is still on the `reads` budgets.
 pub(super) trait Respond:
     FnOnce(&mut Exchange, &Session, Vec<Entry>, Charge, &mut Context<'_>) + Send + 'static
 {

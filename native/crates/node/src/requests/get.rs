@@ -9,8 +9,8 @@ use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::outgoing::RequestInfo;
 use crate::connection::session::{Caller, Session};
 
-/// Answers blocks: on a stream as payload out of the arena, over shared memory as places. What is
-/// on flash only is read into the arena first; requests behind this one go on meanwhile.
+/// Responds with the blocks as payload or, over shared memory, with their locations. Blocks that
+/// are only on flash are read into the arena first, while later requests proceed.
 pub(crate) fn get(
     exchange: &mut Exchange,
     session: &Session,

@@ -10,7 +10,7 @@ use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::outgoing::RequestInfo;
 use crate::connection::session::{Denied, Session};
 
-/// Has blocks written to the caller's memory by the NIC, and answers behind them.
+/// Writes blocks to the caller's memory by RDMA, and sends the response after them.
 pub(crate) fn get_offered(
     exchange: &mut Exchange,
     session: &Session,
@@ -65,15 +65,15 @@ pub(crate) fn get_offered(
     Ok(())
 }
 
-/// Where the blocks of a get go.
+/// The destinations of a get's blocks in the caller's memory.
 struct Places {
     keys: Vec<OfferedKey>,
-    /// Those of all blocks, in order.
+    /// The pieces of all blocks, in key order.
     pieces: Vec<Piece>,
 }
 
 impl Places {
-    /// Each key's place in the request, and its pieces.
+    /// Returns each key's index in the request, and its pieces.
     fn iter(&self) -> impl Iterator<Item = (usize, &[Piece])> {
         let mut rest = self.pieces.as_slice();
         self.keys.iter().enumerate().map(move |(place, key)| {
@@ -105,7 +105,7 @@ fn answer(
         let (status, crc, write_id) = match entry {
             // Only the arena is registered with the device.
             Entry::Block(block) if !block.is_in_arena() => (KeyStatus::Busy, 0, 0),
-            // Looked at again: a region may have been withdrawn while flash was read.
+            // Check again, because a region may have been withdrawn during the flash read.
             Entry::Block(block) if !rdma.regions.cover(pieces, block.block_bytes()) => {
                 (KeyStatus::Refused, 0, 0)
             }

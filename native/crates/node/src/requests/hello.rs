@@ -10,7 +10,7 @@ use crate::connection::exchange::{Exchange, Request};
 use crate::connection::session::{Denied, Session};
 use crate::connection::{Context, End};
 
-/// Opens the connection, or answers why not with the node's own values.
+/// Handles the hello and opens a session. A refusal also carries the node's identity and versions.
 pub(crate) fn hello(
     exchange: &mut Exchange,
     request: &Request<'_>,
@@ -50,8 +50,7 @@ pub(crate) fn hello(
         context.counters.hellos_refused.add(1);
         note_denial(context, stream, None, Kind::Hello, denied);
         if denied.status == AnswerStatus::Busy {
-            // No connection slot is left for it; others are refused for that before they say
-            // anything.
+            // Count it with the connections that were refused for the same reason at accept time.
             context.counters.connections_refused.add(1);
         }
         header.status = denied.status;

@@ -77,8 +77,8 @@ impl Shared {
     }
 }
 
-/// A node that takes groups over by a newer map than this one's has to wait: as long as this node
-/// serves by the older map, it acknowledges writes that the new owner is not told of.
+/// Checks that the caller is a peer node whose map is not newer than this node's. Under an older
+/// map, this node could still acknowledge writes that the new owner's listing would miss.
 fn check_lister(
     session: &Session,
     request: &Request<'_>,
@@ -93,7 +93,7 @@ fn check_lister(
     Ok(())
 }
 
-/// A block as pages name it.
+/// Converts the engine's description of a block into a list entry of the protocol.
 pub(crate) fn listed(block: &holdfast_engine::ListedBlock) -> ListedBlock {
     ListedBlock {
         id: block.id,

@@ -11,7 +11,7 @@ use crate::connection::outgoing::RequestInfo;
 use crate::connection::session::{Caller, Session};
 use crate::metrics::cache_use::BlockUse;
 
-/// Answers where blocks lie in memory that the caller may map, telling it of that memory first.
+/// Responds with the blocks' locations in shared memory, after announcing any new views.
 pub(super) fn locate(
     exchange: &mut Exchange,
     session: &Session,
@@ -35,11 +35,11 @@ pub(super) fn locate(
         );
     } else {
         if cold.is_empty() {
-            // Otherwise `gather` has counted them.
+            // `gather` did not run, so the hits are not counted yet.
             let hits = keys.ids.iter().zip(&locations).filter(|it| it.1.is_some());
             session.note_use(keys.space, (BlockUse::Read, hits.map(|it| it.0)), context);
         } else {
-            // No read has room, or all have come meanwhile. What is in memory needs none.
+            // No flash read fits the budget, or the blocks have arrived meanwhile. Locate again.
             cold = engine.locate(keys.space, keys.ids, context.now_ms(), &mut locations);
         }
         let hits = locations.iter().flatten().count() as u64;
@@ -127,7 +127,7 @@ fn answer(
     exchange.outgoing.recycle(body);
 }
 
-/// Queues what the caller must know to find a location; false when it is there no longer.
+/// Announces a location's view to the caller if needed. Returns false if the view is gone.
 fn announce(
     exchange: &mut Exchange,
     session: &Session,

@@ -1,5 +1,5 @@
-//! One file an operation: each checks its request's right to be done, calls the engine once and
-//! queues the answer.
+//! The request handlers, one file per operation. Each checks the caller's rights, calls the engine
+//! and queues the response.
 
 use std::os::fd::OwnedFd;
 
@@ -33,8 +33,8 @@ pub(crate) use connect::connect;
 pub(crate) use hello::hello;
 pub(crate) use list::listed;
 
-/// Does one request of an open connection, or begins it. `descriptor` hands out the next one
-/// that arrived with the connection's bytes.
+/// Calls the handler for a request on an open connection. `descriptor` returns the next file
+/// descriptor that the connection has received.
 pub(crate) fn dispatch(
     exchange: &mut Exchange,
     session: &mut Session,

@@ -7,7 +7,7 @@ use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::session::{Denied, Session};
 use crate::shm::regions::OfferError;
 
-/// Takes memory that the caller lets this node read, or its NIC read and write.
+/// Registers a region of the caller's memory, for shared-memory puts or for RDMA transfers.
 pub(crate) fn offer(
     exchange: &mut Exchange,
     session: &Session,
@@ -16,8 +16,8 @@ pub(crate) fn offer(
     descriptor: Option<OwnedFd>,
 ) -> Result<(), Failure> {
     if session.transport == TransportKind::Tcp {
-        // Refused before it is read: the queue pair that it was meant for may have ended while it
-        // was on its way.
+        // The queue pair may have closed while this offer was in transit. Check that before
+        // decoding, so that the caller gets a refusal and keeps its connection.
         let rdma = exchange.rdma.as_mut().ok_or_else(no_transport)?;
         let offer = RdmaRegion::decode(request.body)?;
         rdma.regions.offer(offer).map_err(refused)?;
@@ -43,7 +43,7 @@ pub(crate) fn offer(
     Ok(())
 }
 
-/// Gives offered memory back. Copies under way that need it end as refused.
+/// Unregisters a region. Blocks that are still being copied from it get the status `Refused`.
 pub(crate) fn withdraw(
     exchange: &mut Exchange,
     session: &Session,

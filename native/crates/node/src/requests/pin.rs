@@ -13,7 +13,7 @@ use crate::connection::outgoing::RequestInfo;
 use crate::connection::parked::Parked;
 use crate::connection::session::Session;
 
-/// Longest pin, milliseconds; what is asked beyond is cut to it.
+/// The maximum duration of a pin, in milliseconds. Longer requests are shortened to it.
 const PIN_MS_MAX: u32 = 3_600_000;
 
 /// Keeps blocks in memory for a holder, or releases them if the duration is 0. Blocks that are only

@@ -11,9 +11,9 @@ use crate::durable::{Change, capacity, change_records};
 /// How far the stamp of a writer without the delete right may be ahead of the node's clock.
 const STAMP_LEAD_S_MAX: u64 = 24 * 3600;
 
-/// Answers the records of keys of a durable space and, to a writer, whether it has their promises.
+/// Responds with the records of durable keys and, if the probe has a stamp, grants promises.
 ///
-/// A caller with an older map is refused: it may not know all nodes that hold these keys by now.
+/// A caller with an older map is refused, because it may not know all current holders of the keys.
 pub(crate) fn probe(
     exchange: &mut Exchange,
     session: &Session,
@@ -121,7 +121,7 @@ fn check_epochs(asked: u64, stamp: Stamp, context: &Context<'_>) -> Result<(), D
     Ok(())
 }
 
-/// A promise of the highest possible stamp would block every later write and delete of the space.
+/// Refuses a stamp from the far future, whose promise would block all later writes and deletes.
 fn check_not_ahead(stamp: Stamp, now_s: u64) -> Result<(), Denied> {
     if stamp.counter / Stamp::COUNTS_PER_S <= now_s + STAMP_LEAD_S_MAX {
         return Ok(());

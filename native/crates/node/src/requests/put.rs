@@ -12,7 +12,7 @@ use crate::connection::session::{Denied, Session};
 use crate::durable::check_capacity;
 use crate::shm::offered::OfferedCopy;
 
-/// Answers what of a put to send, and takes room for it.
+/// Reserves memory for a put, and responds with a grant that says which blocks to send.
 pub(crate) fn put(
     exchange: &mut Exchange,
     session: &Session,
@@ -54,8 +54,8 @@ pub(crate) fn put(
     Ok(())
 }
 
-/// Begins to copy blocks out of memory that the caller offered before: this thread copies what both
-/// processes map, the NIC reads what lies elsewhere.
+/// Starts copying a put's blocks from regions that the caller has offered. The reactor copies from
+/// shared memory, and the NIC reads from RDMA regions.
 pub(crate) fn put_offered(
     exchange: &mut Exchange,
     session: &Session,
@@ -95,7 +95,7 @@ pub(crate) fn put_offered(
     Ok(())
 }
 
-/// Has the NIC read what is wanted of a put.
+/// Queues the RDMA reads for the wanted blocks of a put.
 fn fetch(
     exchange: &mut Exchange,
     mut admitted: AdmittedPut,

@@ -5,11 +5,11 @@ use crate::connection::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::session::Session;
 
-/// Bytes that one report may make the node look at; it answers busy for the keys beyond.
+/// The limit on the bytes that one request has verified. A report's further keys get `Busy`.
 const CHECK_BYTES_MAX: u64 = 4 << 20;
 
-/// Compares blocks in memory with their checksums, as far as one request may make the node look,
-/// and drops those that differ.
+/// Verifies the in-memory blocks of these keys, up to about `CHECK_BYTES_MAX`, and drops the
+/// corrupt ones.
 pub(super) fn drop_damaged(keys: &KeysRequest<'_>, context: &Context<'_>) {
     let memory = context.shared.engine.memory();
     let (mut found, mut bytes) = (Vec::new(), 0);
@@ -26,8 +26,8 @@ pub(super) fn drop_damaged(keys: &KeysRequest<'_>, context: &Context<'_>) {
     }
 }
 
-/// Looks at blocks that a caller found wrong: `Corrupt` where the node agrees and has dropped
-/// the block, `Miss` where there was nothing to drop.
+/// Verifies blocks that a caller reports as corrupt. The status is `Corrupt` if the node confirmed
+/// this and dropped the block, and `Miss` if there was nothing to drop.
 pub(crate) fn report(
     exchange: &mut Exchange,
     session: &Session,

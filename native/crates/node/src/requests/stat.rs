@@ -4,7 +4,7 @@ use crate::connection::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::session::Session;
 
-/// Answers what the engine knows of blocks, without using them.
+/// Responds with the metadata of blocks. This does not count as a use for eviction.
 pub(crate) fn stat(
     exchange: &mut Exchange,
     session: &Session,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-/// Where a node reads the time. Deadlines, pins and lives run on the monotonic clock; only the
-/// end of a ticket is compared with the time of day.
+/// A node's source of time. Deadlines, pins and TTLs use the monotonic clock. Ticket expiry uses
+/// the wall clock.
 #[derive(Clone)]
 pub struct Clock {
     monotonic_us: Arc<dyn Fn() -> u64 + Send + Sync>,
@@ -12,14 +12,14 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// The machine's clocks. The monotonic one starts at the current Unix time, so the birth of a
-    /// block that is older than this process can be expressed on it, and so all nodes round ages
-    /// at the same instants.
+    /// Returns the system clocks. The monotonic one starts at the current Unix time, so that it can
+    /// express the write time of blocks older than this process, and all nodes round ages at the
+    /// same instants.
     #[must_use]
     pub fn system() -> Self {
         let origin = Instant::now();
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
-        // No time is 0, which callers may take for "never".
+        // Start above 0, because callers may use 0 to mean "never".
         let origin_us = (since_epoch.unwrap_or_default().as_micros() as u64).max(1_000_000);
         Self {
             monotonic_us: Arc::new(move || origin_us + origin.elapsed().as_micros() as u64),

@@ -13,7 +13,7 @@ pub(super) const WAKER: Token = Token(0);
 /// How other threads reach a reactor.
 pub(crate) struct Inbox {
     pub(super) streams: Mutex<Vec<Stream>>,
-    /// Connections for which something has arrived.
+    /// The connections that other threads have woken.
     pub(super) woken: Mutex<Vec<Token>>,
     waker: Waker,
     pub(crate) counters: Counters,
@@ -34,19 +34,19 @@ impl Inbox {
         self.waker.wake()
     }
 
-    /// Lets a connection have its turn.
+    /// Asks the reactor to schedule a turn for a connection.
     pub(crate) fn wake_connection(&self, token: Token) {
         let mut woken = self.woken.lock();
         let is_first = woken.is_empty();
         woken.push(token);
         drop(woken);
         if is_first {
-            // A reactor that cannot be woken looks by itself within its tick.
+            // If the wakeup fails, the reactor finds the token at its next tick.
             let _ = self.waker.wake();
         }
     }
 
-    /// Makes the reactor look at what has changed.
+    /// Wakes the reactor from its poll.
     pub(crate) fn wake(&self) -> io::Result<()> {
         self.waker.wake()
     }

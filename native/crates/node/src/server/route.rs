@@ -4,20 +4,20 @@ use holdfast_wire::{BlockId, bitmap_get, group_of};
 
 use crate::NodeError;
 
-/// What this node owns in the newest cluster map that it was told of.
+/// The placement groups that this node owns, and the epoch of the map that assigns them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Route {
     epoch: u64,
     group_count: u32,
-    /// Bitmaps of groups, one for each place in which this node may own them, the first one first.
+    /// One bitmap of groups per owner position, concatenated, starting with the first owner's.
     owned: Vec<u8>,
-    /// The number of groups that it owns in the first place.
+    /// The number of groups of which this node is the first owner.
     first_owned: u32,
 }
 
 impl Route {
-    /// A route from its bitmaps, one behind the other: bit g of the one for a place is set when
-    /// group g is owned in that place.
+    /// Creates a route from concatenated bitmaps. Bit g of bitmap p is set if this node is the
+    /// owner at position p of group g.
     pub(crate) fn new(epoch: u64, group_count: u32, owned: &[u8]) -> Result<Self, NodeError> {
         let bytes = bitmap_bytes(group_count);
         if bytes == 0 || owned.is_empty() || !owned.len().is_multiple_of(bytes) {
@@ -36,13 +36,13 @@ impl Route {
         self.epoch
     }
 
-    /// Returns how many times more groups the cluster has than this node owns in the first place.
+    /// Returns the number of groups divided by the number of which this node is the first owner.
     pub(crate) fn scale(&self) -> f64 {
         f64::from(self.group_count) / f64::from(self.first_owned.max(1))
     }
 
-    /// Whether this node shall hold one of so many copies of a block. In a later place of the
-    /// block's group it holds none: nobody asks it, and nobody tells it what to delete.
+    /// Returns whether this node is among the first `copies` owners of a block's group. Later
+    /// owners must not hold the block, because they receive neither its reads nor its deletes.
     pub(crate) fn owns(&self, id: &BlockId, copies: u8) -> bool {
         if self.group_count == 0 {
             return false;

@@ -21,41 +21,41 @@ use crate::server::tls::Tls;
 use crate::shm::regions::RegionBudget;
 use crate::{Clock, NodeConfig};
 
-/// The bodies of one tenant's requests that may wait for its limits, bytes.
+/// The limit on the request bodies that may wait for one tenant's rate limits, in bytes.
 pub(crate) const DEFERRED_BYTES_MAX: u64 = 64 << 20;
 
 /// Prefetches in progress may take 1/N of the arena.
 const PREFETCH_PART: u64 = 4;
 
-/// Bounds of one tenant over all its connections.
+/// The budgets of one tenant, which all its connections share.
 #[derive(Debug)]
 pub(crate) struct TenantBudgets {
-    /// Greeted connections.
+    /// The budget for authenticated connections.
     pub(crate) connection_slots: Arc<Budget>,
-    /// Queue pairs whose ports are being looked for.
+    /// The budget for concurrent searches for RDMA ports.
     pub(crate) searches: Arc<Budget>,
-    /// Payload granted and not yet delivered.
+    /// The budget for put payload that is granted but not yet received.
     pub(crate) grants: Arc<Budget>,
-    /// Blocks held in place by queued answers.
+    /// The budget for blocks that are pinned by queued responses.
     pub(crate) pins: Arc<Budget>,
-    /// Blocks that are read from flash, and those that wait with them.
+    /// The budget for the blocks of requests that wait for flash.
     pub(crate) reads: Arc<Budget>,
-    /// Blocks that are read from flash ahead of their gets.
+    /// The budget for blocks that are being prefetched from flash.
     pub(crate) prefetches: Arc<Budget>,
-    /// Bodies of requests that wait for the tenant's limits.
+    /// The budget for the bodies of requests that wait for the tenant's rate limits.
     pub(crate) deferred: Arc<Budget>,
-    /// Callers' memory that the node may read.
+    /// The budget for shared-memory regions that callers offer.
     pub(crate) regions: RegionBudget,
 }
 
-/// What all threads of a node look at.
+/// The state that all threads of a node share.
 pub(crate) struct Shared {
     pub(crate) config: NodeConfig,
     pub(crate) clock: Clock,
-    /// Dropped before the engine, whose memory they reach.
+    /// Declared before `engine`, so that the arena is deregistered before it is unmapped.
     pub(crate) rdma_devices: Arc<RdmaDevices>,
     pub(crate) engine: TieredStore,
-    /// Every connection, authenticated or not.
+    /// The number of open connections, authenticated or not.
     pub(crate) connections: AtomicU32,
     pub(crate) connection_slots: ConnectionSlots,
     pub(crate) tls: Tls,
@@ -64,12 +64,12 @@ pub(crate) struct Shared {
     tenants: Mutex<HashMap<u32, Arc<TenantBudgets>>>,
     /// Blocks that are read from flash ahead of their gets, over all tenants.
     pub(crate) prefetches: Arc<Budget>,
-    /// Room for callers' memory, over all tenants.
+    /// The budget for the offered shared-memory regions of all tenants.
     pub(crate) regions: RegionBudget,
     dropped_spaces: RwLock<HashSet<u32>>,
     /// Cache blocks that a pull must not bring back.
     pub(crate) rebalance_tombstones: RebalanceTombstones,
-    /// Deletes of cache blocks that nodes which were away must be told of.
+    /// The recent deletes of cache blocks, for peers that missed them.
     pub(crate) delete_log: DeleteLog,
     pub(crate) denials: Denials,
     pub(crate) promises: Promises,
@@ -119,10 +119,10 @@ impl Shared {
         Arc::clone(&self.route.read())
     }
 
-    /// The route, and no newer one is installed for as long as the guard lives.
+    /// Returns the route, and blocks the installation of a newer one while the guard lives.
     ///
-    /// What is stored by a route is stored before a newer one is there, so that the new owner of a
-    /// group, who lists it after that, misses nothing.
+    /// Committing blocks under this guard ensures that a group's new owner, which lists the group
+    /// only after the new route is installed, misses none of them.
     pub(crate) fn hold_route(&self) -> RwLockReadGuard<'_, Arc<Route>> {
         self.route.read()
     }
@@ -135,7 +135,7 @@ impl Shared {
         }
     }
 
-    /// The bounds of a tenant, made when it is first met. Tenants that nobody uses are let go.
+    /// Returns a tenant's budgets. Creating new ones also frees those that are no longer in use.
     pub(crate) fn tenant(&self, tenant: u32) -> Arc<TenantBudgets> {
         let mut tenants = self.tenants.lock();
         if !tenants.contains_key(&tenant) {
@@ -156,7 +156,7 @@ impl Shared {
         Arc::clone(budgets)
     }
 
-    /// Bytes granted and bytes held in place now, over all tenants.
+    /// Returns the granted bytes and the pinned bytes of all tenants.
     pub(crate) fn bytes_in_flight(&self) -> (u64, u64) {
         let tenants = self.tenants.lock();
         tenants.values().fold((0, 0), |(grants, pins), tenant| {
@@ -167,8 +167,8 @@ impl Shared {
         })
     }
 
-    /// Numbers of spaces are never used again, so a dropped one stays dropped although tickets
-    /// for it may live on for a while.
+    /// Drops a space and remembers its number, so that tickets that are still valid cannot use it.
+    /// Space numbers are never reused.
     pub(crate) fn drop_space(&self, space: u32) {
         self.dropped_spaces.write().insert(space);
         self.engine.drop_space(space);

@@ -7,7 +7,7 @@ use parking_lot::RwLock;
 
 use crate::Node;
 
-/// Open connections keep the credentials with which they began.
+/// The node's TLS credentials. Replacing them does not affect open connections.
 #[derive(Default)]
 pub(crate) struct Tls {
     server: RwLock<Option<TlsServer>>,

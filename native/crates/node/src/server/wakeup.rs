@@ -7,7 +7,7 @@ use mio::Token;
 
 use crate::server::inbox::Inbox;
 
-/// How another thread lets a connection have its turn.
+/// A handle with which another thread schedules a turn for a connection.
 #[derive(Clone)]
 pub(crate) struct Wakeup {
     inbox: Arc<Inbox>,
@@ -22,7 +22,7 @@ impl Wakeup {
         }
     }
 
-    /// Lets the connection look at what it waits for, if it is still there.
+    /// Schedules a turn for the connection, if it is still open.
     pub(crate) fn wake(&self) {
         self.inbox.wake_connection(self.token);
     }

@@ -8,7 +8,7 @@ use crate::connection::Context;
 use crate::connection::exchange::Exchange;
 use crate::shm::regions::Regions;
 
-/// Copied in one go, bytes.
+/// The maximum size of one copy step, in bytes.
 const SLICE_BYTES: usize = 64 << 10;
 
 /// A put whose blocks are being copied out of the caller's offered memory.
@@ -16,9 +16,9 @@ pub(crate) struct OfferedCopy {
     pub(crate) put: AdmittedPut,
     entries: Vec<OfferedEntry>,
     pieces: Vec<Piece>,
-    /// Of each entry its first piece.
+    /// The index in `pieces` of each entry's first piece.
     first_pieces: Vec<u32>,
-    /// The next wanted block, and where in it the copy stands.
+    /// The index of the wanted block being copied. The next fields are the progress within it.
     block: usize,
     copied: usize,
     piece: usize,

@@ -8,12 +8,12 @@ use crate::admission::budget::Charge;
 use crate::connection::Context;
 use crate::connection::session::Session;
 
-/// How long a caller has to copy a block from flash out of shared memory before its place may be
-/// used for others, milliseconds. A copy that comes later does not match its checksum.
+/// How long a block read from flash stays pinned for the caller to copy it from shared memory, in
+/// milliseconds. If the slot is reused after that, a late copy fails its checksum.
 const PIN_MS: u64 = 250;
 
-/// Blocks from flash whose places in shared memory a caller was told: nothing else keeps them
-/// there.
+/// Short-lived pins on blocks that were read from flash, which keep them in the arena while a
+/// caller copies them from shared memory.
 #[derive(Default)]
 pub(crate) struct ReadPins {
     held: VecDeque<Held>,
@@ -26,7 +26,7 @@ struct Held {
 }
 
 impl ReadPins {
-    /// Keeps blocks for a moment.
+    /// Keeps blocks pinned for `PIN_MS`.
     pub(crate) fn keep(&mut self, blocks: Vec<PinnedBlock>, charge: Charge, now_ms: u64) {
         self.held.push_back(Held {
             until_ms: now_ms + PIN_MS,
@@ -35,7 +35,6 @@ impl ReadPins {
         });
     }
 
-    /// Lets go of those whose time is over.
     pub(crate) fn release_expired(&mut self, now_ms: u64, context: &Context<'_>) {
         while self
             .held
@@ -46,7 +45,7 @@ impl ReadPins {
         }
     }
 
-    /// Lets go of the oldest until the connection's bounds have room for so many bytes.
+    /// Releases the oldest pins until the connection's and tenant's budgets have room for `bytes`.
     pub(crate) fn make_room(&mut self, session: &Session, bytes: u64, context: &Context<'_>) {
         let has_capacity =
             || session.pins.has_capacity(bytes) && session.tenant.pins.has_capacity(bytes);
@@ -61,7 +60,7 @@ impl ReadPins {
         true
     }
 
-    /// When the oldest is let go, monotonic milliseconds.
+    /// Returns when the oldest pin expires, in monotonic milliseconds.
     pub(crate) fn until_ms(&self) -> Option<u64> {
         Some(self.held.front()?.until_ms)
     }

@@ -14,13 +14,13 @@ use crate::admission::budget::{Budget, Charge};
 
 /// Address space for mapped regions, bytes: half of what a process has.
 const MAPPED_BYTES_MAX: u64 = 64 << 40;
-/// What a mapping counts for at least, bytes: the kernel allows a process some 65,000 of them.
+/// The minimum charge per mapping, which keeps their number below the kernel's limit (65,530).
 const MAPPING_CHARGE_MIN: u64 = 4 << 30;
 
 /// The most regions that keep a descriptor. Only clients on the node's own host offer any.
 const FILES_MAX: u32 = 1024;
 
-/// Room for the regions of a node, or of a tenant, over all connections.
+/// The limits on the offered regions of a node or a tenant, across all connections.
 #[derive(Debug)]
 pub(crate) struct RegionBudget {
     mapped: Arc<Budget>,
@@ -29,7 +29,7 @@ pub(crate) struct RegionBudget {
 }
 
 impl RegionBudget {
-    /// The room of a node that plans a descriptor for a region of each connection, up to a limit.
+    /// Returns a node's budget, which allows one file descriptor per connection, up to a limit.
     pub(crate) fn of_node(connections_max: u32) -> Self {
         Self {
             mapped: Budget::new(MAPPED_BYTES_MAX),
@@ -37,7 +37,7 @@ impl RegionBudget {
         }
     }
 
-    /// Half of a node's: others want some as well.
+    /// Returns a tenant's budget, which is half of the node's.
     pub(crate) fn of_tenant(connections_max: u32) -> Self {
         Self {
             mapped: Budget::new(MAPPED_BYTES_MAX / 2),
@@ -45,7 +45,7 @@ impl RegionBudget {
         }
     }
 
-    /// Takes room for a region here and in `other`, if both have it.
+    /// Charges a region to this budget and to `other`, if both have room.
     fn charge(&self, other: &Self, kind: RegionKind, bytes: u64) -> Option<Charge> {
         let (own, others, units) = match kind {
             RegionKind::Sealed => (&self.mapped, &other.mapped, bytes.max(MAPPING_CHARGE_MIN)),
@@ -81,7 +81,7 @@ pub(crate) enum OfferError {
 enum Source {
     /// Sealed against shrinking, so that reading the mapping cannot fault.
     Mapped(Mapping),
-    /// Anything else; where it was cut short a read ends early, and nothing worse.
+    /// An unsealed file. It is read with system calls, so truncation only causes a short read.
     File(OwnedFd),
 }
 
@@ -182,9 +182,8 @@ impl Regions {
         }
         match &region.source {
             Source::Mapped(mapping) => {
-                // SAFETY: the range was checked against the region, which the mapping covers
-                // whole and which cannot shrink. Its owner may write meanwhile; the checksum of
-                // the copy tells.
+                // SAFETY: the range was checked against the region, which is fully mapped and
+                // cannot shrink. If the client writes to it meanwhile, the checksum detects that.
                 unsafe {
                     copy.copy(
                         mapping.address().add(offset as usize),

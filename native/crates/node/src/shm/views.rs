@@ -6,24 +6,24 @@ use std::sync::Arc;
 
 use holdfast_engine::{BlockLocation, Engine};
 
-/// What must be told to a caller before it can find a block.
+/// A new view that must be sent to a caller before it can read a block.
 pub(crate) struct Announcement {
-    /// A view that it no longer needs.
+    /// The extent's previous view, which the caller can unmap.
     pub(crate) retired: Option<u32>,
-    /// The memory of the new one.
+    /// The file descriptor of the new view's memory.
     pub(crate) descriptor: Arc<OwnedFd>,
 }
 
-/// Memory of this node that one connection was told of: at most one view an extent.
+/// The views of arena extents that one connection has received, at most one per extent.
 #[derive(Default)]
 pub(crate) struct Views {
-    /// View by extent.
+    /// The announced view number of each extent.
     announced: HashMap<u32, u32>,
 }
 
 impl Views {
-    /// Looks a location up: `Ok(None)` when its view is known to the caller, `Err` when the
-    /// extent has moved to somebody else since.
+    /// Returns the announcement that the caller needs for a location, or `None` if it already has
+    /// the view. Fails if the extent has been reassigned in the meantime.
     pub(crate) fn announce(
         &mut self,
         engine: &Engine,
@@ -48,7 +48,7 @@ impl Views {
         self.announced.is_empty()
     }
 
-    /// Forgets views whose extent is no longer this tenant's, and names them.
+    /// Removes and returns the views whose extents no longer belong to this tenant.
     pub(crate) fn retire(&mut self, engine: &Engine, tenant: u32) -> Vec<u32> {
         let mut retired = Vec::new();
         self.announced.retain(|extent, view| {

@@ -1,4 +1,4 @@
-//! The yardsticks: an exact LRU cache, alone or in front of flash with a budget of writes.
+//! The baselines: an exact LRU cache, alone or in front of flash with a write budget.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -40,8 +40,8 @@ impl Lru {
     }
 }
 
-/// An exact LRU in memory, above flash that never evicts. While there is budget, flash takes all that
-/// it lacks of a request, so it never holds a block without its prefix.
+/// An exact LRU in memory, above flash that never evicts. While the budget lasts, flash stores all
+/// of a request's missing blocks, so it never holds a block without its prefix.
 pub struct LimitedWrites {
     memory: Lru,
     flash: HashSet<u64>,

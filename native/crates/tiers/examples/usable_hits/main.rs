@@ -28,7 +28,7 @@ const REQUEST_MS: u64 = 300;
 const AFTER_MOVE: usize = 1500;
 
 type Trace = [Vec<u64>];
-/// The hits of the nodes, and of the yardstick.
+/// The hits of the nodes, and of the LRU baseline.
 type Hits = (usize, usize);
 
 struct Cluster {
@@ -172,7 +172,7 @@ fn quota(trace: &Trace, blocks: usize) -> Hits {
     }))
 }
 
-/// Flash that is full. The yardstick has room for the most blocks that flash ever held.
+/// Runs the case of full flash. The baseline has room for the most blocks that flash ever held.
 fn reclaim(trace: &Trace, blocks: usize) -> Hits {
     let (mut cluster, mut room, mut hits) = (Cluster::new(blocks, 0), 0, 0);
     for request in trace {
@@ -183,13 +183,13 @@ fn reclaim(trace: &Trace, blocks: usize) -> Hits {
     (hits, trace.iter().map(|it| yardstick.serve(it)).sum())
 }
 
-/// Flash that may write so many blocks for each request, by the write limit or for a slow disk.
+/// Runs the case in which a write limit or a slow disk caps the blocks written per request.
 fn limited_writes(trace: &Trace, distinct: usize, share: f64, is_slow: bool) -> Hits {
     let blocks = share * distinct as f64 / trace.len() as f64;
     let bytes = blocks * f64::from(BLOCK_BYTES);
     let requests_per_s = 1000.0 / REQUEST_MS as f64;
     let (write_bytes_per_s, saved_max) = match is_slow {
-        // What waits in memory is all that a slow disk can save up.
+        // A slow disk's burst is limited to the blocks that can wait in memory.
         true => (0, (NODES * MEMORY_BLOCKS) as f64),
         false => (
             (bytes * requests_per_s) as u64,

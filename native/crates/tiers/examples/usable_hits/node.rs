@@ -33,7 +33,7 @@ impl Disk for MeteredDisk {
     fn submit(&mut self, operations: &mut VecDeque<Operation>) -> io::Result<()> {
         let may_start = |operation: &Operation| match operation.action() {
             Action::Write { pieces, .. } if self.credit_bytes.load(Relaxed) > 0 => {
-                // Only payload counts, as it does for the yardstick.
+                // Only payload uses up credit, as in the baseline.
                 let bytes: usize = pieces.iter().map(|piece| piece.bytes()).sum();
                 let payload_bytes = bytes - bytes % BLOCK_BYTES as usize;
                 self.credit_bytes.fetch_sub(payload_bytes as i64, Relaxed);
@@ -96,7 +96,7 @@ impl Node {
         }
     }
 
-    /// Gives the disk time to write so many more bytes. Time in which it was idle is lost.
+    /// Lets the disk write `bytes` more. Unused credit does not carry over.
     pub fn allow_writes(&self, bytes: i64) {
         let debt = self.credit_bytes.load(Relaxed).min(0);
         self.credit_bytes.store(debt + bytes, Relaxed);

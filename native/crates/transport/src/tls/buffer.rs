@@ -24,7 +24,7 @@ impl Buffer {
         }
     }
 
-    /// The memory behind the queued bytes, at least `bytes` of it.
+    /// Returns the free memory after the queued bytes, grown to at least `bytes`.
     pub(super) fn room(&mut self, bytes: usize) -> &mut [u8] {
         if self.queued.end + bytes > self.memory.len() {
             self.memory.copy_within(self.queued.clone(), 0);
@@ -35,7 +35,7 @@ impl Buffer {
         &mut self.memory[self.queued.end..]
     }
 
-    /// Queues the first `bytes` bytes of the room.
+    /// Appends to the queue the first `bytes` bytes of the memory that `room` returned.
     pub(super) fn commit(&mut self, bytes: usize) {
         self.queued.end += bytes;
     }

@@ -1,4 +1,4 @@
-//! The TLS state of one stream. It keeps the promises of a nonblocking socket, on which
+//! The TLS state of one stream. It preserves the behaviour of a nonblocking socket, on which
 //! edge-triggered callers rely: a short read means that nothing is left to read, and a short write
 //! that the socket is full.
 
@@ -17,11 +17,11 @@ use crate::stream::{receive, send};
 
 /// The most plaintext in a record.
 const RECORD_BYTES: usize = 16 << 10;
-/// Plaintext that is encrypted before it is passed to the socket, and so the most that waits.
+/// The most plaintext that is encrypted at a time. This also bounds the unsent ciphertext.
 const WRITE_BYTES: usize = 256 << 10;
 /// Ciphertext that is read at a time. It also bounds a handshake message.
 const READ_BYTES: usize = 128 << 10;
-/// More than a record: the part of one that a session may hold after a short read.
+/// An upper bound on the bytes of a partial record that a session buffers after a short read.
 pub(crate) const READ_AHEAD_BYTES_MAX: u64 = 32 << 10;
 
 pub(crate) enum Connection {
@@ -83,7 +83,7 @@ impl Session {
     /// Every piece must be memory that is valid for writes and used by nobody else meanwhile.
     pub(crate) unsafe fn read(&mut self, socket: RawFd, pieces: &[IoVector]) -> io::Result<usize> {
         let slice = |piece: &IoVector| {
-            // SAFETY: the caller vouches for the memory.
+            // SAFETY: the caller guarantees that the pieces are valid for writes and not aliased.
             IoSliceMut::new(unsafe {
                 std::slice::from_raw_parts_mut(piece.address(), piece.bytes())
             })
@@ -133,7 +133,7 @@ impl Session {
     /// Every piece must be memory that is valid for reads.
     pub(crate) unsafe fn write(&mut self, socket: RawFd, pieces: &[IoVector]) -> io::Result<usize> {
         let slice = |piece: &IoVector| {
-            // SAFETY: the caller vouches for the memory.
+            // SAFETY: the caller guarantees that the pieces are valid for reads.
             unsafe { std::slice::from_raw_parts(piece.address(), piece.bytes()) }
         };
         let filled = pieces.iter().filter(|piece| piece.bytes() > 0);
@@ -173,7 +173,7 @@ impl Session {
         Ok(true)
     }
 
-    /// rustls encrypts only after it has processed every whole record that has been received.
+    /// Runs rustls until it needs input. It encrypts only after handling all complete records.
     fn process(&mut self, transfer: &mut Transfer<'_, '_>) -> io::Result<()> {
         while self.step(transfer)? == Step::Progressed {}
         Ok(())
@@ -237,7 +237,7 @@ impl Output {
                     }
                 }
                 ConnectionState::EncodeTlsData(mut message) => self.encode(&mut message)?,
-                // Whatever follows is queued behind it, so it need not have been sent yet.
+                // Report the message as sent: it is queued, and later output goes behind it.
                 ConnectionState::TransmitTlsData(message) => message.done(),
                 ConnectionState::PeerClosed => self.is_peer_closed = true,
                 ConnectionState::WriteTraffic(mut traffic) => {

@@ -35,26 +35,26 @@ pub struct PullRequest {
     pub ticket: [u8; TICKET_BYTES],
     /// Number of groups that the bitmap is about.
     pub group_count: u32,
-    /// Bit g of byte g / 8 is set when blocks of group g are wanted.
+    /// The groups to copy, as a bitmap: group g is bit g % 8 of byte g / 8.
     pub groups: Vec<u8>,
-    /// 0 to begin, then what the call before returned.
+    /// 0 for the first call, then the previous call's `next_cursor`.
     pub cursor: u128,
     /// Payload after which the call ends, bytes.
     pub bytes_max: u64,
     /// Time after which the call ends, milliseconds.
     pub deadline_ms: u32,
-    /// What is known of cache spaces, by number; blocks of others are left out.
+    /// The settings of the cache spaces, by number. Blocks of other spaces are skipped.
     pub spaces: HashMap<u32, SpaceSpec>,
 }
 
-/// How far a pull came.
+/// The progress of one call of [`Node::pull`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PullResult {
     /// Cursor of the next call; 0 at the end.
     pub next_cursor: u128,
     /// Blocks that are stored here by this call.
     pub blocks: u64,
-    /// Their bytes.
+    /// The total size of the stored blocks, in bytes.
     pub bytes: u64,
 }
 
@@ -90,7 +90,7 @@ struct Pull<'a> {
     done: PullResult,
 }
 
-/// Room for a listed block.
+/// The memory reserved for a block to be copied, and the write id with which it was listed.
 struct PulledBlock {
     wanted: WantedBlock,
     write_id: u32,
@@ -110,7 +110,7 @@ impl Pull<'_> {
         loop {
             match self.page(&mut connection) {
                 Ok(next_cursor) => self.done.next_cursor = next_cursor,
-                // What is stored stays stored; the page is looked at again by the next call.
+                // Report the progress so far. The next call lists the unfinished page again.
                 Err(PeerError::Deadline) if pages > 0 || self.done.blocks > 0 => {
                     return Ok(self.done);
                 }
@@ -123,8 +123,8 @@ impl Pull<'_> {
         }
     }
 
-    /// Copies what is lacking of one page; returns the cursor of the next. The upper half of a cursor
-    /// is the state of the walks, and the lower half is the peer's own cursor.
+    /// Copies the missing blocks of one page, and returns the next cursor. The upper half of a
+    /// cursor is the `OldestFirst` state, and the lower half is the peer's own cursor.
     fn page(&mut self, connection: &mut PeerConnection<'_>) -> Result<u128, PeerError> {
         let mut order = OldestFirst::from_bits((self.done.next_cursor >> 64) as u64);
         let bytes_left = self.request.bytes_max.saturating_sub(self.done.bytes);
@@ -165,7 +165,7 @@ impl Pull<'_> {
         }))
     }
 
-    /// The next page, once the peer has seen the map by which the groups moved here.
+    /// Lists the next page, and waits if the peer's cluster map is older than this node's.
     fn list(
         &self,
         connection: &mut PeerConnection<'_>,
@@ -214,7 +214,7 @@ impl Pull<'_> {
             let mut digest = Crc32c::new();
             let slot = reserved.wanted.slot.as_mut_slice();
             connection.read_payload(slot, |piece| digest.update(piece))?;
-            // The block may have been replaced since it was listed; then it is another write.
+            // A different write id means that the block was replaced after it was listed.
             if digest.value() == answer.crc && reserved.write_id == answer.write_id {
                 kept.push((reserved.wanted, answer.crc));
             }
@@ -236,8 +236,8 @@ impl Pull<'_> {
         Ok(())
     }
 
-    /// Takes room for the blocks that are not here; one call of the engine for a write's blocks of
-    /// one age, because a copy keeps the number of the write that it came from, and its end.
+    /// Reserves memory for the missing blocks. A copy keeps its original's write id and expiry, so
+    /// the engine is called once for each combination of write id and age.
     fn reserve(&self, spec: &SpaceSpec, blocks: &[ListedBlock]) -> Vec<PulledBlock> {
         let now_ms = self.shared.clock.monotonic_ms();
         let mut by_write: BTreeMap<(u32, u64), Vec<&ListedBlock>> = BTreeMap::new();
@@ -270,7 +270,7 @@ impl Pull<'_> {
     }
 }
 
-/// How long ago a listed block was written, as far as its space's time to live needs to know.
+/// Returns a listed block's age as derived from its remaining TTL, or 0 if it has no TTL.
 fn age_ms(spec: &SpaceSpec, block: &ListedBlock) -> u64 {
     match block.ttl_left_ms {
         0 => 0,

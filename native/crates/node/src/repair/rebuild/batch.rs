@@ -18,27 +18,27 @@ use crate::repair::peer_connection::{Peer, PeerConnection, PeerError};
 use crate::repair::rebalance_tombstones::Page;
 use crate::server::shared::Shared;
 
-/// Missing chunks of one space that are rebuilt together. Others were asked for what that takes.
+/// Missing chunks of one space that are rebuilt together, with the requests sent for their sources.
 pub(super) struct Batch<'a> {
     space: SurveyedSpace,
     works: Vec<Work>,
     asked: Asked,
-    /// Begun before anybody was asked: what is deleted from then on does not come back.
+    /// Started before the first request, so that blocks deleted afterwards are not restored.
     page: Page<'a>,
 }
 
 /// One missing chunk, and what was read for it so far.
 struct Work {
     lost: Lost,
-    /// Sources that were asked already.
+    /// The number of sources that have been requested.
     asked: usize,
     read: Vec<Read>,
 }
 
-/// What each node was asked for, in order: number of the work, and source.
+/// The outstanding requests to each node, in order: the index in `works`, and the source.
 type Asked = BTreeMap<u16, Vec<(usize, Source)>>;
 
-/// Connections to other owners, and what it takes to make chunks from theirs.
+/// Rebuilds batches of chunks. It holds the connections to other owners and the decoder's memory.
 pub(super) struct Rebuilder<'a> {
     shared: &'a Shared,
     peers: Arc<[Peer]>,
@@ -50,7 +50,7 @@ pub(super) struct Rebuilder<'a> {
 }
 
 impl Batch<'_> {
-    /// Chunks that it takes to make one.
+    /// Returns how many source chunks are needed to rebuild one chunk.
     fn needed(&self) -> usize {
         usize::from(self.space.data.max(1))
     }
@@ -59,7 +59,6 @@ impl Batch<'_> {
         self.space.spec.block_bytes as usize
     }
 
-    /// The tenant whose chunks they are.
     pub(super) fn tenant(&self) -> u32 {
         self.space.spec.tenant
     }
@@ -86,8 +85,8 @@ impl<'a> Rebuilder<'a> {
         }
     }
 
-    /// Asks for what it takes to make some chunks of one space. Nothing else may be asked for
-    /// before [`Rebuilder::read`].
+    /// Starts a batch by requesting its source chunks. No other request may be sent before
+    /// [`Rebuilder::read`] is called.
     pub(super) fn begin(&mut self, space: SurveyedSpace, lost: Vec<Lost>) -> Batch<'a> {
         let works = lost.into_iter().map(|lost| Work {
             lost,
@@ -105,7 +104,7 @@ impl<'a> Rebuilder<'a> {
         batch
     }
 
-    /// Asks for as many chunks as are lacking still, if there is anybody left to ask.
+    /// Requests the source chunks that are still needed, as far as untried sources remain.
     fn ask(&mut self, batch: &mut Batch<'_>) {
         let needed = batch.needed();
         for (number, work) in batch.works.iter_mut().enumerate() {
@@ -116,7 +115,7 @@ impl<'a> Rebuilder<'a> {
                 work.asked += 1;
             }
         }
-        // All are asked before anything is read, so that they send at the same time.
+        // Send all requests before reading any response, so that the peers work in parallel.
         for (node, chunks) in &batch.asked {
             let ids = chunks.iter().map(|(work, _)| batch.works[*work].lost.id);
             let ids: Vec<_> = ids.collect();
@@ -127,7 +126,7 @@ impl<'a> Rebuilder<'a> {
         }
     }
 
-    /// Reads what was asked for, and asks others where that does not do.
+    /// Reads the requested chunks into `memory`, and tries other sources for those that fail.
     pub(super) fn read(
         &mut self,
         batch: &mut Batch<'_>,
@@ -169,8 +168,8 @@ impl<'a> Rebuilder<'a> {
         }
     }
 
-    /// Makes the chunks from what was read; false when there is no room for all. Cache blocks make
-    /// way for durable ones, but not for each other.
+    /// Rebuilds and stores a batch's chunks. Returns false if the store has run out of room. A
+    /// durable chunk may evict cache blocks, but a cache chunk should not.
     pub(super) fn make(&mut self, batch: &Batch<'_>, memory: &[u8], rebuilt: &mut Rebuilt) -> bool {
         let needed = batch.needed();
         let blocks = memory.chunks_exact(needed * batch.chunk_bytes());
@@ -204,7 +203,7 @@ impl<'a> Rebuilder<'a> {
         no_space == 0 && !has_evicted
     }
 
-    /// Does something over the connection to a node, unless it failed before.
+    /// Runs `act` on the connection to a node. A connection that has failed is not tried again.
     fn with_connection(
         &mut self,
         node: u16,
@@ -224,7 +223,7 @@ impl<'a> Rebuilder<'a> {
         }
     }
 
-    /// Whether a chunk that is here may make way: only for one that is sure to come out.
+    /// Returns false if the chunk would replace a stored one, and a trial rebuild fails.
     fn can_replace(&mut self, space: &SurveyedSpace, work: &Work, read: &[u8]) -> bool {
         let lost = &work.lost;
         lost.replaces.is_none() || {
@@ -241,7 +240,7 @@ impl<'a> Rebuilder<'a> {
         }
     }
 
-    /// Takes room for a chunk; one that makes way for it goes first.
+    /// Reserves memory for a chunk, after deleting the stored chunk that it replaces, if any.
     fn reserve(&self, space: &SurveyedSpace, lost: &Lost) -> Option<ReservedBlock> {
         let engine = &self.shared.engine;
         let now_ms = self.shared.clock.monotonic_ms();
@@ -275,7 +274,7 @@ impl<'a> Rebuilder<'a> {
         }
     }
 
-    /// Takes room for a durable chunk, unless this node has a record by now that is as new.
+    /// Reserves memory for a durable chunk, unless the key's record has changed since the survey.
     fn reserve_durable(&self, space: &SurveyedSpace, lost: &Lost) -> Option<ReservedBlock> {
         let record = self.shared.engine.records(lost.space, &[lost.id]).ok()?[0];
         let is_planned_for = record
@@ -290,7 +289,7 @@ impl<'a> Rebuilder<'a> {
         }
     }
 
-    /// Makes the chunks in their rooms; returns those that came out right, with their checksums.
+    /// Rebuilds the chunks into their slots. Returns the successful ones with their checksums.
     fn fill(
         &mut self,
         batch: &Batch<'_>,
@@ -318,7 +317,7 @@ impl<'a> Rebuilder<'a> {
         }
         if batch.space.is_durable() {
             let left_us = (self.deadline_us).saturating_sub(self.shared.clock.monotonic_us());
-            // A copy that was read long ago may have outlived the tombstone that would refuse it.
+            // Discard copies after the deadline: a tombstone that would reject them may be gone.
             let reservations = made
                 .into_iter()
                 .filter(|_| left_us > 0)

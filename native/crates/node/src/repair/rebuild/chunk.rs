@@ -11,9 +11,9 @@ pub(super) struct Read {
     pub(super) crc: u32,
 }
 
-/// Fills `chunk` with what this node lacks: a copy of the one that was read, or the shard that no
-/// owner holds, made from k others and checked from end to end. Returns its checksum; `None` when
-/// what was read does not belong together, or nothing is missing.
+/// Fills `chunk` with a copy of the replica that was read, or with a shard that no owner holds,
+/// which it decodes from k others and verifies against the block's checksum. Returns the chunk's
+/// checksum, or `None` if the source chunks are inconsistent or no shard is missing.
 pub(super) fn make_chunk(
     workspace: &mut Workspace,
     space: &SurveyedSpace,
@@ -61,8 +61,8 @@ struct Stripe<'a> {
 }
 
 impl Stripe<'_> {
-    /// Makes shards until there is one that no owner holds: that of this node's place, mostly.
-    /// Owners that look for one at the same time begin at different places.
+    /// Decodes shards until it finds one that no owner holds. The search starts at this node's
+    /// owner position, so that owners that rebuild at the same time choose different shards.
     fn make_missing(
         &mut self,
         workspace: &mut Workspace,
@@ -98,8 +98,8 @@ impl Stripe<'_> {
         Some(checksum)
     }
 
-    /// Whether the data shards are those of the block that was written: their sums must add up to
-    /// its writer's. Those that were neither read nor made are made for it.
+    /// Verifies that the checksums of the data shards combine to the writer's block checksum. It
+    /// first decodes any data shard whose checksum is not known yet.
     fn check(&mut self, workspace: &mut Workspace, shard_bytes: usize) -> Option<()> {
         let version = self.present[0].tail.version;
         let data = version.scheme.data();

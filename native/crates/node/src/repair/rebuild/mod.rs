@@ -29,35 +29,35 @@ mod survey;
 pub use self::plan::SurveyedSpace;
 pub(crate) use self::plan::{Lost, Plan, Source};
 
-/// Read from others at a time, bytes, unless one block takes more.
+/// The bytes that one batch reads from peers, unless a single block needs more.
 const BATCH_BYTES: u64 = 4 << 20;
 
-/// Which groups to look at, and who owns them.
+/// The groups to survey, and the parts of the cluster map that describe their owners.
 #[derive(Debug, Clone)]
 pub struct SurveyRequest {
     /// The nodes of the map, this one too.
     pub nodes: Vec<Peer>,
-    /// For each of them whether it may be asked.
+    /// Whether each node in `nodes` is up and may be contacted.
     pub up: Vec<bool>,
-    /// Owners of each group at most.
+    /// The maximum number of owners per group.
     pub width: u32,
-    /// `group_count` rows of `width` places in `nodes`, -1 for none: a group's owners in order.
+    /// Each group's owners in order: `group_count` rows of `width` indices into `nodes`, or -1.
     pub owners: Vec<i32>,
-    /// Likewise, the previous owners of groups that move.
+    /// The previous owners of the groups that are moving, in the same layout as `owners`.
     pub previous: Vec<i32>,
-    /// Bit g of byte g / 8 is set when group g is to be looked at.
+    /// The groups to survey, as a bitmap: group g is bit g % 8 of byte g / 8.
     pub groups: Vec<u8>,
-    /// 0 to begin, then what the call before returned.
+    /// 0 for the first call, then the previous call's `next_group`.
     pub first_group: u32,
-    /// Spaces by number; blocks of others are left alone.
+    /// The spaces to survey, by number. Blocks of other spaces are ignored.
     pub spaces: HashMap<u32, SurveyedSpace>,
-    /// Chunks of which too few are left to read their block are dropped when they are older than
-    /// this, milliseconds.
+    /// The age in milliseconds at which a chunk of a cache block is dropped if too few chunks
+    /// remain to decode the block.
     pub leftover_after_ms: u64,
-    /// Those of durable blocks, when every survey for so long has found them so, milliseconds.
-    /// Longer than any put may take.
+    /// How long every survey must have found a durable block unrecoverable before its chunks are
+    /// dropped, in milliseconds. It must exceed the duration of any put.
     pub torn_after_ms: u64,
-    /// Time after which an owner counts as unheard, milliseconds; each has as much.
+    /// The timeout for each owner, in milliseconds.
     pub deadline_ms: u32,
 }
 
@@ -99,30 +99,30 @@ pub struct Surveyed {
     pub next_group: u32,
     /// Chunks that are missing here and can be rebuilt, since the survey began.
     pub missing: u64,
-    /// Chunks dropped by this call: nobody could read their blocks, or they had been deleted.
+    /// Chunks that this call dropped because their blocks were unrecoverable or deleted.
     pub dropped: u64,
-    /// Owners that could not be asked.
+    /// The number of owners that did not respond.
     pub unheard: u64,
 }
 
 /// What one call of [`Node::rebuild`] did.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Rebuilt {
-    /// Chunks that the plan still has.
+    /// The number of chunks that remain in the plan.
     pub planned: u64,
     /// Chunks that were rebuilt.
     pub chunks: u64,
-    /// Their bytes.
+    /// The total size of the rebuilt chunks, in bytes.
     pub bytes: u64,
-    /// Payload that was read from others for them.
+    /// The payload bytes read from peers.
     pub bytes_read: u64,
-    /// Chunks that could not be made now: others were not there, or changed meanwhile.
+    /// Chunks that could not be rebuilt because their sources were unavailable or had changed.
     pub failed: u64,
     /// Chunks that were left out because something else would be evicted for them.
     pub no_space: u64,
 }
 
-/// What a node knows of what it lacks.
+/// The state of the rebuild of cache spaces: the plan, and the count of missing chunks.
 #[derive(Default)]
 pub(crate) struct Rebuild {
     state: Mutex<State>,
@@ -133,7 +133,7 @@ struct State {
     plan: Plan,
     /// Groups that one call of a survey looks at.
     groups_at_once: usize,
-    /// Nodes that forgot deletes before this one heard of them, as long as a survey goes on.
+    /// The peers whose delete logs this node read with a gap. Cleared at the end of a survey.
     doubtful: Vec<u64>,
 }
 
@@ -148,27 +148,26 @@ impl Default for State {
 }
 
 impl Rebuild {
-    /// Chunks that are missing here, as far as is known. Never waits.
+    /// Returns the number of chunks that are known to be missing. It takes no lock.
     pub(crate) fn missing(&self) -> u64 {
         self.missing.load(Ordering::Relaxed)
     }
 }
 
 impl Node {
-    /// Looks for chunks that this node lacks and others can give back, in as many groups as can be
-    /// compared at once. Drops what nobody can read any more, and what was deleted while this node
-    /// was away. Blocks the calling thread; [`Node::rebuild`] works off what the last survey found.
+    /// Finds the chunks that this node lacks and can rebuild, in as many groups as fit into one
+    /// step. Drops unrecoverable chunks, and blocks whose deletes this node missed. Blocks the
+    /// calling thread. [`Node::rebuild`] then executes the resulting plan.
     ///
     /// # Errors
-    /// [`NodeError::Bitmap`] for a wrong bitmap, [`NodeError::Owners`] for a table of owners that
-    /// does not fit.
+    /// [`NodeError::Bitmap`] for a wrong bitmap, [`NodeError::Owners`] for an invalid owner table.
     pub fn survey(&self, request: &SurveyRequest) -> Result<Surveyed, NodeError> {
         request.check()?;
         let state = &mut *self.rebuild.state.lock();
         if request.first_group == 0 {
             state.plan.begin(&request.nodes);
         }
-        // Some may have been created since the survey began.
+        // Spaces may have been created since the survey began.
         state.plan.spaces.extend(&request.spaces);
         let mut surveyed = Survey::new(&self.shared, request).run(state);
         if surveyed.next_group == 0 {
@@ -219,7 +218,7 @@ impl Plan {
             let goes_on = rebuilt.bytes_read < bytes_max && clock.monotonic_us() < deadline_us;
             let bytes = BATCH_BYTES.min(bytes_max.saturating_sub(rebuilt.bytes_read));
             let more = goes_on.then(|| self.take(bytes)).flatten();
-            // Others send what the next batch takes while this one is made.
+            // Request the next batch now, so that peers send it while this one is decoded.
             next = more.map(|(space, lost)| rebuilder.begin(space, lost));
             if !rebuilder.make(&batch, &self.memory, &mut rebuilt) {
                 rebuilt.no_space += self.leave_out(batch.tenant());

@@ -15,16 +15,16 @@ use crate::repair::peer_connection::Peer;
 /// Chunks that are kept in the plan at most, some 50 MB; others wait for the next survey.
 const LOST_MAX: usize = 1 << 18;
 
-/// A space as a survey is told of it.
+/// The settings of a space that a survey needs.
 #[derive(Debug, Clone, Copy)]
 pub struct SurveyedSpace {
-    /// As blocks of it are stored.
+    /// The space's settings for the store.
     pub spec: SpaceSpec,
     /// Owners of each of its blocks.
     pub owners: u8,
-    /// Chunks that give a block back; 0 where owners hold whole copies.
+    /// The number of chunks needed to decode a block, or 0 if the space is replicated.
     pub data: u8,
-    /// Of a durable space: owners that must have a write before it is acknowledged. 0 for a cache
+    /// The number of owners that must sync a write before it is acknowledged, or 0 for a cache
     /// space.
     pub write_quorum: u8,
 }
@@ -43,7 +43,7 @@ impl SurveyedSpace {
     }
 }
 
-/// Where a chunk of a lost one's block is.
+/// A chunk on another node from which a missing chunk can be rebuilt.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Source {
     pub(crate) node: u16,
@@ -57,13 +57,13 @@ pub(crate) struct Source {
 pub(crate) struct Lost {
     pub(crate) id: BlockId,
     pub(crate) space: u32,
-    /// Chunks that may still be lost before the block is.
+    /// How many more chunks can be lost before the block becomes unrecoverable.
     pub(crate) spare: u8,
-    /// This node's place among the block's owners.
+    /// This node's position among the block's owners.
     pub(crate) place: u8,
-    /// Checksum of the chunk that makes way for it, if one does.
+    /// The checksum of the stored chunk that this one replaces, if any.
     pub(crate) replaces: Option<u32>,
-    /// The write that most of the others are of; of a durable block, its digest.
+    /// The write id that most sources have or, for a durable block, the digest.
     pub(crate) write_id: u32,
     pub(crate) position: u32,
     pub(crate) ttl_left_ms: u64,
@@ -73,12 +73,12 @@ pub(crate) struct Lost {
     pub(crate) is_copy: bool,
     /// Whether it is lacking only because its group moves here.
     pub(crate) is_move: bool,
-    /// The others, those first that are to be read first; no shard twice.
+    /// The source chunks in the order in which they are tried. No shard appears twice.
     pub(crate) sources: Box<[Source]>,
 }
 
 impl Lost {
-    /// What is to be rebuilt of a block. `others`: what its other owners hold, not empty.
+    /// Plans the rebuild of a cache block from what its other owners hold (at least one chunk).
     pub(super) fn new(others: &[&Holding], own: Option<&Holding>, place: u8, data: u8) -> Self {
         let of_write = |id: u32| others.iter().filter(|other| other.write_id == id).count();
         let most = others.iter().max_by_key(|other| of_write(other.write_id));
@@ -113,8 +113,8 @@ impl Lost {
         mut sources: Vec<Source>,
         data: u8,
     ) -> Self {
-        // Data shards need no arithmetic where they stand in for themselves, and the block's
-        // checksum follows from them. The rest takes turns, so that no owner has to send all.
+        // Prefer data shards, which need no decoding and give the block's checksum. Rotate the
+        // other sources by block id, to spread the load over the owners.
         let turn = key.id()[15] as usize;
         sources.sort_by_key(|source| match usize::from(source.place) {
             place if place < usize::from(data) => 0,
@@ -147,16 +147,16 @@ impl Lost {
     }
 }
 
-/// What a survey found to be missing here, the most endangered last, where it is taken from.
+/// The chunks that a survey found missing. The most endangered are last and are taken first.
 pub(crate) struct Plan {
     pub(crate) peers: Arc<[Peer]>,
-    /// Every space that a lost chunk is of.
+    /// The settings of the spaces that the missing chunks belong to.
     pub(crate) spaces: HashMap<u32, SurveyedSpace>,
     lost: Vec<Lost>,
-    /// Those for which there was no room.
+    /// The number of missing chunks that did not fit into the plan.
     beyond: u64,
-    /// Where chunks are read to; kept until the plan is done, because new memory costs as much time
-    /// as reading into it.
+    /// The buffer for source chunks. It is kept until the plan is done, because faulting in new
+    /// memory takes as long as reading into it.
     pub(super) memory: Vec<u8>,
 }
 
@@ -187,7 +187,7 @@ impl Plan {
         }
     }
 
-    /// Puts the most endangered last, and lets go of the least where there are too many.
+    /// Sorts the most endangered chunks last, and drops the least endangered beyond `LOST_MAX`.
     pub(crate) fn arrange(&mut self) {
         let by_danger = |it: &Lost| (!it.is_move, Reverse(it.spare), it.space, it.is_copy, it.id);
         self.lost.sort_unstable_by_key(by_danger);
@@ -201,13 +201,13 @@ impl Plan {
         self.lost.len() as u64 + self.beyond
     }
 
-    /// How many can be taken.
+    /// Returns the number of chunks in the plan, without those that did not fit.
     pub(crate) fn planned(&self) -> u64 {
         self.lost.len() as u64
     }
 
-    /// Takes the most endangered ones: of one space, and so many that reading them takes about
-    /// `bytes`, and one request names them.
+    /// Removes a batch of the most endangered chunks from the plan. They belong to one space, fit
+    /// into one request, and need about `bytes` of reads.
     pub(crate) fn take(&mut self, bytes: u64) -> Option<(SurveyedSpace, Vec<Lost>)> {
         let first = self.lost.pop()?;
         let mut space = self.spaces[&first.space];
@@ -226,7 +226,7 @@ impl Plan {
         Some((space, taken))
     }
 
-    /// Lets go of what is missing of a tenant that has no room. Returns how many that were.
+    /// Removes the chunks of a tenant that has no room from the plan, and returns their number.
     pub(crate) fn leave_out(&mut self, tenant: u32) -> u64 {
         let before = self.lost.len();
         let spaces = &self.spaces;

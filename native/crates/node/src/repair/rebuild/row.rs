@@ -7,49 +7,49 @@ use holdfast_wire::BlockId;
 pub(super) struct Holding {
     pub(super) id: BlockId,
     pub(super) space: u32,
-    /// The owner's place in the row of the block's group.
+    /// The owner's position among the owners of the block's group.
     pub(super) place: u8,
     /// Whether an owner was told to delete it.
     pub(super) is_deleted: bool,
-    /// The owner's place among the nodes of the map.
+    /// The owner's index among the nodes of the map.
     pub(super) node: u16,
-    /// Of the chunk. Two chunks of a block with one checksum are the same shard.
+    /// The chunk's checksum. Two chunks of a block with equal checksums are the same shard.
     pub(super) crc: u32,
     pub(super) write_id: u32,
     pub(super) position: u32,
     pub(super) ttl_left_ms: u64,
 }
 
-/// What is asked of a block's owners.
+/// The facts, besides the holdings, that a decision about a block depends on.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rules {
-    /// This node's place in the row.
+    /// This node's position among the block's owners.
     pub(super) own_place: u8,
-    /// Chunks that give the block back; 0 where owners hold whole copies.
+    /// The number of chunks needed to decode the block, or 0 if it is replicated.
     pub(super) data: u8,
-    /// Whether every owner was heard, so that what nobody named is nowhere.
+    /// Whether every owner responded, so that an unlisted chunk is known not to exist.
     pub(super) all_heard: bool,
-    /// Whether an owner was heard that cannot tell everything that it was told to delete.
+    /// Whether this node has missed entries of the delete log of an owner that responded.
     pub(super) in_doubt: bool,
 }
 
-/// What there is to do here.
+/// What this node must do about one block.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Nothing,
-    /// Rebuild what is missing here from others. `spare`: chunks or copies that may still be lost
-    /// before the block is. `replaces`: what this node holds is a shard that another has too.
+    /// Rebuild this node's chunk. `spare` more chunks can be lost before the block is
+    /// unrecoverable. `replaces` is set if this node holds a duplicate of another owner's shard.
     Rebuild {
         spare: u8,
         replaces: bool,
     },
     /// Drop this node's chunk: nobody can read the block.
     DropLeftover,
-    /// Drop this node's copy: where it should be as well it may have been deleted.
+    /// Drop this node's replica: no other owner has one, and this node may have missed a delete.
     DropDoubtful,
 }
 
-/// Judges one block: `row` is what its owners hold, by place.
+/// Decides what to do about one block. `row` has the chunks that its owners hold.
 pub(super) fn judge(row: &[Holding], rules: &Rules) -> Action {
     let alive = || row.iter().filter(|holding| !holding.is_deleted);
     let own = alive().find(|holding| holding.place == rules.own_place);
@@ -67,7 +67,7 @@ pub(super) fn judge(row: &[Holding], rules: &Rules) -> Action {
     }
     let shards = distinct(others()) as u8;
     let is_known_elsewhere = |own: &Holding| others().any(|other| other.crc == own.crc);
-    // Of two that hold one shard the later one in the row makes way.
+    // If two owners hold the same shard, the one in the later position replaces it.
     let makes_way = |own: &Holding| {
         let mut same = others().filter(|other| other.crc == own.crc);
         rules.all_heard && same.any(|other| other.place < own.place)

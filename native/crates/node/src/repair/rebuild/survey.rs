@@ -15,10 +15,10 @@ use crate::server::shared::Shared;
 
 /// Chunks that are compared at once, some 50 MB, unless a single group has more.
 const HOLDINGS_MAX: usize = 1 << 20;
-/// Blocks listed at a time; the lister's engine is locked meanwhile.
+/// The blocks per list page. The listing node's engine is locked while it fills a page.
 const PAGE_BLOCKS: u32 = 4096;
 
-/// One look at the cache blocks of some groups, on every owner of theirs.
+/// One survey step, which lists the cache blocks of some groups on all their owners.
 pub(super) struct Survey<'a> {
     shared: &'a Shared,
     request: &'a SurveyRequest,
@@ -30,7 +30,7 @@ pub(super) struct Survey<'a> {
 #[derive(Default)]
 struct Look {
     holdings: Vec<Holding>,
-    /// Owners that could not be asked.
+    /// The owners that did not respond.
     unheard: HashSet<u16>,
     dropped: u64,
 }
@@ -71,7 +71,7 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// The place of a node in a group's row, among those of the space that has most owners.
+    /// Returns a node's position among a group's owners, for the widest redundancy scheme.
     fn place(&self, group: u32, node: u16) -> Option<usize> {
         (self.row(group).iter()).position(|owner| *owner == i32::from(node))
     }
@@ -104,7 +104,7 @@ impl<'a> Survey<'a> {
                 return None;
             }
         }
-        // This node comes last: what was written meanwhile is here by now.
+        // List this node last, so that concurrent writes do not appear to be missing here.
         self.add_own(groups, &mut look);
         Some(look)
     }
@@ -121,7 +121,7 @@ impl<'a> Survey<'a> {
 
     fn ask(&self, node: u16, groups: &[u32], look: &mut Look) -> Result<(), PeerError> {
         let peer = &self.request.nodes[usize::from(node)];
-        // Each has its own time: one that hangs must not make those after it count as unheard.
+        // Each owner gets its own timeout, so that one hung owner cannot make the others time out.
         let now_us = self.shared.clock.monotonic_us();
         let deadline_us = now_us + u64::from(self.request.deadline_ms) * 1000;
         let mut connection = PeerConnection::open(self.shared, peer, deadline_us)?;
@@ -201,7 +201,7 @@ impl<'a> Survey<'a> {
     fn judge_all(&self, look: &mut Look, state: &mut State) {
         let key = |holding: &Holding| (holding.space, holding.id, holding.place);
         look.holdings.sort_unstable_by_key(key);
-        // What is in memory and on flash is listed twice.
+        // A block that is both in memory and on flash is listed twice.
         look.holdings.dedup_by_key(|holding| key(holding));
         self.mark_deleted(&mut look.holdings);
         let same = |a: &Holding, b: &Holding| (a.space, a.id) == (b.space, b.id);
@@ -223,7 +223,7 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// What any owner was told to delete counts as gone, wherever it is.
+    /// Marks the holdings whose writes appear in the delete log of any owner.
     fn mark_deleted(&self, holdings: &mut [Holding]) {
         self.shared.delete_log.each(|deleted| {
             let key = |holding: &Holding| (holding.space, holding.id);
@@ -236,7 +236,7 @@ impl<'a> Survey<'a> {
         });
     }
 
-    /// Plans what is missing of a block; returns what is to be dropped of it here.
+    /// Plans the rebuild of one block, if needed. Returns this node's chunk if it must be dropped.
     fn judge<'r>(
         &self,
         row: &'r [Holding],
@@ -262,7 +262,7 @@ impl<'a> Survey<'a> {
             in_doubt: owners.any(|owner| is_heard(owner) && is_doubtful(owner)),
         };
         let own = row.iter().find(|holding| holding.place == own_place);
-        // It came here after this node had read of its delete, from one that had not.
+        // A deleted chunk may have been copied here from a node that had missed the delete.
         let deleted = own.filter(|own| own.is_deleted);
         match judge(row, &rules) {
             Action::Nothing => deleted,

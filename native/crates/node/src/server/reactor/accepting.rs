@@ -12,8 +12,8 @@ use mio::{Interest, Token};
 use super::{Reactor, TICK_BUSY_MS};
 use crate::connection::Connection;
 
-/// A node keeps one connection without an accepted hello for so many connection slots, within the
-/// two bounds below. The oldest is closed when one more arrives, because it has had the most time.
+/// The limit on unauthenticated connections is 1/N of `connections_max`, clamped to the two bounds
+/// below. When one more arrives, the oldest is closed.
 const HANDSHAKES_PART: usize = 16;
 const HANDSHAKES_MIN: usize = 128;
 const HANDSHAKES_MAX: usize = 1024;
@@ -46,7 +46,7 @@ impl Reactor {
         }
     }
 
-    /// Gives an accepted connection to the reactor whose turn it is.
+    /// Assigns an accepted connection to a reactor in round-robin order.
     fn place(&mut self, stream: Stream) {
         let Ok(stream) = self.shared.tls.accept(stream) else {
             return;
@@ -98,7 +98,7 @@ impl Reactor {
         self.queue(token);
     }
 
-    /// Drops the oldest stranger if there is no room for one more.
+    /// Closes the oldest unauthenticated connection if their limit is reached.
     fn make_room(&mut self) {
         let handshakes = self.shared.config.connections_max as usize / HANDSHAKES_PART;
         let limit = (handshakes.clamp(HANDSHAKES_MIN, HANDSHAKES_MAX) / self.peers.len()).max(1);
@@ -128,7 +128,7 @@ impl Reactor {
     }
 }
 
-/// Tells a connection that there are too many. Nothing was sent to it yet, so the frame fits.
+/// Sends a `Busy` goodbye to a new connection. Its send buffer is empty, so the frame fits.
 fn refuse(stream: &Stream, text: &str) {
     let mut header = Header::new(Kind::Goodbye, 0);
     header.status = AnswerStatus::Busy;
@@ -136,7 +136,7 @@ fn refuse(stream: &Stream, text: &str) {
     Refusal::encode(text, &mut body);
     let mut frame = Vec::new();
     header.encode(&body, &mut frame);
-    // If the peer is gone already there is nobody to tell.
+    // A failed write means that the peer is already gone.
     let _ = stream.write(&frame);
     stream.shutdown_write();
 }

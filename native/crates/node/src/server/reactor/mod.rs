@@ -31,22 +31,22 @@ use crate::server::inbox::{Inbox, WAKER};
 use crate::server::shared::Shared;
 
 const LISTENERS: usize = 1;
-/// What is done on RDMA devices; there are fewer listeners than places before it.
+/// The first poller token of RDMA devices. Lower tokens belong to the waker and the listeners.
 const RDMA_DEVICES: usize = 8;
 const CONNECTIONS: usize = RDMA_DEVICES + DEVICES_MAX;
 const EVENTS_MAX: usize = 256;
-/// Between looks at queue pairs that are ending, whose places others may wait for.
+/// The polling interval while queue pairs are closing, since new ones may be waiting for room.
 const LOOK_AT_ENDING: Duration = Duration::from_millis(10);
-/// Between looks at deadlines while something is under way, milliseconds.
+/// The interval between deadline checks while requests are in progress, in milliseconds.
 const TICK_BUSY_MS: u64 = 50;
-/// Rounds in a row that end by a bug before the process ends itself.
+/// The process aborts after this many consecutive rounds have panicked.
 const FAULTS_MAX: u32 = 16;
 
 /// One thread's connections, served in turns.
 pub(crate) struct Reactor {
     shared: Arc<Shared>,
     inbox: Arc<Inbox>,
-    /// Every reactor's, this one's included: where accepted connections go in turn.
+    /// The inboxes of all reactors, including this one. Accepted connections go to them in turn.
     peers: Vec<Arc<Inbox>>,
     next_peer: usize,
     listeners: Vec<Listener>,
@@ -56,14 +56,14 @@ pub(crate) struct Reactor {
     connections: HashMap<Token, Connection>,
     /// Dropped after the connections, whose queue pairs use it.
     device_contexts: DeviceContexts,
-    /// For which of them there is news, a bit each.
+    /// One bit for each device context that has signalled a completion event.
     devices_ready: u32,
     rdma_completions: Vec<(Token, Completion)>,
-    /// The newest connections, oldest first; every stranger is among them.
+    /// The newest connections, oldest first. They include every unauthenticated connection.
     newcomers: VecDeque<Token>,
     /// The connections whose deadlines every tick checks. It may name closed ones.
     watched: Vec<Token>,
-    /// The others, by the time of their next check. Idle connections thus cost a tick nothing.
+    /// The idle connections, by the time of their next check. Ticks skip them until then.
     resting: BTreeSet<(u64, Token)>,
     next_token: usize,
     /// Connections with something to do, each at most once.
@@ -116,9 +116,9 @@ impl Reactor {
         })
     }
 
-    /// Serves until the node stops. A bug in one connection's handling ends that connection, a
-    /// bug elsewhere is counted and the loop goes on. One that comes again and again ends the
-    /// process: a node that listens and does not serve is worse than one that is gone.
+    /// Serves until the node stops. A panic in a connection's turn closes that connection; any
+    /// other panic is counted, and the loop continues. Repeated panics abort the process, because a
+    /// node that listens but does not serve is worse than a dead one.
     pub(crate) fn run(mut self) {
         let mut events = Events::with_capacity(EVENTS_MAX);
         let mut faults = 0;
@@ -138,7 +138,7 @@ impl Reactor {
         }
     }
 
-    /// One look at the poller and a round of turns; false at the end.
+    /// Polls for events and serves the ready connections. Returns false once the node has stopped.
     fn round(&mut self, events: &mut Events) -> bool {
         let timeout = self.timeout();
         if let Err(error) = self.poll.poll(events, Some(timeout)) {
@@ -146,7 +146,7 @@ impl Reactor {
             assert!(interrupted, "the kernel's poller fails: {error}");
         }
         if timeout.is_zero() && events.is_empty() && self.scheduler.ready_count() == 0 {
-            // While it spins, the caller may be waiting for this very core.
+            // Yield while spinning, because a client on this host may be waiting for this core.
             thread::yield_now();
             self.polling
                 .note_empty_look(self.shared.clock.monotonic_us());
@@ -168,8 +168,8 @@ impl Reactor {
         !self.is_over(now_us / 1000)
     }
 
-    /// Gives as many turns as connections are ready, in fair order. While turns
-    /// are short it stops after one turn's work, because a small request may have arrived.
+    /// Gives as many turns as there are ready connections, in fair order. While turns are short, it
+    /// returns after one quantum of work, so that a new small request is noticed quickly.
     fn serve(&mut self) {
         let mut now_us = self.shared.clock.monotonic_us();
         while let Some(token) = self.scheduler.pop_due(now_us) {
@@ -256,7 +256,7 @@ impl Reactor {
         }
     }
 
-    /// Lets one connection work. Returns what follows, and what it has done.
+    /// Runs `work` on one connection. Returns the outcome of the turn, and the work done.
     fn turn(
         &mut self,
         token: Token,
@@ -289,7 +289,7 @@ impl Reactor {
             qos.counters.add_keys(keys_before, keys_after);
         }
         if let Some(look_ms) = connection.next_look_ms() {
-            // What was parked just now may end long before an idle reactor looks around.
+            // A newly parked request may expire long before an idle reactor's next tick.
             self.tick_at_ms = self.tick_at_ms.min(look_ms);
         }
         if let Some(at_us) = connection.deferred_until_us() {
@@ -322,7 +322,7 @@ impl Reactor {
                 self.shared.clock.monotonic_us() / 1000,
             );
             let descriptor = connection.stream().as_raw_fd();
-            // Closing takes it off the poller anyway.
+            // An error is harmless, because closing the socket also deregisters it.
             let _ = self.poll.registry().deregister(&mut SourceFd(&descriptor));
             self.shared.connections.fetch_sub(1, Ordering::Relaxed);
             if connection.abort_sends() {
@@ -338,8 +338,8 @@ impl Reactor {
         }
     }
 
-    /// Hands on what RDMA devices have done. A reactor that does not sleep looks without being
-    /// told.
+    /// Passes RDMA completions to their connections. If `awake` is set, the reactor is spinning and
+    /// polls all devices, not only those that signalled an event.
     fn take_rdma_completions(&mut self, awake: bool) {
         let told = std::mem::take(&mut self.devices_ready);
         let now_us = self.shared.clock.monotonic_us();
@@ -355,7 +355,7 @@ impl Reactor {
         self.rdma_completions = completions;
     }
 
-    /// Whether the node stops and nothing is left here, or its time is over.
+    /// Returns whether a stopping reactor can exit. Past the deadline, it closes all connections.
     fn is_over(&mut self, now_ms: u64) -> bool {
         if !self.shared.is_stopping() {
             return false;

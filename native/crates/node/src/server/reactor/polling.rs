@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use holdfast_qos::Spin;
 
-/// The times are monotonic microseconds.
+/// A reactor's busy-polling state. All times are in monotonic microseconds.
 pub(super) struct Polling {
     spin: Spin,
     worked_us: u64,
-    /// The last look that found nothing to do.
+    /// The time of the last poll that found no work.
     polled_us: u64,
     pub(super) until_us: u64,
 }

@@ -43,7 +43,7 @@ impl Reactor {
         self.accepting |= !self.listeners.is_empty();
     }
 
-    /// Watches the connections again whose rest ends by `until_ms`.
+    /// Moves the idle connections that are due by `until_ms` back into `watched`.
     fn wake_resting(&mut self, until_ms: u64) {
         while let Some(&(_, token)) = self.resting.first().filter(|it| it.0 <= until_ms) {
             self.resting.pop_first();
