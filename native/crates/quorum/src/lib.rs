@@ -14,7 +14,7 @@ mod repair;
 mod rules;
 
 pub use holder::{Holder, Reply, holders};
-pub use poll::{KeyState, Poll};
+pub use poll::{KeyState, Poll, distinct};
 pub use put::{Proposal, PutPlan, Step};
 pub use repair::{Fetch, Repair};
 pub use rules::Rules;

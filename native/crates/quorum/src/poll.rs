@@ -160,8 +160,8 @@ impl Poll<'_> {
     }
 }
 
-/// How many different checksums there are.
-pub(crate) fn distinct(checksums: impl Iterator<Item = u32>) -> usize {
+/// Returns the number of distinct checksums.
+pub fn distinct(checksums: impl Iterator<Item = u32>) -> usize {
     let mut checksums: Vec<u32> = checksums.collect();
     checksums.sort_unstable();
     checksums.dedup();

@@ -3,6 +3,8 @@ use std::mem::{size_of, zeroed};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::ptr;
 
+use crate::stream::retry;
+
 /// The most file descriptors that one message may carry. The kernel closes any further ones.
 pub const DESCRIPTORS_PER_MESSAGE_MAX: usize = 8;
 
@@ -42,11 +44,7 @@ pub(crate) fn send(socket: RawFd, bytes: &[u8], descriptor: BorrowedFd<'_>) -> i
         );
     }
     // SAFETY: message points at memory that lives until the call returns.
-    let sent = unsafe { libc::sendmsg(socket, &raw const message, libc::MSG_NOSIGNAL) };
-    if sent < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(sent as usize)
+    retry(|| unsafe { libc::sendmsg(socket, &raw const message, libc::MSG_NOSIGNAL) })
 }
 
 /// Receives into `buffer`; descriptors that came along are appended to `descriptors`.
@@ -69,10 +67,8 @@ pub(crate) fn receive(
         // SAFETY: CMSG_SPACE only computes a length.
         unsafe { libc::CMSG_SPACE((DESCRIPTORS_PER_MESSAGE_MAX * size_of::<RawFd>()) as u32) } as usize;
     // SAFETY: message points at memory that lives until the call returns.
-    let received = unsafe { libc::recvmsg(socket, &raw mut message, libc::MSG_CMSG_CLOEXEC) };
-    if received < 0 {
-        return Err(io::Error::last_os_error());
-    }
+    let received =
+        retry(|| unsafe { libc::recvmsg(socket, &raw mut message, libc::MSG_CMSG_CLOEXEC) })?;
     // SAFETY: the kernel filled in the control messages of this msghdr.
     unsafe { take_descriptors(&message, descriptors) };
     if message.msg_flags & libc::MSG_CTRUNC != 0 {
@@ -81,7 +77,7 @@ pub(crate) fn receive(
             "a message carried more descriptors than allowed",
         ));
     }
-    Ok(received as usize)
+    Ok(received)
 }
 
 /// # Safety

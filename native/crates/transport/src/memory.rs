@@ -4,7 +4,7 @@ use std::mem::zeroed;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::ptr::{self, NonNull};
 
-use crate::stream::check;
+use crate::stream::{check, retry};
 
 /// Memory behind a descriptor (`memfd_create`), to be shared with another process.
 #[derive(Debug)]
@@ -192,24 +192,18 @@ pub fn read_at(descriptor: BorrowedFd<'_>, buffer: &mut [u8], offset: u64) -> io
         let position = libc::off_t::try_from(offset + done as u64)
             .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "offset too large"))?;
         // SAFETY: the rest of the buffer is borrowed for the call.
-        let read = unsafe {
+        let read = retry(|| unsafe {
             libc::pread(
                 descriptor.as_raw_fd(),
                 rest.as_mut_ptr().cast(),
                 rest.len(),
                 position,
             )
-        };
-        match read {
-            0 => break,
-            1.. => done += read as usize,
-            _ => {
-                let error = io::Error::last_os_error();
-                if error.kind() != io::ErrorKind::Interrupted {
-                    return Err(error);
-                }
-            }
+        })?;
+        if read == 0 {
+            break;
         }
+        done += read;
     }
     Ok(done)
 }

@@ -271,12 +271,7 @@ impl Stream {
         bytes: &[u8],
         descriptor: BorrowedFd<'_>,
     ) -> io::Result<usize> {
-        loop {
-            match descriptors::send(self.as_raw_fd(), bytes, descriptor) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                result => return result,
-            }
-        }
+        descriptors::send(self.as_raw_fd(), bytes, descriptor)
     }
 
     /// Like [`Stream::read`]; appends the descriptors that came with the bytes, in order. One
@@ -290,12 +285,7 @@ impl Stream {
         buffer: &mut [u8],
         descriptors: &mut Vec<OwnedFd>,
     ) -> io::Result<usize> {
-        loop {
-            match descriptors::receive(self.as_raw_fd(), buffer, descriptors) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                result => return result,
-            }
-        }
+        descriptors::receive(self.as_raw_fd(), buffer, descriptors)
     }
 
     /// Makes closing the socket reset the connection and discard its unsent data.

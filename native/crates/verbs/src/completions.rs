@@ -128,7 +128,7 @@ impl CompletionQueue {
     /// # Errors
     /// The device has failed.
     pub fn poll(&mut self, completions: &mut Vec<Completion>) -> io::Result<bool> {
-        let mut entries = [Wc::EMPTY; BATCH];
+        let mut entries = [Wc::default(); BATCH];
         // SAFETY: this value owns the queue, and `entries` has room for `BATCH` completions.
         let count = unsafe {
             let poll = (*(*self.queue.as_ptr()).context).ops.poll_cq;

@@ -119,7 +119,7 @@ pub(crate) struct SendWr {
 }
 
 #[repr(C)]
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct Wc {
     pub(crate) wr_id: u64,
     pub(crate) status: c_uint,
@@ -134,24 +134,6 @@ pub(crate) struct Wc {
     _slid: u16,
     _sl: u8,
     _dlid_path_bits: u8,
-}
-
-impl Wc {
-    pub(crate) const EMPTY: Self = Self {
-        wr_id: 0,
-        status: 0,
-        opcode: 0,
-        vendor_err: 0,
-        byte_len: 0,
-        _imm_data: 0,
-        qp_num: 0,
-        _src_qp: 0,
-        _wc_flags: 0,
-        _pkey_index: 0,
-        _slid: 0,
-        _sl: 0,
-        _dlid_path_bits: 0,
-    };
 }
 
 #[repr(C)]

@@ -28,19 +28,19 @@ macro_rules! library {
         }
 
         impl Library {
-            fn open() -> Result<Self, VerbsError> {
+            fn open() -> Result<Self, String> {
                 // SAFETY: the names end with zero. The library's initialisers are trusted, as those
                 // of every library that is linked.
                 let handle = unsafe { libc::dlopen(c"libibverbs.so.1".as_ptr(), libc::RTLD_NOW) };
                 if handle.is_null() {
-                    return Err(VerbsError::Library(last_error()));
+                    return Err(last_error());
                 }
                 $(
                     let name = concat!(stringify!($name), "\0");
                     // SAFETY: the name ends with zero, and the handle is never closed.
                     let symbol = unsafe { libc::dlsym(handle, name.as_ptr().cast()) };
                     if symbol.is_null() {
-                        return Err(VerbsError::Library(last_error()));
+                        return Err(last_error());
                     }
                     // SAFETY: the library's stable interface gives this function this type.
                     let $name = unsafe {
@@ -95,12 +95,7 @@ impl Library {
     /// The library, opened at the first call.
     pub(crate) fn get() -> Result<&'static Self, VerbsError> {
         static LIBRARY: OnceBox<Result<Library, String>> = OnceBox::new();
-        let opened = LIBRARY.get_or_init(|| {
-            Box::new(Self::open().map_err(|error| match error {
-                VerbsError::Library(why) => why,
-                other => other.to_string(),
-            }))
-        });
+        let opened = LIBRARY.get_or_init(|| Box::new(Self::open()));
         opened
             .as_ref()
             .map_err(|why| VerbsError::Library(why.clone()))

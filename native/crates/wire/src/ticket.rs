@@ -82,14 +82,6 @@ pub enum TicketError {
     /// The ticket expired this many seconds ago.
     #[error("ticket expired {0} s ago: ask the metadata leader for a new one")]
     Expired(u64),
-    /// The ticket is not of the required kind.
-    #[error("ticket is of kind {found:?}, expected {expected}")]
-    WrongKind {
-        /// Kind in the ticket.
-        found: TicketKind,
-        /// What is needed.
-        expected: &'static str,
-    },
 }
 
 /// A capability token that the metadata leader signs, and that a data node verifies locally.

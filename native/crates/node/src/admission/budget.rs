@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The minimum charge for a block in flight, in bytes. It covers the slot and the bookkeeping.
-const BLOCK_CHARGE_MIN: u64 = holdfast_wire::limits::BLOCK_CHARGE_BYTES_MIN;
+use holdfast_wire::limits::BLOCK_CHARGE_BYTES_MIN;
 
-/// Returns the bytes that a block in flight is charged to a budget.
+/// Returns the budget charge for a block in flight. The minimum covers its slot and bookkeeping.
 pub(crate) fn charge_of(block_bytes: u64) -> u64 {
-    block_bytes.max(BLOCK_CHARGE_MIN)
+    block_bytes.max(BLOCK_CHARGE_BYTES_MIN)
 }
 
 /// A bound on bytes that several holders share.

@@ -122,18 +122,8 @@ impl Outgoing {
     }
 
     pub(crate) fn push(&mut self, header: &Header, body: &[u8], info: Option<RequestInfo>) {
-        let mut frame = self.buffer();
-        header.encode(body, &mut frame);
+        let answer = self.encode(header, body, info);
         let is_read = matches!(header.kind, Kind::ExistsAnswer | Kind::ProbeAnswer);
-        let answer = Answer {
-            frame,
-            blocks: Vec::new().into_iter(),
-            charge: None,
-            descriptor: None,
-            info,
-            is_bulk: false,
-            yields_bytes: 0,
-        };
         match is_read || header.status == AnswerStatus::Busy && info.is_some() {
             true => self.overtake(answer, 0),
             false => self.enqueue(answer),
@@ -149,18 +139,14 @@ impl Outgoing {
         charge: Charge,
         info: RequestInfo,
     ) {
-        let mut frame = self.buffer();
-        header.encode(body, &mut frame);
         let is_bulk = header.payload_bytes > SMALL_BYTES_MAX;
         let may_yield = is_bulk && self.may_reorder;
         let answer = Answer {
-            frame,
             blocks: blocks.into_iter(),
             charge: Some(charge),
-            descriptor: None,
-            info: Some(info),
             is_bulk,
             yields_bytes: if may_yield { header.payload_bytes } else { 0 },
+            ..self.encode(header, body, Some(info))
         };
         match is_bulk {
             true => self.enqueue(answer),
@@ -175,17 +161,24 @@ impl Outgoing {
         body: &[u8],
         descriptor: Arc<OwnedFd>,
     ) {
+        let mut answer = self.encode(header, body, None);
+        answer.descriptor = Some(descriptor);
+        self.enqueue(answer);
+    }
+
+    /// Encodes a frame into a response that has no payload yet.
+    fn encode(&mut self, header: &Header, body: &[u8], info: Option<RequestInfo>) -> Answer {
         let mut frame = self.buffer();
         header.encode(body, &mut frame);
-        self.enqueue(Answer {
+        Answer {
             frame,
             blocks: Vec::new().into_iter(),
             charge: None,
-            descriptor: Some(descriptor),
-            info: None,
+            descriptor: None,
+            info,
             is_bulk: false,
             yields_bytes: 0,
-        });
+        }
     }
 
     /// Queues a small response ahead of the unsent bulk responses at the tail of the queue.

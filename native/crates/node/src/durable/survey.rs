@@ -91,11 +91,11 @@ impl Pass {
     /// Reads one page of every node, and judges the keys that all those pages cover.
     pub(super) fn step(&mut self, shared: &Shared, request: &SurveyRequest) -> Findings {
         let mut findings = Findings::default();
-        let (Some(from), Some(own)) = (self.next, request.own_index(shared)) else {
+        let Some(own) = request.own_index(shared) else {
             self.next = None;
             return findings;
         };
-        let listed = self.read_pages(shared, request, from, Some((own, shared)));
+        let listed = self.next_records(shared, request, Some((own, shared)));
         for row in listed.chunk_by(|one, other| one.1.key == other.1.key) {
             let key = row[0].1.key;
             let space = request.spaces.get(&key.space);
@@ -106,33 +106,22 @@ impl Pass {
         findings
     }
 
-    /// Reads one page of every node like [`Pass::step`], for a caller that makes its own judgement.
-    /// `local` is the node that calls, if it is one, with its index.
+    /// The indices of the nodes that did not answer every page so far.
+    pub(super) fn absent(&self) -> impl Iterator<Item = usize> {
+        (0..self.peers.len()).filter(|node| self.peers[*node] == PeerState::Unheard)
+    }
+
+    /// Reads one page from every node, and returns the records that all pages cover, each with its
+    /// node's index. If the caller is a data node, `local` has its index and state.
     pub(super) fn next_records(
         &mut self,
         origin: &dyn Origin,
         request: &SurveyRequest,
         local: Option<(usize, &Shared)>,
     ) -> Vec<(usize, ListedRecord)> {
-        match self.next {
-            Some(from) => self.read_pages(origin, request, from, local),
-            None => Vec::new(),
-        }
-    }
-
-    /// The indices of the nodes that did not answer every page so far.
-    pub(super) fn absent(&self) -> impl Iterator<Item = usize> {
-        (0..self.peers.len()).filter(|node| self.peers[*node] == PeerState::Unheard)
-    }
-
-    /// Returns the records from `from` up to the updated `self.next`, with their nodes' indices.
-    fn read_pages(
-        &mut self,
-        origin: &dyn Origin,
-        request: &SurveyRequest,
-        from: RecordKey,
-        local: Option<(usize, &Shared)>,
-    ) -> Vec<(usize, ListedRecord)> {
+        let Some(from) = self.next else {
+            return Vec::new();
+        };
         let own = local.map(|(own, _)| own);
         let limit = (STEP_RECORDS / self.peers.len().max(1)).clamp(PAGE_RECORDS.0, PAGE_RECORDS.1);
         let wanted = RecordsRequest {

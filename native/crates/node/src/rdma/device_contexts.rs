@@ -1,5 +1,6 @@
 //! One reactor's device contexts, each created when a connection first needs it.
 
+use std::fmt::Display;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -121,7 +122,8 @@ impl DeviceContexts {
             return Err(Denied::new(AnswerStatus::Busy, text));
         }
         let mut device_context = DeviceContext::new(rdma_device, pairs_max).map_err(refused)?;
-        self.watch(&mut device_context).map_err(refused)?;
+        self.watch(&mut device_context)
+            .map_err(|error| refused(format!("cannot poll an RDMA device: {error}")))?;
         self.device_contexts.push(device_context);
         Ok(self.device_contexts.len() - 1)
     }
@@ -240,20 +242,6 @@ fn connect(
 }
 
 /// Reports an RDMA error as `Busy`, so that the connection continues over TCP.
-fn refused(error: impl Into<RefusedBy>) -> Denied {
-    Denied::new(AnswerStatus::Busy, error.into().0)
-}
-
-struct RefusedBy(String);
-
-impl From<VerbsError> for RefusedBy {
-    fn from(error: VerbsError) -> Self {
-        Self(error.to_string())
-    }
-}
-
-impl From<io::Error> for RefusedBy {
-    fn from(error: io::Error) -> Self {
-        Self(format!("cannot poll an RDMA device: {error}"))
-    }
+fn refused(error: impl Display) -> Denied {
+    Denied::new(AnswerStatus::Busy, error.to_string())
 }

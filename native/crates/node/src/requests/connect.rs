@@ -12,7 +12,6 @@ use crate::connection::outgoing::RequestInfo;
 use crate::connection::parked::Parked;
 use crate::connection::session::{Denied, Session};
 use crate::rdma::RdmaPath;
-use crate::server::wakeup::Wakeup;
 
 /// The result of a search thread: the path to a caller's RDMA port, or why there is none.
 type Search = Arc<OnceLock<Result<RdmaPath, String>>>;
@@ -64,10 +63,7 @@ fn search(
     let place = Arc::new(place);
     exchange.searching = Arc::downgrade(&place);
     let search = Search::default();
-    let (found, wakeup) = (
-        Arc::clone(&search),
-        Wakeup::new(context.inbox, context.token),
-    );
+    let (found, wakeup) = (Arc::clone(&search), context.wakeup());
     let work = move || {
         let path = rdma_devices.path_to(local, &peer);
         drop(place);

@@ -22,23 +22,26 @@ pub(crate) fn list(
 ) -> Result<(), Failure> {
     let wanted = ListRequest::decode(request.body)?;
     check_lister(session, request, context)?;
-    if wanted.cursor & LIST_DELETED != 0 {
-        let page = context.shared.delete_log.page(wanted.cursor, wanted.limit);
-        answer(exchange, request, context, &page);
-        return Ok(());
-    }
-    let limit = (wanted.limit as usize).min(PAGE_BLOCKS_MAX);
-    let mut page = Vec::with_capacity(limit.min(4096));
-    let next = context.shared.engine.list(
-        wanted.cursor,
-        limit,
-        wanted.group_count,
-        &|group| bitmap_get(&wanted.groups, group as usize),
-        context.now_ms(),
-        &mut page,
-    );
-    let blocks = page.iter().map(listed).collect();
-    answer(exchange, request, context, &ListAnswer { next, blocks });
+    let page = if wanted.cursor & LIST_DELETED != 0 {
+        context.shared.delete_log.page(wanted.cursor, wanted.limit)
+    } else {
+        let limit = (wanted.limit as usize).min(PAGE_BLOCKS_MAX);
+        let mut found = Vec::with_capacity(limit.min(4096));
+        let next = context.shared.engine.list(
+            wanted.cursor,
+            limit,
+            wanted.group_count,
+            &|group| bitmap_get(&wanted.groups, group as usize),
+            context.now_ms(),
+            &mut found,
+        );
+        let blocks = found.iter().map(listed).collect();
+        ListAnswer { next, blocks }
+    };
+    let mut body = exchange.outgoing.buffer();
+    page.encode(&mut body);
+    exchange.answer(request.info, &body, context);
+    exchange.outgoing.recycle(body);
     Ok(())
 }
 
@@ -106,16 +109,4 @@ pub(crate) fn listed(block: &holdfast_engine::ListedBlock) -> ListedBlock {
         idle_ms: block.idle_ms,
         ttl_left_ms: block.ttl_left_ms.map_or(0, |left_ms| left_ms.max(1)),
     }
-}
-
-fn answer(
-    exchange: &mut Exchange,
-    request: &Request<'_>,
-    context: &mut Context<'_>,
-    page: &ListAnswer,
-) {
-    let mut body = exchange.outgoing.buffer();
-    page.encode(&mut body);
-    exchange.answer(request.info, &body, context);
-    exchange.outgoing.recycle(body);
 }

@@ -1,6 +1,5 @@
 //! Lets another thread schedule a turn of a connection.
 
-use std::fmt;
 use std::sync::Arc;
 
 use mio::Token;
@@ -25,11 +24,5 @@ impl Wakeup {
     /// Schedules a turn for the connection, if it is still open.
     pub(crate) fn wake(&self) {
         self.inbox.wake_connection(self.token);
-    }
-}
-
-impl fmt::Debug for Wakeup {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("Wakeup").field(&self.token).finish()
     }
 }

@@ -242,7 +242,7 @@ impl Pull<'_> {
         let now_ms = self.shared.clock.monotonic_ms();
         let mut by_write: BTreeMap<(u32, u64), Vec<&ListedBlock>> = BTreeMap::new();
         for block in blocks {
-            let write = (block.write_id, age_ms(spec, block));
+            let write = (block.write_id, age_ms(spec, block.ttl_left_ms));
             by_write.entry(write).or_default().push(block);
         }
         let mut pulled = Vec::with_capacity(blocks.len());
@@ -271,8 +271,8 @@ impl Pull<'_> {
 }
 
 /// Returns a listed block's age as derived from its remaining TTL, or 0 if it has no TTL.
-fn age_ms(spec: &SpaceSpec, block: &ListedBlock) -> u64 {
-    match block.ttl_left_ms {
+pub(super) fn age_ms(spec: &SpaceSpec, ttl_left_ms: u64) -> u64 {
+    match ttl_left_ms {
         0 => 0,
         left_ms => (u64::from(spec.ttl_s) * 1000).saturating_sub(left_ms),
     }

@@ -10,11 +10,12 @@ use holdfast_erasure::Workspace;
 use holdfast_tiers::ReservedBlock;
 use holdfast_wire::{BlockId, KeyStatus, TICKET_BYTES};
 
-use super::chunk::{Read, make_chunk};
+use super::chunk::make_chunk;
 use super::plan::{Lost, Source};
 use super::{Rebuilt, SurveyedSpace};
 use crate::durable::reserve_over;
 use crate::repair::peer_connection::{Peer, PeerConnection, PeerError};
+use crate::repair::pull::age_ms;
 use crate::repair::rebalance_tombstones::Page;
 use crate::server::shared::Shared;
 
@@ -32,7 +33,8 @@ struct Work {
     lost: Lost,
     /// The number of sources that have been requested.
     asked: usize,
-    read: Vec<Read>,
+    /// The checksums of the source chunks that have been read and verified.
+    read: Vec<u32>,
 }
 
 /// The outstanding requests to each node, in order: the index in `works`, and the source.
@@ -158,7 +160,7 @@ impl<'a> Rebuilder<'a> {
                         let is_listed = answer.write_id == source.write_id
                             || (is_durable && source.write_id == 0);
                         if is_listed && [digest.value(), answer.crc] == [source.crc; 2] {
-                            work.read.push(Read { crc: answer.crc });
+                            work.read.push(answer.crc);
                         }
                     }
                     Ok(())
@@ -261,10 +263,7 @@ impl<'a> Rebuilder<'a> {
             id: lost.id,
             position: lost.position,
         };
-        let age_ms = match lost.ttl_left_ms {
-            0 => 0,
-            left_ms => (u64::from(space.spec.ttl_s) * 1000).saturating_sub(left_ms),
-        };
+        let age_ms = age_ms(&space.spec, lost.ttl_left_ms);
         let (spec, write_id) = (&space.spec, lost.write_id);
         let mut reservations = Vec::new();
         engine.reserve_copies(spec, &[key], write_id, age_ms, now_ms, &mut reservations);

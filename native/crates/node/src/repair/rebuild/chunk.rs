@@ -5,12 +5,6 @@ use holdfast_erasure::{Decoder, Place, PresentShard, SHARD_TAIL_BYTES, ShardTail
 use super::SurveyedSpace;
 use super::plan::Lost;
 
-/// A chunk that was read, and whose checksum matched.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Read {
-    pub(super) crc: u32,
-}
-
 /// Fills `chunk` with a copy of the replica that was read, or with a shard that no owner holds,
 /// which it decodes from k others and verifies against the block's checksum. Returns the chunk's
 /// checksum, or `None` if the source chunks are inconsistent or no shard is missing.
@@ -18,21 +12,21 @@ pub(super) fn make_chunk(
     workspace: &mut Workspace,
     space: &SurveyedSpace,
     lost: &Lost,
-    read: &[Read],
+    checksums: &[u32],
     bytes: &[u8],
     chunk: &mut [u8],
 ) -> Option<u32> {
     if space.data == 0 {
         chunk.copy_from_slice(&bytes[..chunk.len()]);
-        return Some(read[0].crc);
+        return Some(checksums[0]);
     }
-    let mut present = Vec::with_capacity(read.len());
-    for (read, bytes) in read.iter().zip(bytes.chunks_exact(chunk.len())) {
+    let mut present = Vec::with_capacity(checksums.len());
+    for (checksum, bytes) in checksums.iter().zip(bytes.chunks_exact(chunk.len())) {
         let (shard, tail) = bytes.split_at(bytes.len() - SHARD_TAIL_BYTES);
         let tail = ShardTail::decode(tail).ok()?;
         present.push(PresentShard {
             tail,
-            sum: tail.shard_checksum(read.crc),
+            sum: tail.shard_checksum(*checksum),
             place: Place::At(shard),
         });
     }

@@ -148,6 +148,7 @@ impl Lost {
 }
 
 /// The chunks that a survey found missing. The most endangered are last and are taken first.
+#[derive(Default)]
 pub(crate) struct Plan {
     pub(crate) peers: Arc<[Peer]>,
     /// The settings of the spaces that the missing chunks belong to.
@@ -158,18 +159,6 @@ pub(crate) struct Plan {
     /// The buffer for source chunks. It is kept until the plan is done, because faulting in new
     /// memory takes as long as reading into it.
     pub(super) memory: Vec<u8>,
-}
-
-impl Default for Plan {
-    fn default() -> Self {
-        Self {
-            peers: Arc::new([]),
-            spaces: HashMap::new(),
-            lost: Vec::new(),
-            beyond: 0,
-            memory: Vec::new(),
-        }
-    }
 }
 
 impl Plan {

@@ -1,5 +1,6 @@
 //! Decides what this node must do about a cache block, given what its owners hold. No I/O.
 
+use holdfast_quorum::distinct;
 use holdfast_wire::BlockId;
 
 /// One chunk of a block, or one whole copy, that an owner holds.
@@ -65,7 +66,7 @@ pub(super) fn judge(row: &[Holding], rules: &Rules) -> Action {
             _ => Action::Nothing,
         };
     }
-    let shards = distinct(others()) as u8;
+    let shards = distinct(others().map(|other| other.crc)) as u8;
     let is_known_elsewhere = |own: &Holding| others().any(|other| other.crc == own.crc);
     // If two owners hold the same shard, the one in the later position replaces it.
     let makes_way = |own: &Holding| {
@@ -91,14 +92,6 @@ pub(super) fn judge(row: &[Holding], rules: &Rules) -> Action {
         }
         _ => Action::Nothing,
     }
-}
-
-/// How many different shards there are.
-fn distinct<'a>(holdings: impl Iterator<Item = &'a Holding>) -> usize {
-    let mut checksums: Vec<u32> = holdings.map(|holding| holding.crc).collect();
-    checksums.sort_unstable();
-    checksums.dedup();
-    checksums.len()
 }
 
 #[cfg(test)]
