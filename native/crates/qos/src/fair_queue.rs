@@ -20,7 +20,7 @@ const FLOWS_KEPT_MIN: usize = 64;
 pub struct Flow {
     /// The flow's unique id.
     pub id: u32,
-    /// Its share relative to the other flows; 0 counts as 1.
+    /// The flow's share relative to the other flows; 0 counts as 1.
     pub weight: u32,
 }
 
@@ -46,7 +46,7 @@ pub enum Priority {
 struct FlowState<T> {
     flow: Flow,
     tag: i128,
-    /// Its key in `FairQueue::order` while it has items.
+    /// The flow's sort key in `FairQueue::order` while it has items.
     key: Option<i128>,
     urgent: VecDeque<T>,
     bulk: VecDeque<T>,

@@ -12,7 +12,7 @@ pub struct Reply {
 /// A node that may have a record of a key: an owner, or a previous owner while the group moves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Holder {
-    /// Its index among the nodes of the cluster map.
+    /// The node's index in the cluster map.
     pub node: usize,
     /// The node's position among the owners, or `None` for a previous owner.
     pub place: Option<u8>,
@@ -20,7 +20,7 @@ pub struct Holder {
     pub is_entering: bool,
     /// Whether the cluster map marks the node as up.
     pub is_up: bool,
-    /// Its answer, if it has given one.
+    /// The node's reply, if it has given one.
     pub reply: Option<Reply>,
 }
 

@@ -28,7 +28,7 @@ pub enum Step {
 pub enum PutPlan {
     /// The key holds other bytes.
     Refuse,
-    /// It may hold other bytes; only holders that did not answer can tell.
+    /// The key may hold other bytes. Only holders that have not replied can settle that.
     Wait,
     /// The put can proceed with these steps.
     Write {

@@ -24,7 +24,7 @@ pub struct Fetch {
 /// What an owner must do to bring its record of a key up to date.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Repair {
-    /// Its record is up to date.
+    /// The owner's record is up to date.
     Nothing,
     /// Replace the record with this one. No payload is needed.
     Change(Record),

@@ -24,7 +24,7 @@ impl Cold {
 pub enum Fetched {
     /// The block, pinned in the arena, or in an overflow buffer if the arena had no free slot.
     Block(PinnedBlock),
-    /// It was deleted or evicted meanwhile, or cannot be read.
+    /// The block was deleted or evicted meanwhile, or cannot be read.
     Absent,
     /// Memory has no room for it now, or too many reads wait.
     Busy,

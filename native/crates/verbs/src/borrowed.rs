@@ -18,7 +18,7 @@ pub struct DmaBufRange {
     pub descriptor: RawFd,
     /// Where the part begins in the dma-buf.
     pub offset: u64,
-    /// Its size.
+    /// The size of the range in bytes.
     pub bytes: usize,
     /// The address that peers use for the first byte. Its page offset must equal that of `offset`.
     pub address: u64,

@@ -37,7 +37,7 @@ pub enum VerbsError {
     Unreachable {
         /// The device.
         device: String,
-        /// Its GID.
+        /// The GID of the local port.
         own: IpAddr,
         /// The other port's GID.
         address: IpAddr,

@@ -46,7 +46,7 @@ pub struct Priority {
 /// The other side of a queue pair.
 #[derive(Debug, Clone, Copy)]
 pub struct Peer {
-    /// Its queue pair's number.
+    /// The number of the peer's queue pair.
     pub queue_pair: u32,
     /// The sequence number of the first packet that the peer sends.
     pub first_packet: u32,
@@ -141,7 +141,7 @@ impl QueuePair {
         self.inline_bytes
     }
 
-    /// Its number on its device.
+    /// Returns the queue pair's number on its device.
     #[must_use]
     pub fn number(&self) -> u32 {
         // SAFETY: open for as long as this value lives.

@@ -157,7 +157,7 @@ pub struct StatEntry {
     pub touches: u8,
     /// Whether a pin holds it.
     pub pinned: bool,
-    /// Its checksum.
+    /// The block's checksum.
     pub crc: u32,
     /// The write that stored it.
     pub write_id: u32,

@@ -53,15 +53,15 @@ impl ListRequest {
 /// The description of one stored block in a `List` response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListedBlock {
-    /// Its id.
+    /// The block's id.
     pub id: BlockId,
-    /// Its tenant's number.
+    /// The number of the block's tenant.
     pub tenant: u32,
-    /// Its space's number.
+    /// The number of the block's space.
     pub space: u32,
-    /// Its size, bytes.
+    /// The block's size in bytes.
     pub block_bytes: u32,
-    /// Its checksum.
+    /// The block's checksum.
     pub crc: u32,
     /// The write that stored it.
     pub write_id: u32,

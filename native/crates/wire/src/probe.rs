@@ -200,7 +200,7 @@ impl RecordsRequest {
 /// One record of a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListedRecord {
-    /// Its key.
+    /// The record's key.
     pub key: RecordKey,
     /// The record.
     pub record: Record,

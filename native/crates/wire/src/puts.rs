@@ -5,7 +5,7 @@ use crate::{BlockId, KeyStatus, Verdict, WireError};
 /// One block that the caller would like to store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PutEntry {
-    /// Its id.
+    /// The block's id.
     pub id: BlockId,
     /// The block's position in its prompt prefix, 0 for the first block.
     pub position: u32,

@@ -89,7 +89,7 @@ pub struct RdmaRegion {
     pub region: u32,
     /// The region's remote key, which is valid only in this queue pair's protection domain.
     pub key: u32,
-    /// Its size, bytes.
+    /// The region's size in bytes.
     pub bytes: u64,
     /// The region's start address in the caller's process.
     pub address: u64,
@@ -124,7 +124,7 @@ impl RdmaRegion {
 /// One block of a `GetOffered`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OfferedKey {
-    /// Its id.
+    /// The block's id.
     pub id: BlockId,
     /// The number of pieces that the block is written to.
     pub pieces: u32,

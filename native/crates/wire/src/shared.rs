@@ -60,7 +60,7 @@ impl LocatedAnswer {
 pub struct ViewAnnounce {
     /// Number that `Located` answers use; never reused on a node.
     pub view: u32,
-    /// Its size, bytes; 0 means that the view is no longer used and may be unmapped.
+    /// The view's size in bytes. 0 means that the view is no longer used and may be unmapped.
     pub bytes: u64,
 }
 
@@ -91,7 +91,7 @@ impl ViewAnnounce {
 pub struct RegionOffer {
     /// The caller's number for it on this connection.
     pub region: u32,
-    /// Its size, bytes; the descriptor must be at least that long. 0 in a `Withdraw`.
+    /// The region's size in bytes, which must not exceed its file's size. 0 in a `Withdraw`.
     pub bytes: u64,
 }
 
@@ -175,7 +175,7 @@ impl Piece {
 /// One block of a `PutOffered`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OfferedEntry {
-    /// Its id.
+    /// The block's id.
     pub id: BlockId,
     /// The block's position in its prompt prefix.
     pub position: u32,

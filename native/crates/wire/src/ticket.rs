@@ -91,7 +91,7 @@ pub struct Ticket {
     pub kind: TicketKind,
     /// Which key signed it.
     pub key_id: u64,
-    /// Its cluster.
+    /// The id of the cluster for which the ticket is valid.
     pub cluster: [u8; 16],
     /// The tenant; 0 in a node ticket.
     pub tenant: u32,

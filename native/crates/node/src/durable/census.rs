@@ -13,11 +13,11 @@ use crate::{Clock, NodeError, SurveyRequest};
 /// A durable block that has at least one copy or shard which no delete has superseded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CountedBlock {
-    /// Its space and id.
+    /// The block's space and id.
     pub key: RecordKey,
     /// The stamp of its newest write.
     pub stamp: Stamp,
-    /// Its copies, or its distinct shards, on the holders that answered.
+    /// The number of copies, or of distinct shards, on the holders that answered.
     pub parts: u8,
 }
 

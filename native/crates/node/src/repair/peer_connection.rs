@@ -25,9 +25,9 @@ const PEER_MAP_PAUSE: Duration = Duration::from_millis(5);
 /// Another data node, and the ticket for connecting to it.
 #[derive(Debug, Clone)]
 pub struct Peer {
-    /// Its id.
+    /// The peer's node id.
     pub node: u64,
-    /// Its address in the cluster map: `host:port` or `tls://host:port`.
+    /// The peer's address in the cluster map: `host:port` or `tls://host:port`.
     pub address: String,
     /// The node ticket with which the caller authenticates.
     pub ticket: [u8; TICKET_BYTES],

@@ -2,7 +2,7 @@ use super::*;
 
 const V1: &str = "IB/RoCE v1";
 const V2: &str = "RoCE v2";
-/// Of a management network, which no RDMA port has.
+/// An address on a management network, which no RDMA port has.
 const ELSEWHERE: &str = "192.0.2.1";
 
 /// What the kernel shows of a machine.

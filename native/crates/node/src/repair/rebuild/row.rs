@@ -10,7 +10,7 @@ pub(super) struct Holding {
     pub(super) space: u32,
     /// The owner's position among the owners of the block's group.
     pub(super) place: u8,
-    /// Whether an owner was told to delete it.
+    /// Whether this write appears in the delete log of any owner.
     pub(super) is_deleted: bool,
     /// The owner's index among the nodes of the map.
     pub(super) node: u16,
