@@ -1,13 +1,12 @@
 //! Lets another thread schedule a turn of a connection.
 
-use std::fmt;
 use std::sync::Arc;
 
 use mio::Token;
 
 use crate::server::inbox::Inbox;
 
-/// How another thread lets a connection have its turn.
+/// A handle with which another thread schedules a turn for a connection.
 #[derive(Clone)]
 pub(crate) struct Wakeup {
     inbox: Arc<Inbox>,
@@ -22,14 +21,8 @@ impl Wakeup {
         }
     }
 
-    /// Lets the connection look at what it waits for, if it is still there.
+    /// Schedules a turn for the connection, if it is still open.
     pub(crate) fn wake(&self) {
         self.inbox.wake_connection(self.token);
-    }
-}
-
-impl fmt::Debug for Wakeup {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("Wakeup").field(&self.token).finish()
     }
 }
