@@ -12,6 +12,7 @@ from holdfast_kvstore.security.audit import (
     PROTOCOL_PATTERN,
     host_of_peer,
 )
+from holdfast_metanode.audit.text import cleaned
 from holdfast_metanode.connection import Connection
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2 as records
@@ -36,6 +37,9 @@ class AuditCall:
         """Whether the call has a valid gateway token, which vouches for its client's address."""
         self.act: audit.AuditRecord | None = None
         """What an audited call does. It is stored by the commands that the call proposes."""
+        self.note = ""
+        """Begins the `detail` of the record if the call succeeds. It travels in the command, so
+        members of all releases store the same text."""
         self.is_in_command = False
         """Whether a command has carried `act`. Otherwise it is queued like a refusal."""
 
@@ -81,6 +85,7 @@ def attach_act(command: records.Command) -> None:
     call = CALL.get(None)
     if call is not None and call.act is not None:
         command.audit.CopyFrom(call.record())
+        command.audit.detail = f"{cleaned(call.note)} {command.audit.detail}".strip()
         call.is_in_command = True
 
 

@@ -43,6 +43,40 @@ def test_records_tell_a_tenants_two_keys_apart(tenant, admin, connect):
     assert first == third != second
 
 
+def test_records_name_the_api_keys_that_were_created_and_revoked(tenant, admin, connect):
+    def id_of(api_key):
+        connect(tenant=tenant.name, key=api_key).keys.create()
+        return list(admin.audit.records(tenant=tenant.name))[-1].key
+
+    first = id_of(tenant.key)
+    second, third = (id_of(admin.rotate_key(tenant.name).api_key) for _ in range(2))
+    for _ in range(2):
+        admin.revoke_old_keys(tenant.name)
+    acts = admin.audit.records(tenant=tenant.name, category="operator")
+    assert [it.detail for it in acts] == [
+        f"id={first}",
+        f"id={second}",
+        f"id={third} revoked={first}",
+        f"revoked={second}",
+        "",
+    ]
+    assert not admin.audit.verify().problems
+
+
+def test_records_name_an_access_key_but_not_that_of_another_tenant(tenant, admin, connect):
+    key = tenant.cluster.keys.create(description="nightly backup")
+    name = f"{tenant.name}-other"
+    other = connect(tenant=name, key=admin.create_tenant(name).api_key)
+    with pytest.raises(holdfast.NotFound):
+        other.keys.revoke(key.id)
+    tenant.cluster.keys.revoke(key.id)
+    created, revoked = tenant.records(category="admin")
+    assert (created.target, created.detail.split()[0]) == (revoked.detail, revoked.target)
+    assert (revoked.target, revoked.detail) == (f"id={key.id}", "description=nightly backup")
+    wait_for_refusals(other.audit, 1)
+    assert "nightly" not in str(list(other.audit.records()))
+
+
 def test_a_tenant_sees_only_its_own_records(tenant, admin, audited_cluster, connect):
     assert {record.tenant for record in tenant.records()} == {tenant.name}
     assert tenant.records(tenant=audited_cluster.tenant) == []

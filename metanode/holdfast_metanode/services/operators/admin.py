@@ -11,12 +11,14 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import InvalidArgument
+from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.auth import api_keys
 from holdfast_metanode.auth.ticket_issuer import NEWEST_SIGNS_AFTER_S
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.membership import add_member, remove_member, transfer_leader
 from holdfast_metanode.cluster.rollback import report_rollback
+from holdfast_metanode.commands.tenants.manage import KEYS_MAX
 from holdfast_metanode.services.cache_reports import read_cache_report
 from holdfast_metanode.services.capacity_checks import check_rest_fits, reported_loads
 from holdfast_metanode.services.operators.absences import check_enough_remain, check_maintenance
@@ -31,6 +33,7 @@ from holdfast_metanode.services.operators.node_info import (
 from holdfast_metanode.services.survivals import Survivals
 from holdfast_metanode.services.usage import add_space_usage, add_usage, described
 from holdfast_metanode.state import maintenance
+from holdfast_metanode.state.access import api_key_id
 from holdfast_metanode.state.backups import kept_backups
 from holdfast_metanode.state.durable_demand import DurableDemand, DurableDemandCache
 from holdfast_metanode.state.levels import LEVEL_MAX
@@ -53,6 +56,8 @@ class AdminService(AdminServicer):
         self._demand = DurableDemandCache()
         self._taking_out = asyncio.Lock()
         """Each check whether a node can be spared sees what the one before it has led to."""
+        self._changing_keys = asyncio.Lock()
+        """The audit record of a change names the API keys that the change before it has left."""
 
     @not_audited
     async def Status(self, request: meta.StatusRequest, context: Any) -> meta.StatusReply:
@@ -139,14 +144,28 @@ class AdminService(AdminServicer):
     async def RotateKey(self, request: meta.TenantRequest, context: Any) -> meta.CreateTenantReply:
         key, stored = self._new_key(request.name, request.client_id, request.sequence)
         command = records.Command(rotate_key=records.RotateKey(name=request.name, key=stored))
-        result = await self._propose(command, request)
+        result = await self._revoke_keys(command, request, kept=KEYS_MAX - 1)
         key = self._stored_key(key, request, result.tenant)
         return meta.CreateTenantReply(tenant=tenant_info(result.tenant), api_key=key)
 
     def _new_key(self, tenant: str, client_id: bytes, sequence: int) -> tuple[str, records.KeyHash]:
         nonce = client_id + sequence.to_bytes(8, "big") if client_id else os.urandom(32)
         key = api_keys.derive_key(self._member.secret, tenant, nonce)
-        return key, api_keys.hash_key(key, os.urandom(api_keys.SALT_BYTES))
+        stored = api_keys.hash_key(key, os.urandom(api_keys.SALT_BYTES))
+        CALL.get().note = f"id={api_key_id(stored)}"
+        return key, stored
+
+    async def _revoke_keys(
+        self, command: records.Command, request: meta.TenantRequest, kept: int
+    ) -> records.Result:
+        """Proposes a command that keeps only so many of a tenant's present API keys."""
+        self._member.require_leader()
+        async with self._changing_keys:
+            with await self._member.confirmed_view() as view:
+                number = view.tenant_number(request.name)
+                revoked = view.tenant_of_number(number).keys[kept:] if number else []
+            CALL.get().note += "".join(f" revoked={api_key_id(key)}" for key in revoked)
+            return await self._propose(command, request)
 
     def _stored_key(self, key: str, request: Any, tenant: records.TenantRecord) -> str:
         """`key`, or what an earlier try has made of another line of the secret."""
@@ -159,7 +178,8 @@ class AdminService(AdminServicer):
     @audited("name")
     async def RevokeOldKeys(self, request: meta.TenantRequest, context: Any) -> meta.TenantReply:
         command = records.Command(revoke_old_keys=records.RevokeOldKeys(name=request.name))
-        return await self._change_tenant(command, request)
+        result = await self._revoke_keys(command, request, kept=1)
+        return meta.TenantReply(tenant=tenant_info(result.tenant))
 
     @audited("name")
     async def SetTenantLimit(self, request: meta.TenantRequest, context: Any) -> meta.TenantReply:

@@ -337,6 +337,9 @@ class NamespaceService(NamespaceServicer):
     ) -> ns.AccessKeyReply:
         tenant, caller = await authenticate_writer(self._member)
         caller.require_tenant_key("revoking an access key")
+        with self._member.machine.view() as view:
+            if key := find_access_key(view.reader, request.id):
+                CALL.get().note = f"description={key.info.description}"
         revoke = records.RevokeAccessKeyCommand(tenant_number=tenant.number, id=request.id)
         result = await self._propose(records.Command(revoke_access_key=revoke), caller, request)
         return ns.AccessKeyReply(key=result.access_key.info)
