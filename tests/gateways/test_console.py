@@ -180,6 +180,17 @@ def test_a_key_with_further_rules_reads_the_audit_log(served, tenant, volume):
     assert limited("GET audit")["records"]
 
 
+def test_a_wrong_role_is_explained(tenant):
+    role = {"name": "r", "issuer": "https://issuer.invalid", "audience": "a", "lifetime": "1h"}
+    for values, message in (
+        ({"claims": "sub", "actions": "read"}, "NAME=PATTERN"),
+        ({"claims": "sub=*"}, "at least one action"),
+        ({"claims": "sub=*", "actions": "read"}, "issuer"),
+    ):
+        assert message in tenant("POST roles/create", 400, **role | values)["message"]
+    tenant("POST roles/delete", 404, name="r")
+
+
 def test_an_access_key_keeps_its_limits_and_its_session_ends_with_it(served, tenant, volume):
     for path in ("public/a", "private/b"):
         volume.put(path, b"text")

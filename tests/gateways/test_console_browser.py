@@ -15,6 +15,8 @@ from tests.support.monitored_cluster import repeating
 from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.heavy]
+ISSUER = "https://issuer.invalid"
+"""A role names it, and no token does, so it is never contacted."""
 MARKUP = "<img src=x onerror=alert(1)>"
 NAMES = (MARKUP, "\"'><svg onload=alert(1)>", "javascript:alert(1)", "#?&=%2f+ Ã¼", "x" * 300)
 
@@ -22,7 +24,12 @@ NAMES = (MARKUP, "\"'><svg onload=alert(1)>", "javascript:alert(1)", "#?&=%2f+ Ã
 @pytest.fixture(scope="module")
 def local():
     layout = holdfast.LocalLayout(
-        data_nodes=3, arena_mib=128, flash_mib=256, down_after_ms=10_000, serve="console"
+        data_nodes=3,
+        arena_mib=128,
+        flash_mib=256,
+        down_after_ms=10_000,
+        serve="console,s3",
+        issuers=[{"url": ISSUER}],
     )
     with holdfast.LocalCluster(layout) as running:
         yield running
@@ -286,3 +293,110 @@ def test_a_clone_is_reviewed_and_merged(page, local, cluster):
     expect(page.get_by_text("No changes")).to_be_visible()
     assert origin.get("both") == b"clone\n" and origin.exists("src/notes")
     assert page.locator("main img").count() == 0
+
+
+def choose(page, files):
+    chosen = [{"name": name, "mimeType": "text/html", "buffer": it} for name, it in files.items()]
+    page.get_by_role("dialog").get_by_label("Files").set_input_files(chosen)
+
+
+def test_files_are_chosen_or_dropped_and_replaced_only_on_request(page, local, cluster):
+    volume = cluster.volume("uploads", create=True, quota_bytes=1 << 20)
+    volume.put("in #1/old", b"old")
+    log_in(page, local.key)
+    follow(page, "Volumes")
+    follow(page, "uploads")
+    follow(page, "in #1/")
+    expect(page.get_by_role("button", name="old", exact=True)).to_be_visible()
+    press(page, "Upload")
+    refused = {"old": b"new", "..": b"", "large": bytes(9 << 20)}
+    choose(page, refused | {name: name.encode() for name in NAMES})
+    expect(page.get_by_text("Uploaded 5 of 8 files.")).to_be_visible()
+    expect(page.get_by_role("row").filter(has_text="large")).to_contain_text("quota")
+    assert volume.get("in #1/old") == b"old"
+    press(page, "Replace old")
+    expect(page.get_by_text("Uploaded 6 of 8 files.")).to_be_visible()
+    assert page.locator("dialog img").count() == 0
+    press(page, "Close")
+    expect(page.get_by_role("table", name="files")).to_contain_text(MARKUP)
+    assert [volume.get(f"in #1/{name}").decode() for name in (*NAMES, "old")] == [*NAMES, "new"]
+    dropped = page.evaluate_handle("new DataTransfer()")
+    dropped.evaluate("it => it.items.add(new File(['text'], 'dropped'))")
+    page.get_by_role("table", name="files").dispatch_event("drop", {"dataTransfer": dropped})
+    expect(page.get_by_text("Uploaded 1 of 1 file.")).to_be_visible()
+    assert volume.get("in #1/dropped") == b"text"
+    press(page, "Close")
+    volume.snapshot("done")
+    press(page, "Refresh")
+    follow(page, "done")
+    expect(page.get_by_text("read-only snapshot")).to_be_visible()
+    expect(page.get_by_role("button", name="Upload", exact=True)).to_have_count(0)
+
+
+def test_an_upload_shows_its_progress_and_ends_with_its_dialog(page, local, cluster):
+    volume = cluster.volume("cancelled", create=True)
+    log_in(page, local.key)
+    follow(page, "Volumes")
+    follow(page, "cancelled")
+    press(page, "Upload")
+    slow = {"offline": False, "latency": 0, "downloadThroughput": -1, "uploadThroughput": 100_000}
+    network = page.context.new_cdp_session(page)
+    network.send("Network.enable")
+    network.send("Network.emulateNetworkConditions", slow)
+    choose(page, {"slow": bytes(20 << 20), "next": b""})
+    progress = page.get_by_role("progressbar", name="Upload of slow")
+    expect(progress).to_have_attribute("value", re.compile(r"0\.\d+"))
+    with page.expect_event("requestfailed"):
+        press(page, "Close")
+    expect(page.get_by_text("The upload of 2 files was cancelled.")).to_be_visible()
+    assert volume.info().files == 0
+
+
+def test_a_role_is_created_and_deleted(page, local, cluster):
+    log_in(page, local.key)
+    follow(page, "Roles")
+    press(page, "New role")
+    page.get_by_label("Name", exact=True).fill("trainer")
+    page.get_by_label("Issuer").fill(ISSUER)
+    page.get_by_label("Claims").fill(f"sub=team-*\nsub={MARKUP}")
+    page.get_by_label("Volumes").fill("datasets")
+    press(page, "Create")
+    expect(page.get_by_role("table")).to_contain_text(f"sub: team-* or {MARKUP}")
+    (role,) = cluster.roles.list()
+    assert (role.audience, role.lifetime) == ("holdfast", 3600)
+    assert role.rules == (holdfast.AccessRule.parse("read,list volume=datasets"),)
+    press(page, "Delete trainer")
+    press(page, "Delete")
+    expect(page.get_by_text("No roles yet")).to_be_visible()
+
+
+def test_a_snippet_is_copied_and_missing_gateways_are_explained(page, local, cluster):
+    cluster.volume("zebra", create=True)
+    cluster.volume("aardvark", create=True)
+    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    log_in(page, local.key)
+    follow(page, "Connect")
+    page.get_by_label("Volume", exact=True).select_option("zebra")
+    expect(page.locator("pre").first).to_contain_text('Bucket="zebra"')
+    press(page, "Copy the snippet for S3")
+    expect(page.get_by_text("Copied")).to_be_visible()
+    copied = page.evaluate("navigator.clipboard.readText()")
+    assert copied == page.locator("pre").first.text_content()
+    assert f'"http://{local.gateway_address("s3")}"' in copied
+    expect(page.get_by_role("main")).to_contain_text("holdfast gateway kafka")
+    follow(page, "Tables")
+    expect(page.get_by_text("No SQL gateway is running")).to_be_visible()
+    press(page, "Log out")
+    log_in(page, admin_token(local))
+    follow(page, "Nodes")
+    expect(page.get_by_role("table", name="gateways")).to_contain_text(local.gateway_address("s3"))
+
+
+def test_the_audit_list_names_new_and_revoked_keys(page, local, cluster):
+    key = cluster.keys.create(description="nightly backup")
+    cluster.keys.revoke(key.id)
+    log_in(page, local.key)
+    follow(page, "Audit log")
+    for action in ("CreateAccessKey", "RevokeAccessKey"):
+        row = page.get_by_role("row").filter(has_text=action).filter(has_text=key.id)
+        expect(row).to_contain_text("nightly backup")

@@ -70,10 +70,10 @@ class Backend:
         """Yields the context of one request. A key that the cluster refuses ends the session."""
         try:
             if session.admin is not None:
-                yield Call(session, self._sessions, arguments, session.admin)
+                yield Call(session, self._sessions, arguments, session.admin, self._upstream)
             else:
                 with self._clients.lease(session.tenant, session.key) as client:
-                    yield Call(session, self._sessions, arguments, client.cluster)
+                    yield Call(session, self._sessions, arguments, client.cluster, self._upstream)
         except Unauthenticated:
             self._sessions.end(session)
             raise

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import hmac
 import json
 from collections.abc import AsyncIterator, Callable
@@ -11,6 +12,7 @@ from urllib.parse import parse_qsl
 import structlog
 
 from holdfast.errors import (
+    DeadlineExceeded,
     HoldfastError,
     InvalidArgument,
     NotFound,
@@ -21,6 +23,7 @@ from holdfast_gateways.console import browser
 from holdfast_gateways.console.api import ROUTES
 from holdfast_gateways.console.api.account import identity
 from holdfast_gateways.console.api.call import Arguments
+from holdfast_gateways.console.api.volumes import open_upload
 from holdfast_gateways.console.backend import Backend
 from holdfast_gateways.console.sessions import Session, SessionLimits, Sessions
 from holdfast_gateways.console.sign_on import SignOn
@@ -33,6 +36,7 @@ from holdfast_kvstore.runtime.waiting import in_thread, on_loop
 
 _BODY_BYTES_MAX = 64 << 10
 _PIECE_BYTES = 1 << 20
+_UPLOAD_HOURS_MAX = 4
 _CALLS_PER_OWNER_MAX = 32
 _LOGINS = "(logins)"
 """The owner of requests that have no session yet."""
@@ -40,6 +44,7 @@ _SIGN_ONS = "(sign-ons)"
 """They have slots of their own, so that a slow issuer keeps nobody from logging in with a key."""
 _WITHOUT_SESSION = ("POST login", "GET sign-on", "POST sign-on", "POST sign-on/finish")
 _DOWNLOAD = "/download/"
+_UPLOAD = "POST file/upload"
 _STATUSES = {
     "INVALID_ARGUMENT": 400,
     "UNAUTHENTICATED": 401,
@@ -96,7 +101,8 @@ class Console(HttpGateway):
             return Response(200, {"Content-Type": kind}, body)
         operation = record.operation = _operation_of(exchange)
         session = self._sessions.find(browser.session_id(exchange))
-        record.tenant, record.is_timed = session.tenant if session else "", operation != "download"
+        record.tenant = session.tenant if session else ""
+        record.is_timed = operation not in ("download", _UPLOAD)
         if operation == "unknown":
             raise NotFound("the console has no such page")
         if (error := _refusal(exchange, operation, session)) is not None:
@@ -109,6 +115,8 @@ class Console(HttpGateway):
         if operation == "download":
             return await self._download(record, session)
         self._sessions.touch(session)
+        if operation == _UPLOAD:
+            return await self._upload(record, session)
         arguments = await _arguments(record)
         if operation == "POST logout":
             await _in_thread(lambda: self._sessions.end(session))
@@ -183,14 +191,41 @@ class Console(HttpGateway):
 
         async def pieces() -> AsyncIterator[bytes]:
             while piece := await on_loop(lambda: file.read(_PIECE_BYTES)):
-                if self._sessions.find(session.id) is None:
-                    raise Unauthenticated("the session has ended")
-                self._sessions.touch(session)
+                self._keep_alive(session)
                 yield piece
 
         await self.admit(record.held, session.tenant)
         file = await on_loop(open_file)
         return Response(200, browser.download_headers(link["path"], file.entry.size), pieces())
+
+    async def _upload(self, record: Record, session: Session) -> Response:
+        """The file appears only when it is closed, so a failure before that changes nothing."""
+        exchange = record.exchange
+        if (size := exchange.headers.get("content-length")) is None:
+            raise InvalidArgument("an upload needs the header Content-Length")
+        arguments = Arguments(dict(parse_qsl(exchange.query), size=size))
+
+        def open_file() -> Any:
+            return open_upload(record.held.enter_context(self._backend.call(session, arguments)))
+
+        await self.admit(record.held, session.tenant)
+        file = await on_loop(open_file)
+        record.held.push_async_callback(on_loop, file.discard)
+        try:
+            async with asyncio.timeout(3600 * _UPLOAD_HOURS_MAX):
+                while pieces := await exchange.read():
+                    self._keep_alive(session)
+                    await on_loop(lambda: file.writelines(pieces))
+        except TimeoutError:
+            raise DeadlineExceeded(f"the upload took over {_UPLOAD_HOURS_MAX} hours") from None
+        await on_loop(file.close)
+        return _json(200, {})
+
+    def _keep_alive(self, session: Session) -> None:
+        """A transfer counts as a use of its session, and ends with it."""
+        if self._sessions.find(session.id) is None:
+            raise Unauthenticated("the session has ended")
+        self._sessions.touch(session)
 
 
 async def _in_thread(function: Callable[[], _Result]) -> _Result:

@@ -8,8 +8,10 @@ from tests.security.matrix import given
 from tests.security.matrix.caller import Failed
 from tests.security.matrix.framework import Protocol, Row
 from tests.security.matrix.sql_rows import FILE
+from tests.security.matrix.tenant import ISSUER
 
 _JSON = {"Content-Type": "application/json"}
+_TRUST = {"issuer": ISSUER, "audience": "holdfast"}
 _SESSIONS = {}
 _ROWS = {}
 
@@ -17,6 +19,8 @@ _ROWS = {}
 def _request(cell, route, headers, values):
     method, name = route.split()
     query, body = (urlencode(values), "") if method == "GET" else ("", json.dumps(values))
+    if name == "file/upload":
+        query, body = urlencode(values), "uploaded"
     path = f"/{name}" if name.startswith("download/") else f"/api/{name}?{query}"
     reply = cell.caller.http("console", method, path, body.encode(), headers)
     if reply.status != 200:
@@ -55,6 +59,12 @@ def _function(cell):
     cluster.topic("fn.lake", create=True, properties={"holdfast.function": "lake"})
     error = [("holdfast-error", b"marked-letter")]
     cluster.topic("fn.lake.dead", create=True).produce(b"{}", headers=error)
+
+
+def _role(cell):
+    cell.tenant.cluster.roles.create(
+        "hidden-key", claims={"sub": "*"}, rules=["read"], replace=True, **_TRUST
+    )
 
 
 def _is_replayed(cell):
@@ -101,6 +111,14 @@ _row(
 _row("GET keys", "", shows="hidden-key")
 _row("POST keys/create", "tenant", "CreateAccessKey", "keys", actions="read")
 _row("POST keys/revoke", "tenant", "RevokeAccessKey", "keys", given=given.spare_key)
+_row("GET roles", "tenant", shows="hidden-key", given=_role)
+_NEW_ROLE = {"name": "new", "claims": "sub=*", "actions": "read", "lifetime": "1h", **_TRUST}
+_row("POST roles/create", "tenant", "PutRole", "roles", **_NEW_ROLE)
+_row("POST roles/delete", "tenant", "DeleteRole", "roles", given=_role, name="hidden-key")
+_row("GET gateways", "", shows="hidden-volume")
+_row("GET tables", "", "*")
+_TABLE = {"namespace": "in", "name": "table"}
+_row("GET table", "read in/", "Open in/table.iceberg", shows="marked-column", **_TABLE)
 _row("GET topics", "", shows="hidden-topic")
 _row("GET topic", "any topic", topic="lake")
 _row("GET functions", "", "*", shows="hidden-trigger marked-letter", given=_function)
@@ -117,6 +135,16 @@ _row("POST volumes/create", "manage volume=lake-new", "CreateVolume", "volumes",
 _row("GET volume", "any volume", "*", shows="marked-name", prefix="in/")
 _row("GET file", _STAT, "Stat in/file", shows="marked-bytes marked-attribute", path="in/file")
 _row("POST file/link", _STAT, "Stat in/file", path="in/file")
+_row("POST file/check", "create in/new", path="in/new", size="8")
+_row("POST file/upload", "create in/new", "Put in/new", "in/new", path="in/new")
+_row(
+    "POST file/upload: replacing",
+    "write in/plain",
+    "Put in/plain",
+    "in/plain",
+    path="in/plain",
+    replace="yes",
+)
 _row("POST query", "read in/file", "Open in/file", shows="marked-bytes", statement=FILE)
 _row("POST query: its text", "", "Query SELECT 1", statement="SELECT 1")
 _row("POST snapshots/create", _MANAGE, "SnapshotVolume", "volumes", name="new")

@@ -1,4 +1,4 @@
-"""The session's identity, and a tenant's access keys."""
+"""The session's identity, and a tenant's access keys and roles."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any
 
 from holdfast import AccessRule, AdminClient
 from holdfast.errors import HoldfastError, InvalidArgument
-from holdfast_gateways.console.api.call import Call, plain
+from holdfast_gateways.console.api.call import Arguments, Call, plain
 from holdfast_gateways.console.sessions import Role, Session
 
 
@@ -35,9 +35,7 @@ def list_keys(call: Call) -> object:
     return plain(call.cluster.keys.list())
 
 
-def create_key(call: Call) -> object:
-    """Creates an access key, and returns it with its secret."""
-    arguments = call.arguments
+def _rules(arguments: Arguments) -> list[AccessRule]:
     actions = arguments.lines("actions")
     names = {name: arguments.lines(name) for name in ("volumes", "prefixes", "spaces", "topics")}
     further = [AccessRule.parse(text) for text in arguments.lines("rules") or ()]
@@ -48,8 +46,14 @@ def create_key(call: Call) -> object:
             "the chosen actions would cover everything, beside the further rules: name what they "
             "are for, or choose none"
         )
+    return [AccessRule(actions, **names), *further] if actions else further
+
+
+def create_key(call: Call) -> object:
+    """Creates an access key, and returns it with its secret."""
+    arguments = call.arguments
     key = call.cluster.keys.create(
-        rules=[AccessRule(actions, **names), *further] if actions else further,
+        rules=_rules(arguments),
         expires_in=arguments.seconds("expires_in") if arguments.text("expires_in") else None,
         description=arguments.text("description"),
     )
@@ -59,3 +63,33 @@ def create_key(call: Call) -> object:
 def revoke_key(call: Call) -> None:
     """Revokes an access key."""
     call.cluster.keys.revoke(call.arguments.text("id"))
+
+
+def list_roles(call: Call) -> object:
+    """Returns the roles."""
+    return plain(call.cluster.roles.list())
+
+
+def create_role(call: Call) -> None:
+    """Creates a role. Each line of `claims` is `NAME=PATTERN`."""
+    arguments = call.arguments
+    claims: dict[str, list[str]] = {}
+    for line in arguments.lines("claims") or ():
+        claim, has_pattern, pattern = line.partition("=")
+        if not has_pattern:
+            raise InvalidArgument(f"the claim {line!r:.140} is not of the form NAME=PATTERN")
+        claims.setdefault(claim.strip(), []).append(pattern.strip())
+    call.cluster.roles.create(
+        arguments.text("name").strip(),
+        issuer=arguments.text("issuer").strip(),
+        audience=arguments.text("audience").strip(),
+        claims=claims,
+        rules=_rules(arguments),
+        lifetime=arguments.seconds("lifetime"),
+        description=arguments.text("description"),
+    )
+
+
+def delete_role(call: Call) -> None:
+    """Deletes a role, and revokes its keys."""
+    call.cluster.roles.delete(call.arguments.text("name"))

@@ -11,6 +11,7 @@ from google.protobuf.message import Message
 from holdfast import AdminClient, Cluster
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.console.sessions import Session, Sessions
+from holdfast_gateways.runtime.config import Upstream
 from holdfast_kvstore.checks import check_text
 from holdfast_kvstore.settings.units import parse_size, parse_whole_duration
 
@@ -71,6 +72,7 @@ class Call:
     sessions: Sessions
     arguments: Arguments
     client: AdminClient | Cluster
+    upstream: Upstream
 
     @property
     def admin(self) -> AdminClient:

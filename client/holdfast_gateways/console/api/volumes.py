@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import codecs
+from typing import Any
 
 from holdfast import Volume
-from holdfast.errors import IsADirectory, PermissionDenied
+from holdfast.errors import InvalidArgument, IsADirectory, PermissionDenied
 from holdfast_gateways.console.api.call import Call, plain
 
 _ENTRIES = 200
 _PREVIEW_BYTES = 64 << 10
+_UPLOAD_GIB_MAX = 5
 _BYTE_ORDER_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 
@@ -74,6 +76,24 @@ def download_link(call: Call) -> object:
         raise IsADirectory(f"{path!r} is a directory: download it with `holdfast cp -r`")
     token = call.sessions.make_link(call.session, {"volume": volume.name, "path": path})
     return {"url": f"download/{token}"}
+
+
+def open_upload(call: Call) -> Any:
+    """Returns a new file, to which the daemon writes the request's body of `size` bytes."""
+    arguments = call.arguments
+    if arguments.number("size") > _UPLOAD_GIB_MAX << 30:
+        raise InvalidArgument(
+            f'the file is larger than {_UPLOAD_GIB_MAX} GiB: upload it with "holdfast cp"'
+        )
+    return _volume(call).open(arguments.text("path"), "wb" if arguments.text("replace") else "xb")
+
+
+def check_upload(call: Call) -> None:
+    """Raises what the upload would. A browser reads no refusal before it has sent the file."""
+    open_upload(call).discard()
+    path, size = call.arguments.text("path"), call.arguments.number("size")
+    with _volume(call).objects.writer(path, size=size) as writer:
+        writer.reserve()  # It checks the quotas for a large file.
 
 
 def snapshot(call: Call) -> None:

@@ -2,6 +2,7 @@
 // the same host cannot read, unlike the cookie.
 
 const TOKEN = "csrf-token";
+const CSRF = "X-Holdfast-CSRF";
 const SIGN_ON = "sign-on";
 const LOGINS = ["api/login", "api/sign-on/finish"];
 const DEADLINE_MS = 60_000;
@@ -14,6 +15,23 @@ export function get(route, parameters = {}) {
 
 export function post(route, values = {}) {
   return request(`api/${route}`, { method: "POST", body: JSON.stringify(values) });
+}
+
+/** Sends a file as the body. Unlike `fetch`, XMLHttpRequest reports its progress. */
+export function postFile(route, parameters, file, signal, onprogress) {
+  const send = (url, { headers }) =>
+    new Promise((resolve, reject) => {
+      signal.throwIfAborted();
+      const sent = new XMLHttpRequest();
+      sent.open("POST", url);
+      sent.setRequestHeader(CSRF, headers[CSRF]);
+      sent.upload.onprogress = onprogress;
+      sent.onload = () => resolve({ status: sent.status, json: () => JSON.parse(sent.response) });
+      sent.onerror = sent.onabort = reject;
+      signal.onabort = () => sent.abort();
+      sent.send(file);
+    });
+  return request(`api/${route}?${new URLSearchParams(parameters)}`, {}, send);
 }
 
 export async function logIn(values, route = "login") {
@@ -47,17 +65,17 @@ export async function logOut() {
   localStorage.removeItem(TOKEN);
 }
 
-async function request(url, options) {
+async function request(url, options, send = fetch) {
   const token = localStorage.getItem(TOKEN);
-  const headers = { "Content-Type": "application/json", "X-Holdfast-CSRF": token ?? "" };
+  const headers = { "Content-Type": "application/json", [CSRF]: token ?? "" };
   let response, body;
   try {
-    response = await fetch(url, { ...options, headers, signal: AbortSignal.timeout(DEADLINE_MS) });
+    response = await send(url, { ...options, headers, signal: AbortSignal.timeout(DEADLINE_MS) });
     body = await response.json();
   } catch {
     throw new Error("The console's server does not respond.");
   }
-  if (response.ok) return body;
+  if (response.status === 200) return body;
   const message = body.message[0].toUpperCase() + body.message.slice(1).replace(/\.?$/, ".");
   if (response.status === 401 && !LOGINS.includes(url) && token === localStorage.getItem(TOKEN)) {
     localStorage.removeItem(TOKEN);

@@ -9,13 +9,15 @@ import { clock } from "./format.js";
 import { audit } from "./pages/audit.js";
 import { cache } from "./pages/cache.js";
 import { changes } from "./pages/changes.js";
+import { connect } from "./pages/connect.js";
 import { functions } from "./pages/functions.js";
-import { keys } from "./pages/keys.js";
+import { keys, roles } from "./pages/keys.js";
 import { loginPage } from "./pages/login.js";
 import { nodes } from "./pages/nodes.js";
 import { overview } from "./pages/overview.js";
 import { query } from "./pages/query.js";
 import { sites } from "./pages/sites.js";
+import { icebergTable as table, tables } from "./pages/tables.js";
 import { tenant, tenants } from "./pages/tenants.js";
 import { topic, topics } from "./pages/topics.js";
 import { volume, volumes } from "./pages/volumes.js";
@@ -23,22 +25,19 @@ import { button, forgetTables, heading, notice, url } from "./widgets.js";
 
 const REFRESH_MS = 3000;
 const SLOW_MS = 5000;
+const OF_ANY_KEY = { volumes, volume, changes, tables, table, topics, topic, functions, query };
 const PAGES = {
   operator: { overview, nodes, cache, sites, tenants, tenant, audit },
   tenant: {
     overview: { ...tenant, title: "Overview", parent: null },
     cache,
-    volumes,
-    volume,
-    changes,
-    topics,
-    topic,
-    functions,
-    query,
+    ...OF_ANY_KEY,
+    connect,
     keys,
+    roles,
     audit,
   },
-  access_key: { volumes, volume, changes, topics, topic, functions, query, keys },
+  access_key: { ...OF_ANY_KEY, connect, keys },
 };
 const FAILURES = {
   unavailable: "The cluster does not respond",

@@ -1,7 +1,7 @@
 // Modal dialogs, and the short messages that confirm an action.
 
 import { h, patch } from "./dom.js";
-import { button, notice, reload } from "./widgets.js";
+import { button, copyButton, notice, reload } from "./widgets.js";
 
 const TOAST_MS = 5000;
 let toastTimer;
@@ -28,6 +28,7 @@ function open(title, content, style = "") {
 export function show(title, content, ...actions) {
   const close = h("button", { autofocus: true, onclick: () => dialog.close() }, "Close");
   const dialog = open(title, [content, h("div.actions", actions, close)], "wide");
+  return dialog;
 }
 
 export function field(label, name, { hint, tag = "input", options = [], ...attributes } = {}) {
@@ -49,7 +50,7 @@ export function field(label, name, { hint, tag = "input", options = [], ...attri
         "aria-describedby": described,
         ...attributes,
       },
-      choices,
+      tag === "textarea" ? new Text(attributes.value ?? "") : choices,
     ),
     hint && h("small.muted", { id: described }, hint),
   );
@@ -99,17 +100,8 @@ export function ask({ title, content, action, isDangerous, submit, done }) {
 export function showSecrets(title, ...secrets) {
   const rows = secrets.map(([label, text], index) => {
     const row = field(label, `secret-${index}`, { value: text, readonly: true });
-    const copy = button(
-      "Copy",
-      async () => {
-        row.querySelector("input").select();
-        await navigator.clipboard.writeText(text);
-        copy.textContent = "Copied";
-      },
-      "",
-      `Copy ${label}`,
-    );
-    return h("div.secret", row, copy);
+    const select = () => row.querySelector("input").select();
+    return h("div.secret", row, copyButton(label, text, select));
   });
   show(title, [notice("warn", "Copy it now. It cannot be shown again."), rows]);
 }

@@ -1,7 +1,7 @@
 // The parts that several pages use.
 
 import { h } from "./dom.js";
-import { count, percent } from "./format.js";
+import { count, dateTime, percent } from "./format.js";
 
 const ROWS_MAX = 200;
 const tableStates = new Map();
@@ -20,6 +20,9 @@ export function url(page, parameters = {}) {
 export const link = (text, page, parameters) => h("a", { href: url(page, parameters) }, text);
 export const badge = (text, tone = "") => h(`span.badge.${tone}`, text);
 export const muted = (...text) => h("span.muted", text);
+/** A further line of a table cell. */
+export const note = (text) => text && h("small.muted", text);
+const byName = (row) => row.name;
 
 export function button(text, onclick, style = "", label = null) {
   return h(`button.${style}`, { type: "button", onclick, "aria-label": label }, text);
@@ -91,9 +94,10 @@ export function facts(...pairs) {
 /**
  * A column is {name, cell(row), sort(row), style}. The styles are "number", "name", "buttons", and
  * "extra" and "optional", which windows hide in this order as they get narrower.
- * With `search(row)`, a long table gets a filter.
+ * With `search(row)`, a long table gets a filter. `none` is the title and advice without rows.
  */
-export function table({ name, columns, rows, key, search }) {
+export function table({ name, columns, rows, key = byName, search, none }) {
+  if (none && !rows.length) return empty(...none);
   if (!tableStates.has(name)) tableStates.set(name, { column: null, sign: 1, filter: "" });
   const state = tableStates.get(name);
   const wanted = state.filter.trim().toLowerCase();
@@ -149,8 +153,45 @@ export function table({ name, columns, rows, key, search }) {
   );
 }
 
-export function numberColumn(name, value, format = count) {
-  return { name, style: "number", sort: value, cell: (row) => format(value(row)) };
+/** A table of rows with unique names, by which it is filtered. */
+export function namedTable(name, columns, rows, ...none) {
+  return table({ name, columns, rows, search: byName, none });
+}
+
+export function nameColumn(name, cell = byName) {
+  return { name, style: "name", sort: byName, cell };
+}
+
+export function numberColumn(name, value, format = count, style = "number") {
+  return { name, style, sort: value, cell: (row) => format(value(row)) };
+}
+
+/** `field` holds Unix milliseconds, or 0 for an event that has not happened. */
+export function timeColumn(name, field) {
+  const format = (unixMs) => (unixMs ? dateTime(unixMs) : muted("Not yet"));
+  return numberColumn(name, (row) => row[field], format, "optional");
+}
+
+/** Links to the first and the next page of a listing. */
+export function pager(page, here, token, next, carried = {}) {
+  return (
+    (next || token) &&
+    h(
+      "div.actions.pages",
+      token && link("First page", page, here),
+      next && link("Next page", page, { ...here, token: next, ...carried }),
+    )
+  );
+}
+
+/** `select()` selects the text, so that a user can copy it if the browser forbids the clipboard. */
+export function copyButton(label, text, select) {
+  const copy = async ({ target }) => {
+    select(target);
+    await navigator.clipboard.writeText(text);
+    target.textContent = "Copied";
+  };
+  return button("Copy", copy, "", `Copy ${label}`);
 }
 
 function header({ name, sort, style = "" }, state) {

@@ -108,6 +108,10 @@ function filterForm(filters, isOperator) {
 const objectOf = (it) =>
   it.category === "query" ? it.detail : it.target || (it.volume && `${it.volume}/${it.path}`);
 
+const clipped = (text) => h("small.muted.clipped", text);
+/** The detail of an administrative act begins with the keys that it has created or revoked. */
+const isAct = (it) => it.category === "admin" || it.category === "operator";
+
 function columns(isOperator) {
   return [
     { name: "Time", cell: (it) => button(dateTime(it.time_ms), () => details(it), "link.time") },
@@ -124,7 +128,7 @@ function columns(isOperator) {
     {
       name: "Action",
       style: "name",
-      cell: (it) => [it.action, h("small.muted.clipped", objectOf(it))],
+      cell: (it) => [it.action, clipped(objectOf(it)), isAct(it) && clipped(it.detail)],
     },
     {
       name: "Outcome",

@@ -4,7 +4,18 @@ import { get, post } from "../api.js";
 import { ask, field, show, toast } from "../dialogs.js";
 import { h } from "../dom.js";
 import { bytes, counted, NONE } from "../format.js";
-import { badge, button, empty, heading, link, muted, reload, table, url } from "../widgets.js";
+import {
+  badge,
+  button,
+  empty,
+  heading,
+  link,
+  muted,
+  pager,
+  reload,
+  table,
+  url,
+} from "../widgets.js";
 
 const TONES = { added: "good", changed: "warn", deleted: "bad" };
 const LINES = { "+": "span.good", "-": "span.bad", "@": "span.muted" };
@@ -32,12 +43,7 @@ export const changes = {
       hasChanges
         ? table({ name: "changes", columns: columnsOf(info.name), rows, key: keyOf })
         : empty("No changes", `There is nothing to merge into ${origin}.`),
-      (next || token) &&
-        h(
-          "div.actions.pages",
-          token && link("First page", "changes", here),
-          next && link("Next page", "changes", { ...here, token: next, state }),
-        ),
+      pager("changes", here, token, next, { state }),
     ];
   },
 };

@@ -4,10 +4,20 @@ import { get, post } from "../api.js";
 import { ask, toast } from "../dialogs.js";
 import { h } from "../dom.js";
 import { count, counted, dotted } from "../format.js";
-import { badge, button, empty, heading, link, numberColumn, section, table } from "../widgets.js";
+import {
+  badge,
+  button,
+  heading,
+  link,
+  nameColumn,
+  namedTable,
+  note,
+  numberColumn,
+  section,
+  table,
+} from "../widgets.js";
 
-const note = (text) => text && h("small.muted", text);
-const byName = (it) => it.name;
+const NO_FUNCTIONS = ["No functions yet", "Start some with holdfast function run pipeline.py."];
 
 function state(problem, ...otherwise) {
   return problem ? [badge("Stopped", "bad"), note(problem)] : otherwise;
@@ -21,20 +31,14 @@ function functionState(it) {
 }
 
 const FUNCTION_COLUMNS = [
-  {
-    name: "Function",
-    style: "name",
-    sort: byName,
-    cell: (it) => [link(it.name, "topic", { topic: `fn.${it.name}` }), note(it.source)],
-  },
+  nameColumn("Function", (it) => [
+    link(it.name, "topic", { topic: `fn.${it.name}` }),
+    note(it.source),
+  ]),
   numberColumn("Lag", (it) => it.lag),
   numberColumn("Failures", (it) => it.failures),
   numberColumn("Lost", (it) => it.lost),
-  {
-    name: "State",
-    style: "name",
-    cell: functionState,
-  },
+  { name: "State", style: "name", cell: functionState },
   {
     name: "Actions",
     style: "buttons",
@@ -42,7 +46,7 @@ const FUNCTION_COLUMNS = [
   },
 ];
 const TRIGGER_COLUMNS = [
-  { name: "Trigger", style: "name", sort: byName, cell: (it) => [it.name, note(it.source)] },
+  nameColumn("Trigger", (it) => [it.name, note(it.source)]),
   { name: "Topic", style: "optional", cell: (it) => link(it.topic, "topic", { topic: it.topic }) },
   numberColumn("Events", (it) => it.events),
   numberColumn("Backlog", (it) => it.backlog),
@@ -67,20 +71,16 @@ export const functions = {
       "Functions",
       dotted(counted(rows.length, "function"), counted(triggers.length, "trigger")),
     ),
-    rows.length
-      ? table({ name: "functions", columns: FUNCTION_COLUMNS, rows, key: byName, search: byName })
-      : empty("No functions yet", "Start some with holdfast function run pipeline.py."),
+    namedTable("functions", FUNCTION_COLUMNS, rows, ...NO_FUNCTIONS),
     section(
       "Triggers",
-      triggers.length
-        ? table({
-            name: "triggers",
-            columns: TRIGGER_COLUMNS,
-            rows: triggers,
-            key: byName,
-            search: (it) => `${it.name} ${it.source} ${it.topic}`,
-          })
-        : empty("No triggers yet", "A trigger publishes changes or a schedule to a topic."),
+      table({
+        name: "triggers",
+        columns: TRIGGER_COLUMNS,
+        rows: triggers,
+        search: (it) => `${it.name} ${it.source} ${it.topic}`,
+        none: ["No triggers yet", "A trigger publishes changes or a schedule to a topic."],
+      }),
     ),
   ],
 };

@@ -11,6 +11,11 @@ const STATES = {
   down: ["Down", "bad"],
   out: ["Out", "bad"],
 };
+const GATEWAY_COLUMNS = [
+  { name: "Protocol", sort: (it) => it.protocol, cell: (it) => it.protocol },
+  { name: "Address", style: "name", cell: (it) => h("code", it.gateway.address) },
+  { name: "TLS", cell: (it) => (it.gateway.tls ? "Yes" : "No") },
+];
 
 export const nodes = {
   title: "Nodes",
@@ -33,6 +38,16 @@ export const nodes = {
         : empty("No data node has joined", "Start one with ", h("code", "holdfast datanode"), "."),
     ),
     section("Metadata nodes", members(cluster)),
+    section(
+      "Gateways",
+      table({
+        name: "gateways",
+        columns: GATEWAY_COLUMNS,
+        rows: cluster.gateways,
+        key: (it) => it.gateway.instance,
+        none: ["No gateway is listed", "A gateway appears here if it has a gateway token."],
+      }),
+    ),
   ],
 };
 

@@ -15,13 +15,15 @@ const outcomes = new WeakMap(); // By session, so that the next user sees nothin
 export const query = {
   title: "Query",
   load: () => get("volumes"),
-  render(volumes, parameters, session) {
+  // A link's statement only fills the field, because it could change data.
+  render(volumes, { statement: linked }, session) {
+    if (linked && outcomes.get(session)?.linked !== linked) outcomes.delete(session);
     const outcome = outcomes.get(session) ?? {};
     const run = async (form) => {
       if (outcomes.get(session)?.isRunning || !form.reportValidity()) return;
       const values = valuesOf(form);
       const show = (state) => {
-        outcomes.set(session, { ...values, ...state });
+        outcomes.set(session, { ...values, ...state, linked });
         redraw();
       };
       show({ isRunning: true });
@@ -51,6 +53,7 @@ export const query = {
           tag: "textarea",
           rows: 6,
           required: true,
+          value: outcome.statement ?? linked,
           placeholder: "SELECT * FROM 'holdfast://volume/path/*.parquet' LIMIT 100",
           onkeydown,
         }),
@@ -87,7 +90,11 @@ function resultOf({ columns, rows, row_count, is_truncated, seconds, spreadsheet
       `${bytes(cost.returned_bytes)} returned.`;
   return [
     h("p.muted.query-summary", { role: "status", "data-key": "summary" }, summary),
-    spreadsheet && h("p", button("Download for spreadsheets", () => download(spreadsheet))),
+    spreadsheet &&
+      h(
+        "p",
+        button("Download for spreadsheets", () => download(spreadsheet)),
+      ),
     rows.length
       ? table({
           name: "result",

@@ -17,14 +17,15 @@ import {
 import {
   badge,
   button,
-  empty,
   facts,
   heading,
   link,
   meter,
   muted,
+  nameColumn,
+  namedTable,
+  numberColumn,
   section,
-  table,
   tile,
   url,
   usage,
@@ -41,32 +42,24 @@ export const tenants = {
   load: () => get("tenants"),
   render: (rows) => [
     heading("Tenants", counted(rows.length, "tenant"), button("New tenant", create, "primary")),
-    rows.length
-      ? table({
-          name: "tenants",
-          columns: COLUMNS,
-          rows,
-          key: (it) => it.name,
-          search: (it) => it.name,
-        })
-      : empty("No tenants yet", "A tenant owns spaces and volumes, and has its own API key."),
+    namedTable(
+      "tenants",
+      COLUMNS,
+      rows,
+      "No tenants yet",
+      "A tenant owns spaces and volumes, and has its own API key.",
+    ),
   ],
 };
 
 const COLUMNS = [
-  {
-    name: "Tenant",
-    style: "name",
-    sort: (it) => it.name,
-    cell: ({ name, state }) => [link(name, "tenant", { name }), " ", stateBadge(state)],
-  },
+  nameColumn("Tenant", ({ name, state }) => [
+    link(name, "tenant", { name }),
+    " ",
+    stateBadge(state),
+  ]),
   ...trafficColumns((it) => it.now),
-  {
-    name: "Memory",
-    style: "number.optional",
-    sort: (it) => it.usage.memory_bytes,
-    cell: (it) => bytes(it.usage.memory_bytes),
-  },
+  numberColumn("Memory", (it) => it.usage.memory_bytes, bytes, "number.optional"),
   {
     name: "Size of files",
     style: "number.optional",
@@ -145,15 +138,13 @@ export const tenant = {
       section(["Limits", edit("Edit limits", editLimits)], h("div.card", limits(info))),
       section(
         "KV spaces",
-        spaces.length
-          ? table({
-              name: "spaces",
-              columns: SPACE_COLUMNS,
-              rows: spaces,
-              key: (it) => it.name,
-              search: (it) => it.name,
-            })
-          : empty("No KV spaces", "An inference engine creates its space when it first connects."),
+        namedTable(
+          "spaces",
+          SPACE_COLUMNS,
+          spaces,
+          "No KV spaces",
+          "An inference engine creates its space when it first connects.",
+        ),
       ),
     ];
   },
@@ -312,21 +303,11 @@ function editQos({ name, qos }) {
 }
 
 const SPACE_COLUMNS = [
-  { name: "Space", style: "name", sort: (it) => it.name, cell: (it) => it.name },
+  nameColumn("Space"),
   { name: "Class", style: "optional", cell: (it) => it.storage_class },
   { name: "Redundancy", style: "optional", cell: (it) => h("code", it.redundancy) },
   { name: "Block size", style: "number.optional", cell: (it) => bytes(it.block_bytes) },
   { name: "Time to live", style: "number.optional", cell: (it) => limited(it.ttl_s, duration) },
-  {
-    name: "Memory",
-    style: "number",
-    sort: (it) => it.usage.memory_bytes,
-    cell: (it) => bytes(it.usage.memory_bytes),
-  },
-  {
-    name: "Flash",
-    style: "number",
-    sort: (it) => it.usage.flash_bytes,
-    cell: (it) => bytes(it.usage.flash_bytes),
-  },
+  numberColumn("Memory", (it) => it.usage.memory_bytes, bytes),
+  numberColumn("Flash", (it) => it.usage.flash_bytes, bytes),
 ];

@@ -1,8 +1,17 @@
 // The list of topics, and one topic's consumer groups and partitions.
 
 import { get } from "../api.js";
-import { bytes, count, counted, dateTime, dotted, duration } from "../format.js";
-import { empty, heading, link, numberColumn, section, table } from "../widgets.js";
+import { bytes, count, counted, dotted, duration } from "../format.js";
+import {
+  heading,
+  link,
+  nameColumn,
+  namedTable,
+  numberColumn,
+  section,
+  table,
+  timeColumn,
+} from "../widgets.js";
 
 function retention({ retention_ms: ms, retention_bytes: size, cleanup_policy: policy }) {
   if (policy === "compact") return "Compacted";
@@ -11,21 +20,16 @@ function retention({ retention_ms: ms, retention_bytes: size, cleanup_policy: po
 }
 
 const TOPIC_COLUMNS = [
-  {
-    name: "Topic",
-    style: "name",
-    sort: (it) => it.name,
-    cell: (it) => link(it.name, "topic", { topic: it.name }),
-  },
+  nameColumn("Topic", (it) => link(it.name, "topic", { topic: it.name })),
   numberColumn("Partitions", (it) => it.partitions),
   numberColumn("Size", (it) => it.used_bytes, bytes),
   { name: "Retention", style: "optional", cell: retention },
-  { name: "Created", style: "optional", cell: (it) => dateTime(it.created_at_ms) },
+  timeColumn("Created", "created_at_ms"),
 ];
 const GROUP_COLUMNS = [
-  { name: "Group", style: "name", sort: (it) => it.name, cell: (it) => it.name },
+  nameColumn("Group"),
   numberColumn("Lag", (it) => it.lag),
-  { name: "Last commit", style: "optional", cell: (it) => dateTime(it.committed_at_ms) },
+  timeColumn("Last commit", "committed_at_ms"),
 ];
 const PARTITION_COLUMNS = [
   { name: "Partition", cell: (it) => it.partition },
@@ -33,7 +37,11 @@ const PARTITION_COLUMNS = [
   numberColumn("End offset", (it) => it.end_offset),
   numberColumn("Size", (it) => it.nbytes, bytes),
 ];
-const byName = (it) => it.name;
+const NO_TOPICS = [
+  "No topics yet",
+  "Create one with a Kafka client, or with holdfast topic create.",
+];
+const NO_GROUPS = ["No groups", "A group appears here once it has committed an offset."];
 
 export const topics = {
   title: "Topics",
@@ -41,9 +49,7 @@ export const topics = {
   load: () => get("topics"),
   render: (rows) => [
     heading("Topics", counted(rows.length, "topic")),
-    rows.length
-      ? table({ name: "topics", columns: TOPIC_COLUMNS, rows, key: byName, search: byName })
-      : empty("No topics yet", "Create one with a Kafka client, or with holdfast topic create."),
+    namedTable("topics", TOPIC_COLUMNS, rows, ...NO_TOPICS),
   ],
 };
 
@@ -57,12 +63,7 @@ export const topic = {
     const kept = `Retention: ${retention(info)}`;
     return [
       heading(info.name, dotted(counted(records, "record"), bytes(info.used_bytes), kept)),
-      section(
-        "Consumer groups",
-        groups.length
-          ? table({ name: "groups", columns: GROUP_COLUMNS, rows: groups, key: byName })
-          : empty("No groups", "A group appears here once it has committed an offset."),
-      ),
+      section("Consumer groups", namedTable("groups", GROUP_COLUMNS, groups, ...NO_GROUPS)),
       section(
         "Partitions",
         table({

@@ -11,18 +11,29 @@ import {
   heading,
   link,
   muted,
+  nameColumn,
+  namedTable,
+  note,
   notice,
+  numberColumn,
+  pager,
   reload,
   section,
   table,
+  timeColumn,
   url,
   usage,
 } from "../widgets.js";
+import { dropTarget, upload } from "./upload.js";
 
 const NAME_HINT = "Letters, digits, '.', '_' or '-'.";
 
 function mayManage({ access_key: key }) {
   return !key || key.rules.some((it) => it.actions.includes("manage") && !it.prefixes.length);
+}
+
+function mayUpload({ access_key: key }) {
+  return !key || key.rules.some(({ actions }) => actions.some((it) => /^(write|create)$/.test(it)));
 }
 
 export const volumes = {
@@ -35,31 +46,21 @@ export const volumes = {
       counted(rows.length, "volume"),
       mayManage(session) && button("New volume", create, "primary"),
     ),
-    rows.length
-      ? table({
-          name: "volumes",
-          columns: COLUMNS,
-          rows,
-          key: (it) => it.name,
-          search: (it) => it.name,
-        })
-      : empty(
-          session.access_key ? "This key covers no volume" : "No volumes yet",
-          "A volume is a tree of files. It is also an S3 bucket, and it can be mounted.",
-        ),
+    namedTable(
+      "volumes",
+      COLUMNS,
+      rows,
+      session.access_key ? "This key covers no volume" : "No volumes yet",
+      "A volume is a tree of files. It is also an S3 bucket, and it can be mounted.",
+    ),
   ],
 };
 
 const COLUMNS = [
-  {
-    name: "Volume",
-    style: "name",
-    sort: (it) => it.name,
-    cell: (it) => [
-      link(it.name, "volume", { volume: it.name }),
-      it.origin && h("small.muted", `Clone of ${it.origin}`),
-    ],
-  },
+  nameColumn("Volume", (it) => [
+    link(it.name, "volume", { volume: it.name }),
+    note(it.origin && `Clone of ${it.origin}`),
+  ]),
   {
     name: "Size",
     style: "number",
@@ -72,19 +73,9 @@ const COLUMNS = [
     sort: (it) => it.files,
     cell: (it) => usage(it.files, it.quota_files, count),
   },
-  {
-    name: "Snapshots",
-    style: "number.optional",
-    sort: (it) => it.snapshots,
-    cell: (it) => count(it.snapshots),
-  },
+  numberColumn("Snapshots", (it) => it.snapshots, count, "number.optional"),
   { name: "Redundancy", style: "optional", cell: (it) => h("code", it.redundancy) },
-  {
-    name: "Created",
-    style: "optional",
-    sort: (it) => it.created_at_ms,
-    cell: (it) => dateTime(it.created_at_ms),
-  },
+  timeColumn("Created", "created_at_ms"),
 ];
 
 function create() {
@@ -108,6 +99,9 @@ export const volume = {
     const { info, snapshots } = data;
     const [live, snapshot] = info.name.split("@");
     const isManager = mayManage(session);
+    const isWritable = !snapshot && mayUpload(session);
+    const send = (dropped) => upload(live, folderOf(prefix), dropped);
+    const refuse = () => toast(snapshot ? "A snapshot is read-only." : "This key may not write.");
     return [
       heading(
         info.name,
@@ -116,7 +110,8 @@ export const volume = {
         info.origin &&
           button("Changes", () => (location.hash = url("changes", { volume: info.name }))),
         isManager && button("Clone", () => clone(info.name)),
-        isManager && !snapshot && button("Take snapshot", () => takeSnapshot(live), "primary"),
+        isManager && !snapshot && button("Take snapshot", () => takeSnapshot(live)),
+        isWritable && button("Upload", () => send(), "primary"),
       ),
       snapshot &&
         notice(
@@ -126,9 +121,9 @@ export const volume = {
         ),
       h(
         "section",
-        { "data-key": "files" },
+        { "data-key": "files", ...dropTarget(isWritable ? send : refuse) },
         pathBar(info.name, prefix, snapshots),
-        data.denied ? denied(data, session) : files(data, prefix, token),
+        data.denied ? denied(data, session) : files(data, prefix, token, isWritable),
       ),
       section(
         "Snapshots",
@@ -209,20 +204,12 @@ function denied({ info, denied: reason }, { access_key: key }) {
   );
 }
 
-function files({ info, entries, next }, prefix, token) {
+function files({ info, entries, next }, prefix, token, isWritable) {
   const folder = folderOf(prefix);
   const rows = entries.filter((it) => it.path !== folder);
-  const here = { volume: info.name, prefix };
-  const pages =
-    (next || token) &&
-    h(
-      "div.actions.pages",
-      token && link("First page", "volume", here),
-      next && link("Next page", "volume", { ...here, token: next }),
-    );
+  const pages = pager("volume", { volume: info.name, prefix }, token, next);
   if (!rows.length) {
-    const command = h("code", `holdfast cp FILE holdfast://${info.name}/`);
-    const advice = !prefix && !info.name.includes("@") && ["Add one with ", command, "."];
+    const advice = isWritable && "Drop files here to upload them.";
     return [empty(prefix === folder ? "No files here" : "No name starts like that", advice), pages];
   }
   const nameCell = ({ path, kind, target }) =>

@@ -1,0 +1,61 @@
+"""The console's pages of tables, which it reads through a SQL gateway."""
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.support.gateways.console_browser import chromium, console_page, log_in
+from tests.support.gateways.console_keyboard import follow, press
+from tests.support.gateways.console_user import User
+
+MARKUP = "<img src=x onerror=alert(1)>"
+NAME = f'"; {MARKUP}'
+
+
+@pytest.fixture
+def orders(sql, library, volume):
+    """A table with two snapshots and hostile names, which a topic feeds."""
+    table = f'''"shop.eu"."{NAME.replace('"', '""')}"'''
+    sql(f'CREATE TABLE {table} (id BIGINT NOT NULL, "{MARKUP}" TEXT)')
+    for values in ("(1, 'a'), (2, 'b')", "(3, 'c')"):
+        sql(f"INSERT INTO {table} VALUES {values}")
+    sql("CREATE TABLE shop.fed (id BIGINT)")
+    library.topic(volume.name, create=True, table=f"{volume.name}.shop.fed")
+    yield {"volume": volume.name, "namespace": "shop.eu", "name": NAME}
+    library.delete_topic(volume.name)
+
+
+def test_tables_are_listed_and_described(served, volume, orders):
+    user = User(served, served.key)
+    assert orders in user("GET tables")["tables"]
+    table = user("GET table", **orders)
+    assert [it["column_name"] for it in table["columns"]] == ["id", MARKUP]
+    assert [(it["records"], it["is_current"]) for it in table["snapshots"]] == [
+        (3, True),
+        (2, False),
+    ]
+    assert table["topics"] == []
+    assert user("POST query", statement=table["statement"])["row_count"] == 3
+    fed = user("GET table", volume=volume.name, namespace="shop", name="fed")
+    assert ([it["name"] for it in fed["topics"]], fed["snapshots"]) == ([volume.name], [])
+    user("GET table", 404, **orders | {"name": "missing"})
+
+
+@pytest.mark.heavy
+def test_a_table_leads_to_its_query_and_its_topic(served, library, volume, orders):
+    url = f"http://{served.gateway_address('console')}/"
+    with chromium() as browser, console_page(browser, url) as page:
+        log_in(page, library.keys.create(volumes=[volume.name], topics=[volume.name]).token)
+        follow(page, "Tables")
+        follow(page, NAME)
+        expect(page.get_by_role("table", name="columns")).to_contain_text(MARKUP)
+        expect(page.get_by_role("definition").first).to_have_text("3")
+        press(page, "Query")
+        expect(page.get_by_label("Statement")).to_contain_text("LIMIT 100")
+        expect(page.get_by_role("status").filter(has_text="Running")).to_have_count(0)
+        press(page, "Run")
+        expect(page.get_by_text("3 rows in")).to_be_visible()
+        assert page.locator("main img").count() == 0
+        follow(page, "Tables")
+        follow(page, "fed")
+        follow(page, volume.name)
+        expect(page.get_by_role("heading", name="Consumer groups")).to_be_visible()
