@@ -7,11 +7,11 @@ from typing import Any
 from holdfast_gateways.console.api.call import Call, plain
 from holdfast_kvstore.streams.settings import table_path
 
-_BYTES_MAX = 1 << 20
+_BYTES_MAX = 4 << 20
 _DEADLINE_S = 25.0
 """The page gives up after a minute, and may need two statements."""
 _TABLES = """SELECT table_catalog AS volume, table_schema AS namespace, table_name AS name
-FROM information_schema.tables WHERE table_type = 'TABLE' LIMIT 10000"""
+FROM information_schema.tables WHERE table_type = 'TABLE'"""
 _SNAPSHOTS = """SELECT CAST(snapshot_id AS TEXT) AS id, CAST(committed_at AS BIGINT) AS time_ms,
 operation, is_current, count(*) OVER () AS snapshots,
 TRY_CAST(summary['total-records'] AS BIGINT) AS records,

@@ -21,7 +21,8 @@ import { icebergTable as table, tables } from "./pages/tables.js";
 import { tenant, tenants } from "./pages/tenants.js";
 import { topic, topics } from "./pages/topics.js";
 import { volume, volumes } from "./pages/volumes.js";
-import { button, forgetTables, heading, notice, url } from "./widgets.js";
+import { forgetTables } from "./table.js";
+import { button, heading, notice, url } from "./widgets.js";
 
 const REFRESH_MS = 3000;
 const SLOW_MS = 5000;

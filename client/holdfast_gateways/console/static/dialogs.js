@@ -13,6 +13,11 @@ export function toast(text) {
   toastTimer = setTimeout(() => patch(element), TOAST_MS);
 }
 
+/** Returns a function that awaits `action`, and shows the error that it throws as a toast. */
+export function reporting(action) {
+  return () => action().catch((error) => toast(error.message));
+}
+
 function open(title, content, style = "") {
   const dialog = h(
     `dialog.${style}`,

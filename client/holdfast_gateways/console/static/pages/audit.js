@@ -1,7 +1,8 @@
 import { get, post } from "../api.js";
-import { ask, field, show, toast, valuesOf } from "../dialogs.js";
+import { ask, field, reporting, show, toast, valuesOf } from "../dialogs.js";
 import { h } from "../dom.js";
 import { count, counted, dateTime, dotted, NONE } from "../format.js";
+import { table } from "../table.js";
 import {
   badge,
   button,
@@ -10,9 +11,9 @@ import {
   heading,
   link,
   muted,
+  note,
   notice,
   reload,
-  table,
   url,
 } from "../widgets.js";
 
@@ -46,7 +47,7 @@ export const audit = {
         "Audit log",
         "Newest first, in your time zone. Select a time to see the whole record.",
         button("Refresh", reload),
-        session.role === "tenant" && button("Settings", settings),
+        session.role === "tenant" && button("Settings", reporting(settings)),
         button("Verify", verify),
       ),
       filterForm(filters, isOperator),
@@ -108,9 +109,10 @@ function filterForm(filters, isOperator) {
 const objectOf = (it) =>
   it.category === "query" ? it.detail : it.target || (it.volume && `${it.volume}/${it.path}`);
 
-const clipped = (text) => h("small.muted.clipped", text);
-/** The detail of an administrative act begins with the keys that it has created or revoked. */
-const isAct = (it) => it.category === "admin" || it.category === "operator";
+/** The detail of an act begins with the keys that it concerns, or a revoked key's description. */
+const keysOf = (it) =>
+  ["admin", "operator"].includes(it.category) &&
+  it.detail.match(/^(description=.+|((id|revoked)=\S+ ?)+)/)?.[0];
 
 function columns(isOperator) {
   return [
@@ -128,7 +130,7 @@ function columns(isOperator) {
     {
       name: "Action",
       style: "name",
-      cell: (it) => [it.action, clipped(objectOf(it)), isAct(it) && clipped(it.detail)],
+      cell: (it) => [it.action, h("small.muted.clipped", objectOf(it)), note(keysOf(it))],
     },
     {
       name: "Outcome",
@@ -167,30 +169,26 @@ function details(it) {
 }
 
 async function settings() {
-  try {
-    const { default_level, statements } = await get("audit/settings");
-    ask({
-      title: "Audit settings",
-      content: [
-        field("New volumes and topics record", "default_level", {
-          tag: "select",
-          options: LEVELS,
-          value: default_level,
-          hint: "Those that exist keep their level.",
-        }),
-        field("SQL statements", "statements", {
-          tag: "select",
-          options: SWITCH,
-          value: statements ? "on" : "off",
-        }),
-      ],
-      action: "Save",
-      submit: (values) => post("audit/settings", values),
-      done: () => toast("Saved the audit settings."),
-    });
-  } catch (error) {
-    toast(error.message);
-  }
+  const { default_level, statements } = await get("audit/settings");
+  ask({
+    title: "Audit settings",
+    content: [
+      field("New volumes and topics record", "default_level", {
+        tag: "select",
+        options: LEVELS,
+        value: default_level,
+        hint: "Those that exist keep their level.",
+      }),
+      field("SQL statements", "statements", {
+        tag: "select",
+        options: SWITCH,
+        value: statements ? "on" : "off",
+      }),
+    ],
+    action: "Save",
+    submit: (values) => post("audit/settings", values),
+    done: () => toast("Saved the audit settings."),
+  });
 }
 
 async function verify() {

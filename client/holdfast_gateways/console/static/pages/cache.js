@@ -4,7 +4,8 @@ import { get } from "../api.js";
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
 import { bytes, count, counted, duration, hitRate, NONE, percent } from "../format.js";
-import { empty, heading, muted, numberColumn, section, table, tile, url } from "../widgets.js";
+import { nameColumn, numberColumn, table } from "../table.js";
+import { empty, heading, muted, picker, section, tile, url } from "../widgets.js";
 
 const share = (value) => percent(value == null ? null : Math.round(1000 * value) / 1000);
 const measured = (it) => hitRate({ hits: it.read_blocks, misses: it.stored_blocks });
@@ -96,14 +97,12 @@ function columns(name, cell) {
   const sum = (value) => (row) => row.spaces.reduce((total, it) => total + value(it), 0);
   const [read, stored] = [sum((it) => it.read_blocks), sum((it) => it.stored_blocks)];
   const rate = (row) => hitRate({ hits: read(row), misses: stored(row) }) ?? -1;
-  const size = (title, value, style = "number.optional") => ({
-    ...numberColumn(title, sum(value), bytes),
-    style,
-  });
+  const size = (title, value, style = "number.optional") =>
+    numberColumn(title, sum(value), bytes, style);
   return [
-    { name, style: "name", sort: (it) => it.name, cell },
+    nameColumn(name, cell),
     numberColumn("Hit rate", rate, (it) => (it < 0 ? muted(NONE) : share(it))),
-    { ...numberColumn("Blocks read", read, count), style: "number.extra" },
+    numberColumn("Blocks read", read, count, "number.extra"),
     size("From memory", (it) => it.memory_bytes),
     size("From flash", (it) => it.flash_bytes),
     size("Memory used", (it) => it.usage.memory_bytes, "number"),
@@ -119,26 +118,13 @@ function tables(infos, report) {
   const spaces = infos.map((it) => ({ ...it, ...report.spaces[it.name] }));
   const models = [...new Set(spaces.map((it) => it.model))].sort();
   const of = (model) => spaces.filter((it) => it.model === model);
-  const key = (it) => it.name;
   const search = (it) => `${it.name} ${it.spaces[0].model}`;
   const byModel = models.map((name) => ({ name, spaces: of(name) }));
   const rows = models.flatMap(of).map((it) => ({ name: it.name, spaces: [it] }));
   return [
-    section(
-      "Models",
-      table({ name: "models", columns: MODEL_COLUMNS, rows: byModel, key, search }),
-    ),
-    section("Spaces", table({ name: "spaces", columns: SPACE_COLUMNS, rows, key, search })),
+    section("Models", table({ name: "models", columns: MODEL_COLUMNS, rows: byModel, search })),
+    section("Spaces", table({ name: "spaces", columns: SPACE_COLUMNS, rows, search })),
   ];
-}
-
-function tenantChoice(names, shown) {
-  const onchange = ({ target }) => (location.hash = url("cache", { tenant: target.value }));
-  return h(
-    "select",
-    { id: "tenant", onchange, "aria-label": "Tenant" },
-    names.map((value) => h("option", { value, selected: value === shown }, value)),
-  );
 }
 
 export const cache = {
@@ -152,7 +138,8 @@ export const cache = {
       heading(
         "KV cache",
         `Traffic of about the last ${duration(report.window_s)}`,
-        session.role === "operator" && tenantChoice(tenants, report.tenant),
+        session.role === "operator" &&
+          picker("Tenant", tenants, report.tenant, (tenant) => url("cache", { tenant })),
       ),
       spaces.length
         ? [tiles(report), curve(report), evictions(report), tables(spaces, report)]

@@ -1,21 +1,11 @@
 // What a clone has changed, and its merge into the origin.
 
 import { get, post } from "../api.js";
-import { ask, field, show, toast } from "../dialogs.js";
+import { ask, field, reporting, show, toast } from "../dialogs.js";
 import { h } from "../dom.js";
 import { bytes, counted, NONE } from "../format.js";
-import {
-  badge,
-  button,
-  empty,
-  heading,
-  link,
-  muted,
-  pager,
-  reload,
-  table,
-  url,
-} from "../widgets.js";
+import { table } from "../table.js";
+import { badge, button, empty, heading, link, muted, pager, reload, url } from "../widgets.js";
 
 const TONES = { added: "good", changed: "warn", deleted: "bad" };
 const LINES = { "+": "span.good", "-": "span.bad", "@": "span.muted" };
@@ -54,7 +44,13 @@ function columnsOf(volume) {
   const isDirectory = (it) => it.path.endsWith("/");
   const name = (it) => [
     it.kind === "renamed" && muted(`${it.source} → `),
-    isDirectory(it) ? it.path : button(it.path, () => showPatch(volume, it), "link.file"),
+    isDirectory(it)
+      ? it.path
+      : button(
+          it.path,
+          reporting(() => showPatch(volume, it)),
+          "link.file",
+        ),
   ];
   const size = (it) => (isDirectory(it) ? muted(NONE) : bytes(it.size));
   return [
@@ -66,13 +62,9 @@ function columnsOf(volume) {
 }
 
 async function showPatch(volume, { path, source }) {
-  try {
-    const { text } = await get("changes/patch", { volume, path, source });
-    const lines = text.split(/(?<=\n)/).map((it) => h(LINES[it[0]] ?? "span", new Text(it)));
-    show(path, h("pre", { tabindex: 0 }, lines));
-  } catch (error) {
-    toast(error.message);
-  }
+  const { text } = await get("changes/patch", { volume, path, source });
+  const lines = text.split(/(?<=\n)/).map((it) => h(LINES[it[0]] ?? "span", new Text(it)));
+  show(path, h("pre", { tabindex: 0 }, lines));
 }
 
 function merge(volume, origin, state) {

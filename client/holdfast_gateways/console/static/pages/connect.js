@@ -1,9 +1,8 @@
 // The addresses of the gateways, and a snippet for each kind of client.
 
 import { get } from "../api.js";
-import { field } from "../dialogs.js";
 import { h } from "../dom.js";
-import { button, copyButton, heading, notice, reload, section, url } from "../widgets.js";
+import { button, copyButton, heading, notice, picker, reload, section, url } from "../widgets.js";
 
 const code = (text) => h("code", text);
 
@@ -11,14 +10,12 @@ export const connect = {
   title: "Connect",
   load: (parameters) => get("gateways", parameters),
   render({ clients, volumes, volume }) {
-    const onchange = ({ target }) => (location.hash = url("connect", { volume: target.value }));
-    const options = volumes.map((it) => [it, it]);
+    const urlOf = (name) => url("connect", { volume: name });
     return [
       heading(
         "Connect",
         "The cluster's addresses, with a snippet for each kind of client.",
-        volumes.length > 1 &&
-          field("Volume", "volume", { tag: "select", options, value: volume, onchange }),
+        volumes.length > 1 && picker("Volume", volumes, volume, urlOf),
         button("Refresh", reload),
       ),
       notice(

@@ -4,18 +4,8 @@ import { get, post } from "../api.js";
 import { ask, toast } from "../dialogs.js";
 import { h } from "../dom.js";
 import { count, counted, dotted } from "../format.js";
-import {
-  badge,
-  button,
-  heading,
-  link,
-  nameColumn,
-  namedTable,
-  note,
-  numberColumn,
-  section,
-  table,
-} from "../widgets.js";
+import { nameColumn, namedTable, numberColumn, table } from "../table.js";
+import { badge, button, heading, link, note, section } from "../widgets.js";
 
 const NO_FUNCTIONS = ["No functions yet", "Start some with holdfast function run pipeline.py."];
 

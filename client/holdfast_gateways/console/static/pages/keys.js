@@ -4,17 +4,8 @@ import { get, post } from "../api.js";
 import { ask, field, showSecrets, toast } from "../dialogs.js";
 import { h } from "../dom.js";
 import { dateTime, duration } from "../format.js";
-import {
-  badge,
-  button,
-  heading,
-  muted,
-  nameColumn,
-  namedTable,
-  note,
-  table,
-  timeColumn,
-} from "../widgets.js";
+import { nameColumn, namedTable, table, timeColumn } from "../table.js";
+import { badge, button, heading, muted, note } from "../widgets.js";
 
 const ACTIONS = ["read", "list", "write", "delete", "manage", "create", "delete-current", "audit"];
 const LIFETIMES = [
@@ -149,7 +140,7 @@ const ROLE_COLUMNS = [
   nameColumn("Role", (it) => [it.name, note(it.description), note(h("code", it.arn))]),
   {
     name: "Trusts",
-    style: "name",
+    style: "name.optional",
     cell: ({ issuer, audience, claims }) => [
       issuer,
       note(`audience: ${audience}`),

@@ -2,7 +2,8 @@ import { get, post } from "../api.js";
 import { ask, toast } from "../dialogs.js";
 import { h } from "../dom.js";
 import { bytes, count, counted, dotted, NONE } from "../format.js";
-import { badge, button, empty, heading, muted, notice, section, table, usage } from "../widgets.js";
+import { table } from "../table.js";
+import { badge, button, empty, heading, muted, notice, section, usage } from "../widgets.js";
 import { trafficColumns } from "./traffic.js";
 
 const STATES = {
@@ -11,11 +12,6 @@ const STATES = {
   down: ["Down", "bad"],
   out: ["Out", "bad"],
 };
-const GATEWAY_COLUMNS = [
-  { name: "Protocol", sort: (it) => it.protocol, cell: (it) => it.protocol },
-  { name: "Address", style: "name", cell: (it) => h("code", it.gateway.address) },
-  { name: "TLS", cell: (it) => (it.gateway.tls ? "Yes" : "No") },
-];
 
 export const nodes = {
   title: "Nodes",
@@ -38,16 +34,7 @@ export const nodes = {
         : empty("No data node has joined", "Start one with ", h("code", "holdfast datanode"), "."),
     ),
     section("Metadata nodes", members(cluster)),
-    section(
-      "Gateways",
-      table({
-        name: "gateways",
-        columns: GATEWAY_COLUMNS,
-        rows: cluster.gateways,
-        key: (it) => it.gateway.instance,
-        none: ["No gateway is listed", "A gateway appears here if it has a gateway token."],
-      }),
-    ),
+    section("Gateways", gateways(cluster)),
   ],
 };
 
@@ -140,4 +127,14 @@ function members({ members: rows, leader_id: leader, commit_index: commit }) {
     },
   ];
   return table({ name: "metadata nodes", columns, rows, key: (it) => it.id });
+}
+
+function gateways({ gateways: rows }) {
+  const columns = [
+    { name: "Protocol", sort: (it) => it.protocol, cell: (it) => it.protocol },
+    { name: "Address", style: "name", cell: (it) => h("code", it.gateway.address) },
+    { name: "TLS", cell: (it) => (it.gateway.tls ? "Yes" : "No") },
+  ];
+  const none = ["No gateway is listed", "A gateway appears here if it has a gateway token."];
+  return table({ name: "gateways", columns, rows, key: (it) => it.gateway.instance, none });
 }

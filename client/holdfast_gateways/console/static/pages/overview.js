@@ -1,7 +1,8 @@
 import { get } from "../api.js";
 import { h } from "../dom.js";
 import { bytes, counted, dotted, duration, NONE } from "../format.js";
-import { badge, empty, heading, link, meter, muted, section, table, tile } from "../widgets.js";
+import { table } from "../table.js";
+import { badge, heading, link, meter, meterTile, muted, section, tile } from "../widgets.js";
 import { traffic, trafficColumns } from "./traffic.js";
 
 const BUSIEST_MAX = 5;
@@ -56,14 +57,10 @@ const servingOf = (cluster) => cluster.nodes.filter((it) => ["up", "draining"].i
 function tiles(cluster) {
   const serving = servingOf(cluster);
   const loads = serving.map((it) => it.load).filter(Boolean);
-  const capacityTile = (label, used, capacity, warns, absent) => {
-    if (!capacity) return tile(label, NONE, loads.length ? absent : "Not reported");
-    return tile(
-      label,
-      [bytes(used), h("small", ` of ${bytes(capacity)}`)],
-      meter(used, capacity, label, warns),
-    );
-  };
+  const capacityTile = (label, used, capacity, warns, absent) =>
+    capacity
+      ? meterTile(label, used, capacity, bytes, warns)
+      : tile(label, NONE, loads.length ? absent : "Not reported");
   const total = (name) => sum(loads, (it) => it[name]);
   const outOf = (part, all, word) => [String(part), h("small", ` of ${all.length} ${word}`)];
   const hosts = new Set(cluster.nodes.map((it) => it.host || it.id)).size;
@@ -139,14 +136,11 @@ function faultTolerance({ survivals, leader_id }) {
     },
     { name: "State", cell: state },
   ].filter(Boolean);
+  const none = ["Nothing is stored yet", "A redundancy appears once a space or volume uses it."];
+  const key = (it) => it.redundancy;
   return section(
     "Fault tolerance",
-    survivals.length
-      ? table({ name: "redundancies", columns, rows: survivals, key: (it) => it.redundancy })
-      : empty(
-          "Nothing is stored yet",
-          "Each redundancy appears here once a space or volume uses it.",
-        ),
+    table({ name: "redundancies", columns, rows: survivals, key, none }),
   );
 }
 
@@ -159,10 +153,7 @@ function busiest(activity) {
     { name: "Tenant", style: "name", cell: ([name]) => link(name, "tenant", { name }) },
     ...trafficColumns(([, now]) => now).slice(0, 3),
   ];
-  return section(
-    "Busiest tenants",
-    rows.length
-      ? table({ name: "busiest tenants", columns, rows, key: ([name]) => name })
-      : empty("No tenant is active", "See the list of ", link("all tenants", "tenants"), "."),
-  );
+  const none = ["No tenant is active", "See the list of ", link("all tenants", "tenants"), "."];
+  const key = ([name]) => name;
+  return section("Busiest tenants", table({ name: "busiest tenants", columns, rows, key, none }));
 }

@@ -2,7 +2,8 @@ import { get, post } from "../api.js";
 import { field, valuesOf } from "../dialogs.js";
 import { h } from "../dom.js";
 import { bytes, count, counted } from "../format.js";
-import { button, empty, heading, muted, notice, redraw, table } from "../widgets.js";
+import { table } from "../table.js";
+import { button, empty, heading, muted, notice, redraw } from "../widgets.js";
 
 const EXAMPLES = {
   Tables: "SHOW TABLES",

@@ -1,7 +1,8 @@
 import { get } from "../api.js";
 import { h } from "../dom.js";
 import { bytes, counted, dotted, duration, NONE } from "../format.js";
-import { badge, empty, heading, muted, section, table } from "../widgets.js";
+import { table } from "../table.js";
+import { badge, empty, heading, muted, section } from "../widgets.js";
 
 export const sites = {
   title: "Sites",

@@ -3,19 +3,8 @@
 import { get } from "../api.js";
 import { h } from "../dom.js";
 import { bytes, count, counted, dateTime, NONE } from "../format.js";
-import {
-  badge,
-  button,
-  empty,
-  facts,
-  heading,
-  link,
-  nameColumn,
-  reload,
-  section,
-  table,
-  url,
-} from "../widgets.js";
+import { nameColumn, table } from "../table.js";
+import { badge, button, empty, facts, heading, link, reload, section, url } from "../widgets.js";
 
 const fullName = (it) => `${it.volume}.${it.namespace}.${it.name}`;
 const known = (value, format) => (value == null ? NONE : format(value));

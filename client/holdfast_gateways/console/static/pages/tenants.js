@@ -14,17 +14,15 @@ import {
   exactBytes,
   rate,
 } from "../format.js";
+import { nameColumn, namedTable, numberColumn, usageColumn } from "../table.js";
 import {
   badge,
   button,
   facts,
   heading,
   link,
-  meter,
+  meterTile,
   muted,
-  nameColumn,
-  namedTable,
-  numberColumn,
   section,
   tile,
   url,
@@ -52,6 +50,9 @@ export const tenants = {
   ],
 };
 
+const filesOf = ({ volumes }) => [volumes.used_bytes, volumes.quota_bytes];
+const storedOf = ({ account }) => [account.stored_bytes, account.storage_limit_bytes];
+const metadataOf = ({ account }) => [account.metadata_bytes, account.metadata_limit_bytes];
 const COLUMNS = [
   nameColumn("Tenant", ({ name, state }) => [
     link(name, "tenant", { name }),
@@ -60,24 +61,9 @@ const COLUMNS = [
   ]),
   ...trafficColumns((it) => it.now),
   numberColumn("Memory", (it) => it.usage.memory_bytes, bytes, "number.optional"),
-  {
-    name: "Size of files",
-    style: "number.optional",
-    sort: (it) => it.volumes.used_bytes,
-    cell: ({ volumes }) => usage(volumes.used_bytes, volumes.quota_bytes, bytes),
-  },
-  {
-    name: "Stored",
-    style: "number",
-    sort: (it) => it.account.stored_bytes,
-    cell: ({ account }) => usage(account.stored_bytes, account.storage_limit_bytes, bytes),
-  },
-  {
-    name: "Metadata",
-    style: "number.optional",
-    sort: (it) => it.account.metadata_bytes,
-    cell: ({ account }) => usage(account.metadata_bytes, account.metadata_limit_bytes, bytes),
-  },
+  usageColumn("Size of files", filesOf, bytes, "number.optional"),
+  usageColumn("Stored", storedOf, bytes),
+  usageColumn("Metadata", metadataOf, bytes, "number.optional"),
   {
     name: "QoS",
     style: "optional",
@@ -152,9 +138,7 @@ export const tenant = {
 
 function tiles({ usage: used, volumes, limit_bytes: limit }) {
   const quotaTile = (label, value, quota, format, note) =>
-    quota
-      ? tile(label, [format(value), h("small", ` of ${format(quota)}`)], meter(value, quota, label))
-      : tile(label, format(value), note);
+    quota ? meterTile(label, value, quota, format) : tile(label, format(value), note);
   const fullest = `${bytes(used.node_memory_bytes_max)} on the fullest node`;
   return h(
     "div.tiles",
@@ -182,11 +166,9 @@ function quotas({ volumes, limit_bytes: limit }) {
   );
 }
 
-function limits({ account }) {
-  return facts(
-    ["Stored", usage(account.stored_bytes, account.storage_limit_bytes, bytes)],
-    ["Metadata", usage(account.metadata_bytes, account.metadata_limit_bytes, bytes)],
-  );
+function limits(info) {
+  const [stored, metadata] = [storedOf, metadataOf].map((of) => usage(...of(info), bytes));
+  return facts(["Stored", stored], ["Metadata", metadata]);
 }
 
 function qualityOfService({ qos }) {

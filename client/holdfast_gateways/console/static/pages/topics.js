@@ -2,16 +2,8 @@
 
 import { get } from "../api.js";
 import { bytes, count, counted, dotted, duration } from "../format.js";
-import {
-  heading,
-  link,
-  nameColumn,
-  namedTable,
-  numberColumn,
-  section,
-  table,
-  timeColumn,
-} from "../widgets.js";
+import { nameColumn, namedTable, numberColumn, table, timeColumn } from "../table.js";
+import { heading, link, section } from "../widgets.js";
 
 function retention({ retention_ms: ms, retention_bytes: size, cleanup_policy: policy }) {
   if (policy === "compact") return "Compacted";

@@ -4,14 +4,19 @@ import { post, postFile } from "../api.js";
 import { field, show, toast } from "../dialogs.js";
 import { h, patch } from "../dom.js";
 import { bytes, counted } from "../format.js";
-import { badge, button, meter, muted, note, reload, table } from "../widgets.js";
+import { table } from "../table.js";
+import { badge, button, meter, muted, note, reload } from "../widgets.js";
 
 const HINT = "Choose or drop files of up to 5 GiB each. Closing this dialog cancels the upload.";
 const STATES = {
   waiting: () => muted("Waiting"),
   sending: ({ sent, file }) => meter(sent, file.size || 1, `Upload of ${file.name}`, false),
   done: () => badge("Uploaded", "good"),
-  exists: () => [badge("Not uploaded", "warn"), note("A file of this name exists. Replace it?")],
+  exists: ({ file }, replace) => [
+    badge("Not uploaded", "warn"),
+    note("A file of this name exists."),
+    button("Replace it", replace, "small", `Replace ${file.name}`),
+  ],
   failed: (it) => [badge("Failed", "bad"), note(it.message)],
 };
 
@@ -32,13 +37,13 @@ export function upload(volume, folder, dropped = []) {
   let queue = Promise.resolve();
 
   function draw() {
-    const replace = (it) =>
-      it.state === "exists" &&
-      button("Replace", () => enqueue(it, "yes"), "small", `Replace ${it.file.name}`);
     const columns = [
       { name: "File", style: "name", cell: ({ file }) => [file.name, note(bytes(file.size))] },
-      { name: "State", style: "name", cell: (it) => STATES[it.state](it) },
-      { name: "Actions", style: "buttons", cell: replace },
+      {
+        name: "State",
+        style: "name",
+        cell: (it) => STATES[it.state](it, () => enqueue(it, "yes")),
+      },
     ];
     const done = rows.filter((it) => it.state === "done").length;
     // A table shows only its first rows, so those that need attention come first.

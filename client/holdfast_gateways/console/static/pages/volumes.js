@@ -1,9 +1,10 @@
 // The list of volumes, and the browser of one volume's files and snapshots.
 
 import { get, post } from "../api.js";
-import { ask, field, show, toast, valuesOf } from "../dialogs.js";
+import { ask, field, reporting, show, toast, valuesOf } from "../dialogs.js";
 import { h } from "../dom.js";
 import { bytes, count, counted, dateTime, NONE } from "../format.js";
+import { nameColumn, namedTable, numberColumn, table, timeColumn, usageColumn } from "../table.js";
 import {
   button,
   empty,
@@ -11,18 +12,13 @@ import {
   heading,
   link,
   muted,
-  nameColumn,
-  namedTable,
   note,
   notice,
-  numberColumn,
   pager,
+  picker,
   reload,
   section,
-  table,
-  timeColumn,
   url,
-  usage,
 } from "../widgets.js";
 import { dropTarget, upload } from "./upload.js";
 
@@ -33,7 +29,9 @@ function mayManage({ access_key: key }) {
 }
 
 function mayUpload({ access_key: key }) {
-  return !key || key.rules.some(({ actions }) => actions.some((it) => /^(write|create)$/.test(it)));
+  return (
+    !key || key.rules.some((it) => it.actions.includes("write") || it.actions.includes("create"))
+  );
 }
 
 export const volumes = {
@@ -61,18 +59,8 @@ const COLUMNS = [
     link(it.name, "volume", { volume: it.name }),
     note(it.origin && `Clone of ${it.origin}`),
   ]),
-  {
-    name: "Size",
-    style: "number",
-    sort: (it) => it.used_bytes,
-    cell: (it) => usage(it.used_bytes + it.upload_bytes, it.quota_bytes, bytes),
-  },
-  {
-    name: "Files",
-    style: "number",
-    sort: (it) => it.files,
-    cell: (it) => usage(it.files, it.quota_files, count),
-  },
+  usageColumn("Size", (it) => [it.used_bytes + it.upload_bytes, it.quota_bytes], bytes),
+  usageColumn("Files", (it) => [it.files, it.quota_files], count),
   numberColumn("Snapshots", (it) => it.snapshots, count, "number.optional"),
   { name: "Redundancy", style: "optional", cell: (it) => h("code", it.redundancy) },
   timeColumn("Created", "created_at_ms"),
@@ -125,12 +113,7 @@ export const volume = {
         pathBar(info.name, prefix, snapshots),
         data.denied ? denied(data, session) : files(data, prefix, token, isWritable),
       ),
-      section(
-        "Snapshots",
-        snapshots.length
-          ? snapshotTable(live, snapshots, prefix, isManager)
-          : empty("No snapshots", "A snapshot keeps the volume as it is now, and copies no data."),
-      ),
+      section("Snapshots", snapshotTable(live, snapshots, prefix, isManager)),
     ];
   },
 };
@@ -160,7 +143,7 @@ function pathBar(name, prefix, snapshots) {
     h(
       "form.actions",
       { onsubmit, role: "search" },
-      versions(name, prefix, snapshots),
+      snapshots.length > 0 && versions(name, prefix, snapshots),
       h("input", {
         id: "start",
         name: "start",
@@ -175,17 +158,12 @@ function pathBar(name, prefix, snapshots) {
 }
 
 function versions(shown, prefix, snapshots) {
-  const onchange = ({ target }) =>
-    (location.hash = url("volume", { volume: target.value, prefix }));
-  const option = (value, text) => h("option", { value, selected: value === shown }, text);
-  return (
-    snapshots.length > 0 &&
-    h(
-      "select",
-      { id: "version", onchange, "aria-label": "Version" },
-      option(shown.split("@")[0], "Live volume"),
-      snapshots.toReversed().map(({ name }) => option(name, `Snapshot ${name.split("@")[1]}`)),
-    )
+  const options = snapshots
+    .toReversed()
+    .map(({ name }) => [name, `Snapshot ${name.split("@")[1]}`]);
+  const live = [shown.split("@")[0], "Live volume"];
+  return picker("Version", [live, ...options], shown, (volume) =>
+    url("volume", { volume, prefix }),
   );
 }
 
@@ -221,7 +199,11 @@ function files({ info, entries, next }, prefix, token, isWritable) {
           "/",
         )
       : [
-          button(path.slice(folder.length), () => preview(info.name, path), "link.file"),
+          button(
+            path.slice(folder.length),
+            reporting(() => preview(info.name, path)),
+            "link.file",
+          ),
           target && muted(` → ${target}`),
         ];
   const columns = [
@@ -238,32 +220,26 @@ function files({ info, entries, next }, prefix, token, isWritable) {
 
 async function preview(name, path) {
   const file = { volume: name, path };
-  const download = () =>
-    post("file/link", file).then(
-      ({ url: href }) => h("a", { href, download: true }).click(),
-      (error) => toast(error.message),
-    );
-  try {
-    const { entry, text, is_cut: isCut, denied: reason } = await get("file", file);
-    const absent = reason ?? (text === "" ? "The file is empty." : "The file is not text.");
-    show(
-      path,
-      [
-        facts(
-          ["Size", counted(entry.size, "byte")],
-          ["Modified", dateTime(entry.mtime_ns / 1e6)],
-          ["ETag", entry.etag],
-          ["Link to", entry.target],
-          ...Object.entries(entry.metadata),
-        ),
-        text ? h("pre", { tabindex: 0 }, new Text(text)) : h("p.muted", absent),
-        text && isCut && h("p.muted", "These are its first 64 KiB."),
-      ],
-      !reason && button("Download", download, "primary"),
-    );
-  } catch (error) {
-    toast(error.message);
-  }
+  const download = reporting(async () => {
+    h("a", { href: (await post("file/link", file)).url, download: true }).click();
+  });
+  const { entry, text, is_cut: isCut, denied: reason } = await get("file", file);
+  const absent = reason ?? (text === "" ? "The file is empty." : "The file is not text.");
+  show(
+    path,
+    [
+      facts(
+        ["Size", counted(entry.size, "byte")],
+        ["Modified", dateTime(entry.mtime_ns / 1e6)],
+        ["ETag", entry.etag],
+        ["Link to", entry.target],
+        ...Object.entries(entry.metadata),
+      ),
+      text ? h("pre", { tabindex: 0 }, new Text(text)) : h("p.muted", absent),
+      text && isCut && h("p.muted", "These are its first 64 KiB."),
+    ],
+    !reason && button("Download", download, "primary"),
+  );
 }
 
 function snapshotTable(live, snapshots, prefix, isManager) {
@@ -292,6 +268,7 @@ function snapshotTable(live, snapshots, prefix, isManager) {
     rows: snapshots.toReversed(),
     key: nameOf,
     search: nameOf,
+    none: ["No snapshots", "A snapshot keeps the volume as it is now, and copies no data."],
   });
 }
 
