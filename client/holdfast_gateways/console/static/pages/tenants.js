@@ -14,17 +14,16 @@ import {
   exactBytes,
   rate,
 } from "../format.js";
+import { nameColumn, namedTable, numberColumn, usageColumn } from "../table.js";
 import {
   badge,
   button,
-  empty,
   facts,
   heading,
   link,
-  meter,
+  meterTile,
   muted,
   section,
-  table,
   tile,
   url,
   usage,
@@ -41,50 +40,30 @@ export const tenants = {
   load: () => get("tenants"),
   render: (rows) => [
     heading("Tenants", counted(rows.length, "tenant"), button("New tenant", create, "primary")),
-    rows.length
-      ? table({
-          name: "tenants",
-          columns: COLUMNS,
-          rows,
-          key: (it) => it.name,
-          search: (it) => it.name,
-        })
-      : empty("No tenants yet", "A tenant owns spaces and volumes, and has its own API key."),
+    namedTable(
+      "tenants",
+      COLUMNS,
+      rows,
+      "No tenants yet",
+      "A tenant owns spaces and volumes, and has its own API key.",
+    ),
   ],
 };
 
+const filesOf = ({ volumes }) => [volumes.used_bytes, volumes.quota_bytes];
+const storedOf = ({ account }) => [account.stored_bytes, account.storage_limit_bytes];
+const metadataOf = ({ account }) => [account.metadata_bytes, account.metadata_limit_bytes];
 const COLUMNS = [
-  {
-    name: "Tenant",
-    style: "name",
-    sort: (it) => it.name,
-    cell: ({ name, state }) => [link(name, "tenant", { name }), " ", stateBadge(state)],
-  },
+  nameColumn("Tenant", ({ name, state }) => [
+    link(name, "tenant", { name }),
+    " ",
+    stateBadge(state),
+  ]),
   ...trafficColumns((it) => it.now),
-  {
-    name: "Memory",
-    style: "number.optional",
-    sort: (it) => it.usage.memory_bytes,
-    cell: (it) => bytes(it.usage.memory_bytes),
-  },
-  {
-    name: "Size of files",
-    style: "number.optional",
-    sort: (it) => it.volumes.used_bytes,
-    cell: ({ volumes }) => usage(volumes.used_bytes, volumes.quota_bytes, bytes),
-  },
-  {
-    name: "Stored",
-    style: "number",
-    sort: (it) => it.account.stored_bytes,
-    cell: ({ account }) => usage(account.stored_bytes, account.storage_limit_bytes, bytes),
-  },
-  {
-    name: "Metadata",
-    style: "number.optional",
-    sort: (it) => it.account.metadata_bytes,
-    cell: ({ account }) => usage(account.metadata_bytes, account.metadata_limit_bytes, bytes),
-  },
+  numberColumn("Memory", (it) => it.usage.memory_bytes, bytes, "number.optional"),
+  usageColumn("Size of files", filesOf, bytes, "number.optional"),
+  usageColumn("Stored", storedOf, bytes),
+  usageColumn("Metadata", metadataOf, bytes, "number.optional"),
   {
     name: "QoS",
     style: "optional",
@@ -145,15 +124,13 @@ export const tenant = {
       section(["Limits", edit("Edit limits", editLimits)], h("div.card", limits(info))),
       section(
         "KV spaces",
-        spaces.length
-          ? table({
-              name: "spaces",
-              columns: SPACE_COLUMNS,
-              rows: spaces,
-              key: (it) => it.name,
-              search: (it) => it.name,
-            })
-          : empty("No KV spaces", "An inference engine creates its space when it first connects."),
+        namedTable(
+          "spaces",
+          SPACE_COLUMNS,
+          spaces,
+          "No KV spaces",
+          "An inference engine creates its space when it first connects.",
+        ),
       ),
     ];
   },
@@ -161,9 +138,7 @@ export const tenant = {
 
 function tiles({ usage: used, volumes, limit_bytes: limit }) {
   const quotaTile = (label, value, quota, format, note) =>
-    quota
-      ? tile(label, [format(value), h("small", ` of ${format(quota)}`)], meter(value, quota, label))
-      : tile(label, format(value), note);
+    quota ? meterTile(label, value, quota, format) : tile(label, format(value), note);
   const fullest = `${bytes(used.node_memory_bytes_max)} on the fullest node`;
   return h(
     "div.tiles",
@@ -191,11 +166,9 @@ function quotas({ volumes, limit_bytes: limit }) {
   );
 }
 
-function limits({ account }) {
-  return facts(
-    ["Stored", usage(account.stored_bytes, account.storage_limit_bytes, bytes)],
-    ["Metadata", usage(account.metadata_bytes, account.metadata_limit_bytes, bytes)],
-  );
+function limits(info) {
+  const [stored, metadata] = [storedOf, metadataOf].map((of) => usage(...of(info), bytes));
+  return facts(["Stored", stored], ["Metadata", metadata]);
 }
 
 function qualityOfService({ qos }) {
@@ -312,21 +285,11 @@ function editQos({ name, qos }) {
 }
 
 const SPACE_COLUMNS = [
-  { name: "Space", style: "name", sort: (it) => it.name, cell: (it) => it.name },
+  nameColumn("Space"),
   { name: "Class", style: "optional", cell: (it) => it.storage_class },
   { name: "Redundancy", style: "optional", cell: (it) => h("code", it.redundancy) },
   { name: "Block size", style: "number.optional", cell: (it) => bytes(it.block_bytes) },
   { name: "Time to live", style: "number.optional", cell: (it) => limited(it.ttl_s, duration) },
-  {
-    name: "Memory",
-    style: "number",
-    sort: (it) => it.usage.memory_bytes,
-    cell: (it) => bytes(it.usage.memory_bytes),
-  },
-  {
-    name: "Flash",
-    style: "number",
-    sort: (it) => it.usage.flash_bytes,
-    cell: (it) => bytes(it.usage.flash_bytes),
-  },
+  numberColumn("Memory", (it) => it.usage.memory_bytes, bytes),
+  numberColumn("Flash", (it) => it.usage.flash_bytes, bytes),
 ];

@@ -1,9 +1,10 @@
 // The list of volumes, and the browser of one volume's files and snapshots.
 
 import { get, post } from "../api.js";
-import { ask, field, show, toast, valuesOf } from "../dialogs.js";
+import { ask, field, reporting, show, toast, valuesOf } from "../dialogs.js";
 import { h } from "../dom.js";
 import { bytes, count, counted, dateTime, NONE } from "../format.js";
+import { nameColumn, namedTable, numberColumn, table, timeColumn, usageColumn } from "../table.js";
 import {
   button,
   empty,
@@ -11,18 +12,26 @@ import {
   heading,
   link,
   muted,
+  note,
   notice,
+  pager,
+  picker,
   reload,
   section,
-  table,
   url,
-  usage,
 } from "../widgets.js";
+import { dropTarget, upload } from "./upload.js";
 
 const NAME_HINT = "Letters, digits, '.', '_' or '-'.";
 
 function mayManage({ access_key: key }) {
   return !key || key.rules.some((it) => it.actions.includes("manage") && !it.prefixes.length);
+}
+
+function mayUpload({ access_key: key }) {
+  return (
+    !key || key.rules.some((it) => it.actions.includes("write") || it.actions.includes("create"))
+  );
 }
 
 export const volumes = {
@@ -35,56 +44,26 @@ export const volumes = {
       counted(rows.length, "volume"),
       mayManage(session) && button("New volume", create, "primary"),
     ),
-    rows.length
-      ? table({
-          name: "volumes",
-          columns: COLUMNS,
-          rows,
-          key: (it) => it.name,
-          search: (it) => it.name,
-        })
-      : empty(
-          session.access_key ? "This key covers no volume" : "No volumes yet",
-          "A volume is a tree of files. It is also an S3 bucket, and it can be mounted.",
-        ),
+    namedTable(
+      "volumes",
+      COLUMNS,
+      rows,
+      session.access_key ? "This key covers no volume" : "No volumes yet",
+      "A volume is a tree of files. It is also an S3 bucket, and it can be mounted.",
+    ),
   ],
 };
 
 const COLUMNS = [
-  {
-    name: "Volume",
-    style: "name",
-    sort: (it) => it.name,
-    cell: (it) => [
-      link(it.name, "volume", { volume: it.name }),
-      it.origin && h("small.muted", `Clone of ${it.origin}`),
-    ],
-  },
-  {
-    name: "Size",
-    style: "number",
-    sort: (it) => it.used_bytes,
-    cell: (it) => usage(it.used_bytes + it.upload_bytes, it.quota_bytes, bytes),
-  },
-  {
-    name: "Files",
-    style: "number",
-    sort: (it) => it.files,
-    cell: (it) => usage(it.files, it.quota_files, count),
-  },
-  {
-    name: "Snapshots",
-    style: "number.optional",
-    sort: (it) => it.snapshots,
-    cell: (it) => count(it.snapshots),
-  },
+  nameColumn("Volume", (it) => [
+    link(it.name, "volume", { volume: it.name }),
+    note(it.origin && `Clone of ${it.origin}`),
+  ]),
+  usageColumn("Size", (it) => [it.used_bytes + it.upload_bytes, it.quota_bytes], bytes),
+  usageColumn("Files", (it) => [it.files, it.quota_files], count),
+  numberColumn("Snapshots", (it) => it.snapshots, count, "number.optional"),
   { name: "Redundancy", style: "optional", cell: (it) => h("code", it.redundancy) },
-  {
-    name: "Created",
-    style: "optional",
-    sort: (it) => it.created_at_ms,
-    cell: (it) => dateTime(it.created_at_ms),
-  },
+  timeColumn("Created", "created_at_ms"),
 ];
 
 function create() {
@@ -108,6 +87,9 @@ export const volume = {
     const { info, snapshots } = data;
     const [live, snapshot] = info.name.split("@");
     const isManager = mayManage(session);
+    const isWritable = !snapshot && mayUpload(session);
+    const send = (dropped) => upload(live, folderOf(prefix), dropped);
+    const refuse = () => toast(snapshot ? "A snapshot is read-only." : "This key may not write.");
     return [
       heading(
         info.name,
@@ -116,7 +98,8 @@ export const volume = {
         info.origin &&
           button("Changes", () => (location.hash = url("changes", { volume: info.name }))),
         isManager && button("Clone", () => clone(info.name)),
-        isManager && !snapshot && button("Take snapshot", () => takeSnapshot(live), "primary"),
+        isManager && !snapshot && button("Take snapshot", () => takeSnapshot(live)),
+        isWritable && button("Upload", () => send(), "primary"),
       ),
       snapshot &&
         notice(
@@ -126,16 +109,11 @@ export const volume = {
         ),
       h(
         "section",
-        { "data-key": "files" },
+        { "data-key": "files", ...dropTarget(isWritable ? send : refuse) },
         pathBar(info.name, prefix, snapshots),
-        data.denied ? denied(data, session) : files(data, prefix, token),
+        data.denied ? denied(data, session) : files(data, prefix, token, isWritable),
       ),
-      section(
-        "Snapshots",
-        snapshots.length
-          ? snapshotTable(live, snapshots, prefix, isManager)
-          : empty("No snapshots", "A snapshot keeps the volume as it is now, and copies no data."),
-      ),
+      section("Snapshots", snapshotTable(live, snapshots, prefix, isManager)),
     ];
   },
 };
@@ -165,7 +143,7 @@ function pathBar(name, prefix, snapshots) {
     h(
       "form.actions",
       { onsubmit, role: "search" },
-      versions(name, prefix, snapshots),
+      snapshots.length > 0 && versions(name, prefix, snapshots),
       h("input", {
         id: "start",
         name: "start",
@@ -180,17 +158,12 @@ function pathBar(name, prefix, snapshots) {
 }
 
 function versions(shown, prefix, snapshots) {
-  const onchange = ({ target }) =>
-    (location.hash = url("volume", { volume: target.value, prefix }));
-  const option = (value, text) => h("option", { value, selected: value === shown }, text);
-  return (
-    snapshots.length > 0 &&
-    h(
-      "select",
-      { id: "version", onchange, "aria-label": "Version" },
-      option(shown.split("@")[0], "Live volume"),
-      snapshots.toReversed().map(({ name }) => option(name, `Snapshot ${name.split("@")[1]}`)),
-    )
+  const options = snapshots
+    .toReversed()
+    .map(({ name }) => [name, `Snapshot ${name.split("@")[1]}`]);
+  const live = [shown.split("@")[0], "Live volume"];
+  return picker("Version", [live, ...options], shown, (volume) =>
+    url("volume", { volume, prefix }),
   );
 }
 
@@ -209,20 +182,12 @@ function denied({ info, denied: reason }, { access_key: key }) {
   );
 }
 
-function files({ info, entries, next }, prefix, token) {
+function files({ info, entries, next }, prefix, token, isWritable) {
   const folder = folderOf(prefix);
   const rows = entries.filter((it) => it.path !== folder);
-  const here = { volume: info.name, prefix };
-  const pages =
-    (next || token) &&
-    h(
-      "div.actions.pages",
-      token && link("First page", "volume", here),
-      next && link("Next page", "volume", { ...here, token: next }),
-    );
+  const pages = pager("volume", { volume: info.name, prefix }, token, next);
   if (!rows.length) {
-    const command = h("code", `holdfast cp FILE holdfast://${info.name}/`);
-    const advice = !prefix && !info.name.includes("@") && ["Add one with ", command, "."];
+    const advice = isWritable && "Drop files here to upload them.";
     return [empty(prefix === folder ? "No files here" : "No name starts like that", advice), pages];
   }
   const nameCell = ({ path, kind, target }) =>
@@ -234,7 +199,11 @@ function files({ info, entries, next }, prefix, token) {
           "/",
         )
       : [
-          button(path.slice(folder.length), () => preview(info.name, path), "link.file"),
+          button(
+            path.slice(folder.length),
+            reporting(() => preview(info.name, path)),
+            "link.file",
+          ),
           target && muted(` → ${target}`),
         ];
   const columns = [
@@ -251,32 +220,26 @@ function files({ info, entries, next }, prefix, token) {
 
 async function preview(name, path) {
   const file = { volume: name, path };
-  const download = () =>
-    post("file/link", file).then(
-      ({ url: href }) => h("a", { href, download: true }).click(),
-      (error) => toast(error.message),
-    );
-  try {
-    const { entry, text, is_cut: isCut, denied: reason } = await get("file", file);
-    const absent = reason ?? (text === "" ? "The file is empty." : "The file is not text.");
-    show(
-      path,
-      [
-        facts(
-          ["Size", counted(entry.size, "byte")],
-          ["Modified", dateTime(entry.mtime_ns / 1e6)],
-          ["ETag", entry.etag],
-          ["Link to", entry.target],
-          ...Object.entries(entry.metadata),
-        ),
-        text ? h("pre", { tabindex: 0 }, new Text(text)) : h("p.muted", absent),
-        text && isCut && h("p.muted", "These are its first 64 KiB."),
-      ],
-      !reason && button("Download", download, "primary"),
-    );
-  } catch (error) {
-    toast(error.message);
-  }
+  const download = reporting(async () => {
+    h("a", { href: (await post("file/link", file)).url, download: true }).click();
+  });
+  const { entry, text, is_cut: isCut, denied: reason } = await get("file", file);
+  const absent = reason ?? (text === "" ? "The file is empty." : "The file is not text.");
+  show(
+    path,
+    [
+      facts(
+        ["Size", counted(entry.size, "byte")],
+        ["Modified", dateTime(entry.mtime_ns / 1e6)],
+        ["ETag", entry.etag],
+        ["Link to", entry.target],
+        ...Object.entries(entry.metadata),
+      ),
+      text ? h("pre", { tabindex: 0 }, new Text(text)) : h("p.muted", absent),
+      text && isCut && h("p.muted", "These are its first 64 KiB."),
+    ],
+    !reason && button("Download", download, "primary"),
+  );
 }
 
 function snapshotTable(live, snapshots, prefix, isManager) {
@@ -305,6 +268,7 @@ function snapshotTable(live, snapshots, prefix, isManager) {
     rows: snapshots.toReversed(),
     key: nameOf,
     search: nameOf,
+    none: ["No snapshots", "A snapshot keeps the volume as it is now, and copies no data."],
   });
 }
 
