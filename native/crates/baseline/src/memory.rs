@@ -1,10 +1,10 @@
 use std::time::{Duration, Instant};
 
-/// Copies blocks of `block_bytes` from `source` to `destination`: block `order[i]` of the source
-/// to place `i`, places taken over and over. Returns how long it took.
+/// Copies block `order[i]` of `source` to position `i` of `destination`, wrapping around at the end
+/// of the destination. Returns the elapsed time.
 ///
 /// # Panics
-/// If a block lies outside `source` or the destination holds none.
+/// If a block lies outside `source`, or `destination` is smaller than `block_bytes`.
 #[must_use]
 pub fn copy_blocks(
     source: &[u8],

@@ -8,10 +8,10 @@ use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use crate::Waiting;
 use crate::tuning::{Reader, huge_memory, read_stream};
 
-/// Bytes of an order from the probe: what, waiting policy, chunk bytes, total bytes.
+/// The size of a probe's command: its kind, waiting policy, chunk size and total, 8 bytes each.
 pub(crate) const ORDER_BYTES: usize = 32;
 
-/// What the probe orders.
+/// A command from the probe to the peer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u64)]
 pub(crate) enum Order {
@@ -21,21 +21,21 @@ pub(crate) enum Order {
     Receive = 2,
     /// The peer answers each 32-byte request with `chunk` bytes, until `total` requests are done.
     RoundTrips = 3,
-    /// As `Receive`, with a low-water mark.
+    /// Like `Receive`, but the peer sets a low-water mark on its socket.
     ReceiveTuned = 4,
 }
 
-/// The other process of the raw measurements: holds the source set and obeys orders.
+/// The server side of the baseline measurements, which runs the commands of a probe.
 pub struct Peer {
     listener: TcpListener,
     set: Arc<Vec<u8>>,
 }
 
 impl Peer {
-    /// Listens on a free loopback port over `set_bytes` of incompressible bytes.
+    /// Generates `set_bytes` of incompressible source data, and listens on a free loopback port.
     ///
     /// # Errors
-    /// When no port can be had.
+    /// Fails if no port can be bound.
     pub fn bind(set_bytes: usize, seed: u64) -> Result<Self> {
         let mut set = huge_memory(set_bytes);
         fill(&mut set, seed);
@@ -45,19 +45,18 @@ impl Peer {
         })
     }
 
-    /// Where it listens.
+    /// Returns the address that the peer listens on.
     ///
     /// # Errors
-    /// Whatever the socket says.
+    /// Returns the socket's error.
     pub fn address(&self) -> Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// Serves one connection after the other until accepting fails; a connection that breaks ends
-    /// alone.
+    /// Serves each connection on its own thread. A broken connection does not affect the others.
     ///
     /// # Errors
-    /// When the listener fails.
+    /// Returns the error if accepting a connection fails.
     pub fn serve(&self) -> Result<()> {
         loop {
             let (stream, _) = self.listener.accept()?;
@@ -115,8 +114,8 @@ fn next<'a>(set: &'a [u8], cursor: &mut usize, bytes: usize) -> &'a [u8] {
     piece
 }
 
-/// A block of the set as a client would ask for it: anywhere, so that its bytes are as cold as
-/// those that a data node answers with.
+/// Returns a random block of the source data, so that its bytes are as unlikely to be in the CPU
+/// cache as those that a data node serves.
 fn random_block<'a>(set: &'a [u8], place: &mut u64, bytes: usize) -> &'a [u8] {
     // A full-period generator (Knuth's MMIX); its upper bits are the random ones.
     *place = place
@@ -168,7 +167,7 @@ fn decode(bytes: &[u8; ORDER_BYTES], chunk_max: usize) -> Result<(Order, Waiting
     Ok((order, waiting, chunk, field(3) as usize))
 }
 
-/// Incompressible bytes from a seed.
+/// Fills `bytes` with incompressible data that depends only on `seed`.
 pub(crate) fn fill(bytes: &mut [u8], seed: u64) {
     SplitMix64::seed_from_u64(seed).fill_bytes(bytes);
 }

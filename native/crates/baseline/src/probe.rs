@@ -6,16 +6,16 @@ use crate::peer::{ORDER_BYTES, Order, encode};
 use crate::tuning::{Reader, Splicer, read_stream};
 use crate::{Waiting, peer};
 
-/// The measuring side of the raw limits: one connection to a [`crate::Peer`].
+/// The client side of the baseline measurements: one connection to a [`crate::Peer`].
 pub struct Probe {
     stream: TcpStream,
 }
 
 impl Probe {
-    /// Connects.
+    /// Connects to the peer at `address`.
     ///
     /// # Errors
-    /// Whatever the socket says.
+    /// Returns the socket's error.
     pub fn connect(address: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect_timeout(&address, Duration::from_secs(5))?;
         stream.set_nodelay(true)?;
@@ -29,12 +29,12 @@ impl Probe {
         self.stream.set_nonblocking(waiting == Waiting::Spinning)
     }
 
-    /// Reads `total` bytes into `destination`, over and over, in reads of `read_bytes`, while the
-    /// peer writes `write_bytes` at a time. Returns how long it took. `tuned` sets a low-water
-    /// mark.
+    /// Returns the time that it takes to receive `total` bytes into `destination`, which is used as
+    /// a ring. The probe reads `read_bytes` at a time, and the peer writes `write_bytes`. `tuned`
+    /// sets a low-water mark on the socket.
     ///
     /// # Errors
-    /// Whatever the socket says.
+    /// Returns the socket's error.
     pub fn receive(
         &mut self,
         destination: &mut [u8],
@@ -54,11 +54,11 @@ impl Probe {
         Ok(start.elapsed())
     }
 
-    /// Writes `total` bytes of `source`, over and over, in writes of `write_bytes`; ends when the
-    /// peer has read them all. `tuned` sends by reference, and sets the peer's low-water mark.
+    /// Returns the time until the peer has read `total` bytes, sent from `source` in writes of
+    /// `write_bytes`. `tuned` sends pages by reference, and sets the peer's low-water mark.
     ///
     /// # Errors
-    /// Whatever the socket says.
+    /// Returns the socket's error.
     pub fn send(
         &mut self,
         source: &[u8],
@@ -93,10 +93,10 @@ impl Probe {
         Ok(start.elapsed())
     }
 
-    /// Times `count` exchanges of a small request for `reply.len()` bytes, each in nanoseconds.
+    /// Sends `count` small requests that each fill `reply`, and returns their times in nanoseconds.
     ///
     /// # Errors
-    /// Whatever the socket says.
+    /// Returns the socket's error.
     pub fn round_trips(
         &mut self,
         reply: &mut [u8],
@@ -117,7 +117,7 @@ impl Probe {
 }
 
 impl Probe {
-    /// Incompressible bytes, the same for the same seed.
+    /// Fills `bytes` with incompressible data that depends only on `seed`.
     pub fn fill(bytes: &mut [u8], seed: u64) {
         peer::fill(bytes, seed);
     }

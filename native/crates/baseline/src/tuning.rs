@@ -1,5 +1,5 @@
-//! The advantages of Holdfast's data path, for the baselines: huge pages, a receive low-water mark,
-//! and sending by reference.
+//! Gives the baselines the same optimizations as the data path of Holdfast: huge pages, a receive
+//! low-water mark, and sending pages by reference.
 
 use std::io::{Error, ErrorKind, Read, Result};
 use std::net::TcpStream;
@@ -10,7 +10,7 @@ const TIMEOUT_MS: libc::c_int = 60_000;
 const LOW_WATER_BYTES: usize = 512 << 10;
 const UNSENT_BYTES_MAX: usize = 64 << 10;
 
-/// Zeroed memory in huge pages, as far as the kernel has them.
+/// Allocates zeroed memory, backed by huge pages if the kernel can provide them.
 pub(crate) fn huge_memory(bytes: usize) -> Vec<u8> {
     let mut memory = vec![0u8; bytes];
     // SAFETY: the call has no preconditions.
@@ -22,17 +22,17 @@ pub(crate) fn huge_memory(bytes: usize) -> Vec<u8> {
     memory
 }
 
-/// How a stream is read. The last two wake the reader only when half a mebibyte has arrived.
+/// How a stream is read. All but `Plain` wake the reader only when 512 KiB have arrived.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reader {
     Plain,
-    /// Blocking reads; the fastest behind a sender that passes pages by reference.
+    /// Uses blocking reads, which is fastest if the sender passes pages by reference.
     LowWater,
-    /// Reads until the socket is empty, then polls; the fastest behind a sender that copies.
+    /// Reads until the socket is empty and then polls, which is fastest if the sender copies.
     Draining,
 }
 
-/// Reads `total` bytes into `memory`, over and over, `chunk` bytes at a time.
+/// Reads `total` bytes, `chunk` at a time, into `memory`, which is used as a ring.
 pub(crate) fn read_stream(
     stream: &mut TcpStream,
     memory: &mut [u8],
@@ -43,7 +43,7 @@ pub(crate) fn read_stream(
     let (mut left, mut at, mut mark) = (total, 0, 1);
     while left > 0 {
         let bytes = chunk.min(left);
-        // The mark must never exceed what is still to come.
+        // A low-water mark above the number of remaining bytes would stall the read.
         let is_long = reader != Reader::Plain && left >= bytes + LOW_WATER_BYTES;
         let wanted = if is_long { LOW_WATER_BYTES } else { 1 };
         if wanted != mark {
@@ -81,7 +81,7 @@ fn read_or_wait(stream: &TcpStream, buffer: &mut [u8]) -> Result<usize> {
         events: libc::POLLIN,
         revents: 0,
     };
-    // SAFETY: the entry is owned by this frame.
+    // SAFETY: `readable` is a local variable that outlives the call.
     if read < bytes && unsafe { libc::poll(&raw mut readable, 1, TIMEOUT_MS) } == 0 {
         return Err(ErrorKind::TimedOut.into());
     }
@@ -152,7 +152,7 @@ fn set_option(
         (&raw const value).cast(),
         size_of_val(&value) as libc::socklen_t,
     );
-    // SAFETY: the value is owned by this frame and its length is given.
+    // SAFETY: `address` points to the local `value`, and `bytes` is its size.
     check(unsafe { libc::setsockopt(stream.as_raw_fd(), level, name, address, bytes) } as isize)?;
     Ok(())
 }

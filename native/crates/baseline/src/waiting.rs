@@ -6,15 +6,15 @@ use std::net::TcpStream;
 pub enum Waiting {
     /// Sleeps in the kernel.
     Blocking,
-    /// Asks again and again.
+    /// Retries in a busy loop.
     Spinning,
 }
 
 impl Waiting {
-    /// Fills `buffer` from a stream that is in the mode of this policy.
+    /// Fills `buffer`. The stream must be non-blocking exactly if the policy is `Spinning`.
     ///
     /// # Errors
-    /// Whatever the socket says; `UnexpectedEof` when the peer closes first.
+    /// Returns the socket's error, or `UnexpectedEof` if the peer closes first.
     pub(crate) fn read_exact(self, stream: &mut TcpStream, buffer: &mut [u8]) -> Result<()> {
         let mut done = 0;
         while done < buffer.len() {
@@ -31,7 +31,7 @@ impl Waiting {
         Ok(())
     }
 
-    /// Writes all of `bytes`, likewise.
+    /// Writes all of `bytes`. The stream must be non-blocking exactly if the policy is `Spinning`.
     pub(crate) fn write_all(self, stream: &mut TcpStream, bytes: &[u8]) -> Result<()> {
         use std::io::Write;
         let mut done = 0;

@@ -13,7 +13,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 
 /// The size of a key.
 pub const KEY_BYTES: usize = 32;
-/// What follows each ciphertext: its salt and its authentication tag.
+/// The size of the trailer after each ciphertext, which holds its salt and authentication tag.
 pub const TRAILER_BYTES: usize = SALT_BYTES + 16;
 const SALT_BYTES: usize = 16;
 const WRAP_CONTEXT: &[u8] = b"data key";
@@ -29,7 +29,7 @@ pub struct Key {
 }
 
 impl Key {
-    /// A key of these bytes, which must be uniformly random.
+    /// Creates a key from `bytes`, which must be uniformly random.
     #[must_use]
     pub fn new(bytes: [u8; KEY_BYTES]) -> Self {
         let prk = Prk::new_less_safe(HKDF_SHA256, &bytes);
@@ -42,7 +42,7 @@ impl Key {
         Self::new(random())
     }
 
-    /// The secret itself.
+    /// Returns the secret bytes of the key.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8; KEY_BYTES] {
         &self.bytes
@@ -64,8 +64,8 @@ impl Key {
         trailer[SALT_BYTES..].copy_from_slice(tag.as_ref());
     }
 
-    /// Decrypts a sealed message and returns its plaintext. Returns `None` if the key or the
-    /// context is another one, or the message was changed.
+    /// Decrypts a sealed message and returns its plaintext. Returns `None` if the message was
+    /// changed, or was sealed with a different key or context.
     #[must_use]
     pub fn open_in_place<'a>(&self, context: &[u8], message: &'a mut [u8]) -> Option<&'a [u8]> {
         let (text, trailer) = message.split_at_mut(message.len().checked_sub(TRAILER_BYTES)?);
@@ -109,8 +109,8 @@ impl Key {
         Some(Self::new(bytes))
     }
 
-    /// Pseudorandom bytes that hide a fixed-size field for which there is no room for a trailer.
-    /// A `context` must not be used for two different values.
+    /// Returns a pseudorandom mask that hides a fixed-size field which has no room for a trailer. A
+    /// `context` must not be used for two different values.
     #[must_use]
     pub fn mask(&self, context: &[u8]) -> [u8; 32] {
         let mut mask = [0; 32];

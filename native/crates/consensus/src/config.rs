@@ -5,21 +5,21 @@ use crate::CoreError;
 /// Settings of one member. `election_ticks` and `heartbeat_ticks` must agree between members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CoreConfig {
-    /// Non-zero, unique in the cluster, never reused for a member with another disk.
+    /// The member's id: non-zero, unique in the cluster, and never reused with another disk.
     pub member_id: u64,
-    /// Ticks without a leader before an election; each draw is in `[this, 2 * this)`.
+    /// The minimum election timeout in ticks. Each timeout is drawn from `[this, 2 * this)`.
     pub election_ticks: u32,
     /// Ticks between a leader's heartbeats; less than `election_ticks`.
     pub heartbeat_ticks: u32,
-    /// Append messages to one follower that may be unanswered.
+    /// The maximum number of unacknowledged append messages to one follower.
     pub messages_inflight_max: u32,
-    /// Entry bytes in one append message; one larger entry still goes alone.
+    /// The size limit of the entries in one append message. A larger entry is sent on its own.
     pub message_bytes_max: u64,
-    /// Proposed, uncommitted bytes beyond which proposals are dropped.
+    /// The limit on the size of uncommitted entries, above which proposals are dropped.
     pub uncommitted_bytes_max: u64,
-    /// Bytes of committed entries handed out at once.
+    /// The size limit of the committed entries that one call of `ready` returns.
     pub committed_bytes_per_ready_max: u64,
-    /// Bytes of one proposal, context included.
+    /// The size limit of one proposal, including its context.
     pub entry_bytes_max: u64,
 }
 
@@ -39,7 +39,7 @@ impl CoreConfig {
         }
     }
 
-    /// Checks every range.
+    /// Checks that every setting is within its range.
     ///
     /// # Errors
     /// [`CoreError::InvalidSetting`] names the first setting that is out of range.

@@ -1,4 +1,4 @@
-//! Who votes, and how that is asked to change.
+//! The membership of a Raft group, and changes to it.
 
 use protobuf::Message as _;
 use raft::eraftpb::{
@@ -11,20 +11,20 @@ use crate::CoreError;
 /// equal bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Configuration {
-    /// Voters (of the incoming half while joint).
+    /// The voters. In a joint configuration, these are the voters of the incoming half.
     pub voters: Vec<u64>,
     /// Members that receive the log and do not vote.
     pub learners: Vec<u64>,
-    /// Voters of the outgoing half; not empty only while joint.
+    /// The voters of the outgoing half of a joint configuration. Empty at all other times.
     pub voters_outgoing: Vec<u64>,
     /// Outgoing voters that become learners when the joint configuration is left.
     pub learners_next: Vec<u64>,
-    /// The leader leaves the joint configuration by itself.
+    /// Whether the leader leaves the joint configuration automatically.
     pub auto_leave: bool,
 }
 
 impl Configuration {
-    /// A plain configuration.
+    /// Creates a configuration that is not joint.
     #[must_use]
     pub fn new(voters: &[u64], learners: &[u64]) -> Self {
         Self {
@@ -34,7 +34,7 @@ impl Configuration {
         }
     }
 
-    /// Any configuration; ids are sorted here.
+    /// Creates a configuration that may be joint, and sorts its ids.
     #[must_use]
     pub fn from_parts(
         voters: &[u64],
@@ -52,7 +52,7 @@ impl Configuration {
         }
     }
 
-    /// Whether a change is half done and both halves must agree.
+    /// Whether a change is in progress, so that both the old and the new voters must agree.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.voters_outgoing.is_empty()
@@ -64,28 +64,28 @@ impl Configuration {
         self.voters.is_empty() && self.learners.is_empty()
     }
 
-    /// Whether `id` votes in either half.
+    /// Whether `id` is a voter, or an outgoing voter of a joint configuration.
     #[must_use]
     pub fn is_voter(&self, id: u64) -> bool {
         self.voters.contains(&id) || self.voters_outgoing.contains(&id)
     }
 
-    /// Whether `id` belongs to the group in any part.
+    /// Whether `id` belongs to the group, as a voter or as a learner.
     #[must_use]
     pub fn contains(&self, id: u64) -> bool {
         self.is_voter(id) || self.learners.contains(&id) || self.learners_next.contains(&id)
     }
 
-    /// A protobuf `ConfState`.
+    /// Encodes the configuration as a protobuf `ConfState`.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         encode_message(&self.to_conf_state())
     }
 
-    /// From [`Self::encode`]'s bytes.
+    /// Decodes the output of [`Self::encode`].
     ///
     /// # Errors
-    /// [`CoreError::Malformed`] if they are no `ConfState`.
+    /// [`CoreError::Malformed`] if the bytes are not a `ConfState`.
     pub fn decode(bytes: &[u8]) -> Result<Self, CoreError> {
         let state = ConfState::parse_from_bytes(bytes).map_err(|error| CoreError::Malformed {
             what: "configuration",
@@ -115,23 +115,23 @@ impl Configuration {
     }
 }
 
-/// What is asked of one member's place.
+/// How a membership change affects one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChangeKind {
-    /// Becomes a voter; promotes a learner.
+    /// Adds a voter, or promotes a learner.
     AddVoter,
-    /// Becomes a learner; demotes a voter.
+    /// Adds a learner, or demotes a voter.
     AddLearner,
-    /// Leaves the group.
+    /// Removes the member from the group.
     Remove,
 }
 
 /// One step of a membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Change {
-    /// What happens.
+    /// The kind of change.
     pub kind: ChangeKind,
-    /// To whom.
+    /// The member that the change applies to.
     pub member_id: u64,
 }
 

@@ -2,21 +2,21 @@
 
 use crate::{Compaction, EntryRecord, Envelope, HardStateRecord, Position};
 
-/// The part a member plays.
+/// A member's role in the Raft protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Role {
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks whether an election could succeed.
+    /// Runs a pre-vote, to learn whether it could win an election.
     PreCandidate,
     /// Asks for votes.
     Candidate,
-    /// Leads.
+    /// Accepts proposals and replicates the log.
     Leader,
 }
 
 impl Role {
-    /// Lower-case name.
+    /// Returns the role's name in lower case.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -37,20 +37,20 @@ impl Role {
     }
 }
 
-/// Who this member is and whom it follows; never persisted.
+/// A member's role and its leader. This state is never persisted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SoftState {
-    /// The part it plays.
+    /// The member's role.
     pub role: Role,
-    /// Whom it believes to lead.
+    /// The id of the leader, if the member knows one.
     pub leader: Option<u64>,
 }
 
 /// What a committed entry is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EntryKind {
-    /// For the state machine. With neither data nor context it is the one that a new leader
-    /// appends, and changes nothing but the applied index.
+    /// A command for the state machine. An entry without data and context is the no-op that a new
+    /// leader appends, which only advances the applied index.
     Normal,
     /// A membership change: must also be given to [`crate::Core::apply_configuration_change`].
     Configuration,
@@ -61,11 +61,11 @@ pub enum EntryKind {
 pub struct CommittedEntry {
     /// Index and term; compare both with what `propose` returned.
     pub position: Position,
-    /// What it is for.
+    /// Whether the entry is a command or a membership change.
     pub kind: EntryKind,
-    /// As proposed.
+    /// The context that was proposed with the entry.
     pub context: Vec<u8>,
-    /// As proposed.
+    /// The data that was proposed.
     pub data: Vec<u8>,
 }
 
@@ -81,55 +81,55 @@ pub struct Snapshot {
 /// A read that may be served once `index` is applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadPoint {
-    /// As given to `read_index`.
+    /// The context that was passed to `read_index`.
     pub context: Vec<u8>,
     /// Everything committed when the read was asked is at or below this index.
     pub index: u64,
 }
 
-/// A member lags behind the compacted log.
+/// A request for a snapshot, for a member that needs entries which were compacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotWanted {
-    /// Who lags.
+    /// The member that needs the snapshot.
     pub member_id: u64,
     /// A snapshot must be at this index or later to help.
     pub index: u64,
 }
 
-/// Everything the host must do now; then [`crate::Core::advance`].
+/// The work that the host must do before it calls [`crate::Core::advance`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct Effects {
-    /// Goes back to `advance`.
+    /// The number that the host passes to `advance` when it is done.
     pub number: u64,
-    /// To persist together with `entries`, when it changed.
+    /// The hard state, if it has changed. It must be persisted together with `entries`.
     pub hard_state: Option<HardStateRecord>,
-    /// To append. An index that the log already holds replaces that entry and all after it.
+    /// The entries to append. One whose index is already in the log truncates the log from there.
     pub entries: Vec<EntryRecord>,
-    /// Whether persisting must reach the disk before `messages_after_persist` and `advance`; false
-    /// when only the commit index moved.
+    /// Whether the host must sync the log before it sends `messages_after_persist` and calls
+    /// `advance`. It is false if only the commit index changed.
     pub must_sync: bool,
-    /// To install BEFORE `entries`: state machine durably first, then the log, which it replaces
-    /// whole. It supersedes every committed entry handed out earlier and not yet applied.
+    /// A snapshot to install BEFORE `entries`: first durably in the state machine, and then in the
+    /// log, which it replaces. It supersedes all committed entries that are not yet applied.
     ///
-    /// The state machine keeps `start` with its content, in one transaction: after a crash between
-    /// the two its applied index is `start.index` while the log ends before that, and the host
-    /// calls [`crate::DurableLog::install_snapshot`] with it before it starts a core. A state
-    /// machine that is ahead of the log at any other index means that the log lost synced entries.
+    /// The state machine stores `start` and the content in one transaction. After a crash between
+    /// the two steps, its applied index is `start.index` and the log ends earlier. The host then
+    /// calls [`crate::DurableLog::install_snapshot`] before it starts a core. If the state machine
+    /// is ahead of the log at any other index, the log has lost synced entries.
     pub snapshot: Option<Snapshot>,
-    /// May be sent at once, before anything is persisted: a leader's appends, so that disks work in
-    /// parallel.
+    /// Messages that may be sent before anything is persisted. These are a leader's appends, so
+    /// that the leader and its followers write to their disks in parallel.
     pub messages: Vec<Envelope>,
-    /// PERSIST BEFORE YOU SEND. They promise what `hard_state` and `entries` say (a vote, an
-    /// acknowledged append): one that is sent and then forgotten in a crash elects two leaders or
-    /// loses a committed entry.
+    /// PERSIST BEFORE YOU SEND. These votes and acknowledgements promise what `hard_state` and
+    /// `entries` hold. If a crash loses that state after they were sent, the group can elect two
+    /// leaders or lose a committed entry.
     pub messages_after_persist: Vec<Envelope>,
-    /// To apply in order, each once; persisted here and on a quorum.
+    /// The entries to apply, in order and once each. They are persisted here and on a quorum.
     pub committed: Vec<CommittedEntry>,
-    /// Reads that found their index.
+    /// The answers to earlier calls of `read_index`.
     pub read_points: Vec<ReadPoint>,
-    /// Role and leader when they changed. After losing leadership, proposals that were not
-    /// committed are unknown: they may still commit.
+    /// The role and the leader, if either has changed. After the loss of leadership, the outcome of
+    /// uncommitted proposals is unknown: they may still commit.
     pub soft_state: Option<SoftState>,
-    /// Members that need a snapshot: call `provide_snapshot`. Asked again until then.
+    /// Members that need a snapshot. The request repeats until the host calls `provide_snapshot`.
     pub snapshots_wanted: Vec<SnapshotWanted>,
 }

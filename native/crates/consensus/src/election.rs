@@ -3,13 +3,13 @@
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
-/// The protocol state that a draw belongs to: term and role.
+/// The term and role for which a timeout was drawn.
 type Era = (u64, raft::StateRole);
 
-/// Draws a timeout for every term or role, whatever the crate drew for itself.
+/// Draws a seeded timeout for each term and role, which overrides that of the `raft` crate.
 ///
-/// The crate draws again whenever it becomes follower, candidate or leader, which always changes
-/// term or role. Following those two instead of the crate's value keeps the sequence reproducible.
+/// The crate draws a new timeout whenever it becomes follower, candidate or leader, which always
+/// changes the term or the role. Watching those two values keeps the sequence reproducible.
 #[derive(Debug)]
 pub(crate) struct ElectionTimeouts {
     random: SplitMix64,
@@ -19,7 +19,7 @@ pub(crate) struct ElectionTimeouts {
 }
 
 impl ElectionTimeouts {
-    /// Timeouts in `[election_ticks, 2 * election_ticks)`.
+    /// Creates a generator of timeouts in `[election_ticks, 2 * election_ticks)`.
     pub(crate) fn new(seed: u64, election_ticks: u32) -> Self {
         Self {
             random: SplitMix64::seed_from_u64(seed),
@@ -29,7 +29,7 @@ impl ElectionTimeouts {
         }
     }
 
-    /// The timeout for this term and role; a new draw when either changed.
+    /// Returns the timeout for this term and role, and draws a new one if either has changed.
     pub(crate) fn ticks_in(&mut self, era: Era) -> usize {
         if self.era != Some(era) {
             self.era = Some(era);
@@ -38,13 +38,13 @@ impl ElectionTimeouts {
         self.current_ticks as usize
     }
 
-    /// Replaces the current draw until the next one.
+    /// Overrides the current timeout until the term or the role changes.
     pub(crate) fn replace(&mut self, ticks: u64) {
         debug_assert!(self.allows(ticks));
         self.current_ticks = ticks;
     }
 
-    /// Whether a timeout is within the range of draws.
+    /// Whether `ticks` is within the range from which timeouts are drawn.
     pub(crate) fn allows(&self, ticks: u64) -> bool {
         (self.least_ticks..2 * self.least_ticks).contains(&ticks)
     }

@@ -11,32 +11,32 @@ use crate::configuration::encode_message;
 pub enum MessageKind {
     /// Entries from the leader.
     Append,
-    /// Answer to them.
+    /// A follower's response to `Append`.
     AppendResponse,
-    /// The leader lives.
+    /// The leader's periodic heartbeat.
     Heartbeat,
-    /// Answer to it.
+    /// A follower's response to `Heartbeat`.
     HeartbeatResponse,
     /// Asks for a vote.
     Vote,
-    /// Answer to it.
+    /// The response to `Vote`.
     VoteResponse,
     /// Asks whether a vote would be given.
     PreVote,
-    /// Answer to it.
+    /// The response to `PreVote`.
     PreVoteResponse,
     /// A snapshot's position and descriptor.
     Snapshot,
     /// A follower asks for a read point.
     ReadIndex,
-    /// Answer to it.
+    /// The leader's response to `ReadIndex`.
     ReadIndexResponse,
-    /// The leader hands over.
+    /// The leader tells its successor to start an election at once, to transfer leadership.
     TimeoutNow,
 }
 
 impl MessageKind {
-    /// Lower-case name.
+    /// Returns the kind's name in lower case.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -55,8 +55,8 @@ impl MessageKind {
         }
     }
 
-    /// Nothing for the kinds that never travel: local events, and proposals and handovers, which
-    /// only the leader's own host makes.
+    /// Returns `None` for the types that are never sent to another member: local events, and the
+    /// proposals and leadership transfers that only the leader's own host makes.
     fn from_raft(kind: MessageType) -> Option<Self> {
         Some(match kind {
             MessageType::MsgAppend => Self::Append,
@@ -108,25 +108,25 @@ impl Envelope {
         Ok(envelope)
     }
 
-    /// Bytes for the wire: a protobuf `Message`.
+    /// Encodes the message as a protobuf `Message`.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         encode_message(&self.message)
     }
 
-    /// What it is for.
+    /// Returns the kind of the message.
     #[must_use]
     pub fn kind(&self) -> MessageKind {
         self.kind
     }
 
-    /// Who sent it; for [`MessageKind::ReadIndex`] who asked, though another member passed it on.
+    /// Returns the sender's id. For a forwarded [`MessageKind::ReadIndex`], it is the requester's.
     #[must_use]
     pub fn sender(&self) -> u64 {
         self.message.from
     }
 
-    /// Who shall receive it.
+    /// Returns the recipient's id.
     #[must_use]
     pub fn to(&self) -> u64 {
         self.message.to
@@ -138,8 +138,9 @@ impl Envelope {
         self.message.term
     }
 
-    /// Index and descriptor of the snapshot in a [`MessageKind::Snapshot`]. The sender's host must
-    /// report its fate; the receiver's fetches the copy before it steps the message.
+    /// Returns the index and descriptor of a [`MessageKind::Snapshot`]. The sending host must
+    /// report whether it arrived. The receiving host fetches the snapshot's data before it calls
+    /// `step`.
     #[must_use]
     pub fn snapshot(&self) -> Option<(u64, &[u8])> {
         (self.kind == MessageKind::Snapshot).then(|| {
@@ -164,7 +165,7 @@ impl Envelope {
 
     fn validate(&self) -> Result<(), CoreError> {
         let message = &self.message;
-        // A follower passes a read on to the leader it knows, which by now may be the asker itself.
+        // A follower forwards a read to the leader, which by now may be the requester itself.
         let to_itself = message.from == message.to && self.kind != MessageKind::ReadIndex;
         if message.from == 0 || message.to == 0 || to_itself {
             return Err(malformed(format!(

@@ -1,4 +1,4 @@
-//! What can go wrong, by class of remedy.
+//! The errors of the Raft core and of the log, classified by how the caller should react.
 
 use std::path::PathBuf;
 
@@ -10,91 +10,91 @@ pub enum CoreError {
     InvalidSetting {
         /// Name of the setting.
         setting: &'static str,
-        /// Value given.
+        /// The value that was given.
         value: u64,
-        /// What is allowed.
+        /// The allowed range.
         range: String,
     },
     /// Only the leader can do this.
     #[error("member {member_id} is not the leader; {}", describe_leader(.leader))]
     NotLeader {
-        /// This member.
+        /// The id of the member that refused the call.
         member_id: u64,
-        /// Who is believed to lead.
+        /// The id of the leader, if one is known.
         leader: Option<u64>,
     },
-    /// A new leader that has committed nothing in its term.
+    /// The leader is new, and has not yet committed an entry in its term.
     #[error("leader {member_id} has committed nothing in term {term} yet; retry after a few ticks")]
     LeaderNotReady {
-        /// This member.
+        /// The leader's id.
         member_id: u64,
-        /// Its term.
+        /// The leader's term.
         term: u64,
     },
     /// The proposal was not appended and has no effect.
     #[error("member {member_id} dropped the request without effect: {reason}; it may be retried")]
     ProposalDropped {
-        /// This member.
+        /// The id of the member that dropped the proposal.
         member_id: u64,
-        /// Why.
+        /// Why the proposal was dropped.
         reason: String,
     },
     /// One proposal is larger than the configuration allows.
     #[error("entry of {bytes} bytes exceeds the limit of {bytes_max}")]
     EntryTooLarge {
-        /// Context and data together.
+        /// The combined size of the context and the data.
         bytes: usize,
-        /// The limit.
+        /// The size limit of an entry.
         bytes_max: usize,
     },
     /// Another membership change is not finished.
     #[error("another configuration change is pending at index {index}; retry when it is applied")]
     ChangePending {
-        /// Index behind which changes are possible again.
+        /// The index that must be applied before the next change.
         index: u64,
     },
     /// The change would remove or demote the leader itself.
     #[error("the change removes leader {member_id}; transfer leadership first")]
     RemovesLeader {
-        /// The leader.
+        /// The leader's id.
         member_id: u64,
     },
     /// The membership change does not fit the configuration in force.
     #[error("configuration change refused: {reason}")]
     InvalidChange {
-        /// Why.
+        /// Why the change is invalid.
         reason: String,
     },
-    /// The bytes are not what they should be.
+    /// Received or stored bytes could not be decoded, or are invalid.
     #[error("malformed {what}: {reason}")]
     Malformed {
-        /// Message, entry, hard state or configuration.
+        /// What was being decoded, such as a message, entry, hard state or configuration.
         what: &'static str,
-        /// Why.
+        /// What is wrong with the bytes.
         reason: String,
     },
-    /// A message for somebody else.
+    /// The message is addressed to another member.
     #[error("message for member {to} was given to member {member_id}")]
     WrongRecipient {
-        /// This member.
+        /// The id of the member that received the message.
         member_id: u64,
-        /// Whom it was for.
+        /// The id of the intended recipient.
         to: u64,
     },
-    /// The leader counts entries as stored here that the log does not hold.
+    /// This member's log lacks entries that it once acknowledged to the leader.
     #[error(
         "leader {leader} counts entries up to {acknowledged} as stored by member {member_id}, \
          whose log \
          ends at {last_index}: its disk was wiped or replaced"
     )]
     MemberOutdated {
-        /// This member.
+        /// The id of the member that lost the entries.
         member_id: u64,
-        /// Who said so.
+        /// The leader's id.
         leader: u64,
-        /// What the leader counts on.
+        /// The index up to which the leader believes that the member stores the log.
         acknowledged: u64,
-        /// What is there.
+        /// The last index that the member's log really holds.
         last_index: u64,
     },
     /// The recovered state contradicts itself or what the host says it applied.
@@ -103,7 +103,7 @@ pub enum CoreError {
         /// Which parts contradict each other.
         reason: String,
     },
-    /// A call at a moment when it makes no sense; a mistake of the host.
+    /// The host called the core's methods in the wrong order, which is a bug in the host.
     #[error("call out of order: {reason}")]
     OutOfOrder {
         /// What was expected.
@@ -124,7 +124,7 @@ fn describe_leader(leader: &Option<u64>) -> String {
     }
 }
 
-/// A log that could not do what was asked.
+/// An error from a [`crate::DurableLog`].
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// Synced records are missing or unreadable.
@@ -132,7 +132,7 @@ pub enum LogError {
     Corrupt {
         /// The log's directory.
         directory: PathBuf,
-        /// What was found.
+        /// A description of the damage.
         reason: String,
     },
     /// Another process holds the directory.
@@ -141,14 +141,14 @@ pub enum LogError {
         /// The log's directory.
         directory: PathBuf,
     },
-    /// The disk refused; nothing of the batch counts and it may be retried.
+    /// An I/O operation failed. No part of the batch was stored, so the write may be retried.
     #[error("raft log {}: {action} failed: {reason}", .directory.display())]
     Io {
         /// The log's directory.
         directory: PathBuf,
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
-        /// The system's words.
+        /// The text of the underlying error.
         reason: String,
     },
     /// A sync failed: what is on disk is unknown and nothing more is written.
@@ -156,7 +156,7 @@ pub enum LogError {
     SyncFailed {
         /// The log's directory.
         directory: PathBuf,
-        /// The system's words.
+        /// The text of the underlying error.
         reason: String,
     },
     /// The log was closed.
@@ -165,12 +165,12 @@ pub enum LogError {
         /// The log's directory.
         directory: PathBuf,
     },
-    /// What was given does not continue what is stored; a mistake of the host.
+    /// The arguments are invalid or do not match the stored log, which is a bug in the host.
     #[error("raft log {}: {reason}", .directory.display())]
     Misuse {
         /// The log's directory.
         directory: PathBuf,
-        /// What does not fit.
+        /// What is wrong with the arguments.
         reason: String,
     },
 }

@@ -1,13 +1,13 @@
-//! Raft for one group of metadata nodes: a pure core and a durable log, kept apart.
+//! Raft for one group of metadata nodes, as a pure core and a separate durable log.
 //!
-//! [`Core`] wraps tikv's `raft`: ticks, messages and proposals in, one [`Effects`] value out. It
-//! does no I/O, reads no clock and draws no randomness that the host did not seed, so that the
-//! same inputs give the same outputs in production and in a simulation.
+//! [`Core`] wraps TiKV's `raft`. It takes ticks, messages and proposals, and returns [`Effects`].
+//! It does no I/O, reads no clock and uses only randomness that the host has seeded, so the same
+//! inputs give the same outputs in production and in a simulation.
 //!
-//! [`EngineLog`] keeps one group's log in TiKV's `raft-engine`; [`MemoryLog`] is its in-memory
-//! twin that can forget what was not synced. Both pass one conformance suite.
+//! [`EngineLog`] keeps one group's log in TiKV's `raft-engine`. [`MemoryLog`] keeps it in memory,
+//! and can simulate the loss of unsynced writes. Both pass the same conformance suite.
 //!
-//! A turn of the host's loop:
+//! The host is the program that drives the core. One iteration of its loop looks like this:
 //!
 //! ```text
 //! while let Some(effects) = core.ready()? {
@@ -21,8 +21,8 @@
 //! }
 //! ```
 //!
-//! Between `ready` and `advance` the core takes no other input; what queues up at the host
-//! meanwhile is the next group commit.
+//! Between `ready` and `advance` the core takes no other input. Whatever queues up at the host in
+//! that time becomes the next group commit.
 
 mod config;
 mod configuration;

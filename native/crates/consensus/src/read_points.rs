@@ -1,8 +1,9 @@
-//! Read contexts that cannot be mistaken for another member's, another start's or another call's.
+//! Makes the context of each read unique across members, restarts and calls.
 //!
-//! The protocol finds a pending read by its context alone: two members with the same context would
-//! lose one read, and a late answer to a read made before a restart would serve a stale one. So
-//! every context travels as `member id | nonce of this start | counter | host's bytes`.
+//! The `raft` crate identifies a pending read by its context alone. If two members used the same
+//! context, one read would be lost, and a late answer from before a restart would allow a stale
+//! read. Each context is therefore sent as `member id | nonce of this start | counter | host's
+//! bytes`.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +11,8 @@ use crate::ReadPoint;
 
 const PREFIX_BYTES: usize = 24;
 
-/// Reads that one member may be waiting for, and that one leader collects before a quorum confirms
-/// it. A host gathers many reads into one point, so this is far more than it needs.
+/// The most reads that a member may have pending, and that a leader queues for a quorum's
+/// confirmation. A host batches many reads into one read point, so it needs far fewer.
 pub(crate) const READS_PENDING_MAX: usize = 4096;
 
 /// Wraps and unwraps one member's read contexts.
@@ -33,8 +34,8 @@ impl ReadPoints {
         }
     }
 
-    /// The context that goes to the protocol. Reads that never got an answer are forgotten, the
-    /// oldest first, when too many wait; their host's deadline is long over.
+    /// Returns `context` with a unique prefix. If too many reads are pending, the oldest is
+    /// forgotten, because its deadline has long passed.
     pub(crate) fn wrap(&mut self, context: &[u8]) -> Vec<u8> {
         self.asked += 1;
         self.waiting.insert(self.asked);
@@ -49,7 +50,7 @@ impl ReadPoints {
         wrapped
     }
 
-    /// The host's own context again, once; nothing if this start does not wait for it.
+    /// Strips the prefix from an answered read. Returns `None` if that read is not pending here.
     pub(crate) fn unwrap(&mut self, state: &raft::ReadState) -> Option<ReadPoint> {
         let (prefix, context) = state.request_ctx.split_at_checked(PREFIX_BYTES)?;
         let part = |at: usize| {

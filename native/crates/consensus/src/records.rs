@@ -1,4 +1,4 @@
-//! What is stored: entries and the hard state, as values that hide their protobuf form.
+//! Log entries and the hard state, in wrappers that hide their protobuf types.
 
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, HardState};
@@ -6,7 +6,7 @@ use raft::eraftpb::{Entry, HardState};
 use crate::CoreError;
 use crate::configuration::encode_message;
 
-/// Where an entry stands. An entry is the one that was proposed only if both parts agree.
+/// An entry's index and term. Only both together identify the entry that was proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Position {
     /// Index in the log.
@@ -20,7 +20,7 @@ pub struct Position {
 pub struct EntryRecord(pub(crate) Entry);
 
 impl EntryRecord {
-    /// Index and term.
+    /// Returns the entry's index and term.
     #[must_use]
     pub fn position(&self) -> Position {
         Position {
@@ -29,16 +29,16 @@ impl EntryRecord {
         }
     }
 
-    /// A protobuf `Entry`.
+    /// Encodes the entry as a protobuf `Entry`.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         encode_message(&self.0)
     }
 
-    /// From [`Self::encode`]'s bytes.
+    /// Decodes the output of [`Self::encode`].
     ///
     /// # Errors
-    /// [`CoreError::Malformed`] if they are no entry.
+    /// [`CoreError::Malformed`] if the bytes are not a valid entry.
     pub fn decode(bytes: &[u8]) -> Result<Self, CoreError> {
         let entry = Entry::parse_from_bytes(bytes).map_err(|error| CoreError::Malformed {
             what: "entry",
@@ -56,7 +56,7 @@ impl EntryRecord {
         Ok(Self(entry))
     }
 
-    /// Bytes that the entry takes in memory, about.
+    /// Returns the approximate size of the entry in memory.
     #[must_use]
     pub fn weight_bytes(&self) -> u64 {
         entry_weight_bytes(&self.0)
@@ -67,12 +67,12 @@ pub(crate) fn entry_weight_bytes(entry: &Entry) -> u64 {
     (entry.data.len() + entry.context.len() + size_of::<Entry>()) as u64
 }
 
-/// Term, vote and commit index.
+/// Raft's persistent state: the term, the vote and the commit index.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct HardStateRecord(pub(crate) HardState);
 
 impl HardStateRecord {
-    /// From its parts; `vote` 0 means nobody.
+    /// Creates a hard state. A `vote` of 0 means that the member has not voted.
     #[must_use]
     pub fn new(term: u64, vote: u64, commit: u64) -> Self {
         let mut state = HardState::default();
@@ -88,7 +88,7 @@ impl HardStateRecord {
         self.0.term
     }
 
-    /// Whom this member voted for in that term, 0 for nobody.
+    /// Returns the id that this member voted for in the current term, or 0 if it has not voted.
     #[must_use]
     pub fn vote(&self) -> u64 {
         self.0.vote
@@ -100,16 +100,16 @@ impl HardStateRecord {
         self.0.commit
     }
 
-    /// A protobuf `HardState`; empty for the state of a member that knows nothing.
+    /// Encodes the state as a protobuf `HardState`. The default state encodes to no bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         encode_message(&self.0)
     }
 
-    /// From [`Self::encode`]'s bytes.
+    /// Decodes the output of [`Self::encode`].
     ///
     /// # Errors
-    /// [`CoreError::Malformed`] if they are no hard state.
+    /// [`CoreError::Malformed`] if the bytes are not a `HardState`.
     pub fn decode(bytes: &[u8]) -> Result<Self, CoreError> {
         HardState::parse_from_bytes(bytes)
             .map(Self)

@@ -2,8 +2,8 @@
 
 use crate::{Configuration, CoreError, EntryRecord, HardStateRecord};
 
-/// Index that a new cluster starts from. It is not 0, so that a member that joins with an empty log
-/// can never be caught up by entries alone: it must be sent a snapshot, and with it the members.
+/// The index that a new cluster starts from. It is not 0, so that a member that joins with an empty
+/// log always needs a snapshot, from which it learns the group's membership.
 pub const BOOTSTRAP_INDEX: u64 = 1;
 
 /// Term that a new cluster starts from.
@@ -12,9 +12,9 @@ pub const BOOTSTRAP_TERM: u64 = 1;
 /// Where a log begins: everything up to `index` is compacted away.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Compaction {
-    /// Last index that is gone.
+    /// The index of the last entry that was compacted away.
     pub index: u64,
-    /// Its term.
+    /// The term of the entry at `index`.
     pub term: u64,
     /// Configuration in force at `index`.
     pub configuration: Configuration,
@@ -23,11 +23,11 @@ pub struct Compaction {
 /// What a log holds; input of [`crate::Core::new`].
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Recovered {
-    /// Term, vote, commit.
+    /// The persisted term, vote and commit index.
     pub hard_state: HardStateRecord,
     /// Where the log begins.
     pub start: Compaction,
-    /// Contiguous from `start.index + 1`.
+    /// The entries, which are contiguous from `start.index + 1`.
     pub entries: Vec<EntryRecord>,
 }
 
@@ -54,16 +54,16 @@ impl Recovered {
             .map_or(self.start.index, |entry| entry.0.index)
     }
 
-    /// Neither bootstrapped nor joined.
+    /// Whether the member has neither bootstrapped a cluster nor joined one.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.start.index == 0 && self.entries.is_empty() && self.hard_state.term() == 0
     }
 
-    /// Checks that the parts fit together.
+    /// Checks that the hard state, the start and the entries are consistent.
     ///
     /// # Errors
-    /// [`CoreError::InconsistentState`] names the parts that do not.
+    /// [`CoreError::InconsistentState`] describes the contradiction.
     pub fn validate(&self) -> Result<(), CoreError> {
         let refuse = |reason: String| Err(CoreError::InconsistentState { reason });
         let mut last = (self.start.index, self.start.term);

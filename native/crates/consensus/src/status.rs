@@ -1,20 +1,20 @@
-//! One look at a member.
+//! The status that a member reports about itself and its followers.
 
 use crate::{Configuration, Role};
 
-/// How the leader feeds one member.
+/// How the leader currently replicates its log to one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Replication {
-    /// Looks for where the logs agree, one message a heartbeat.
+    /// The leader sends one message per heartbeat to find the last entry on which the logs agree.
     Probe,
-    /// Streams.
+    /// The leader streams entries without waiting for each acknowledgement.
     Replicate,
-    /// Waits for a snapshot to arrive.
+    /// The leader waits for the member to receive a snapshot.
     Snapshot,
 }
 
 impl Replication {
-    /// Lower-case name.
+    /// Returns the state's name in lower case.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -25,35 +25,35 @@ impl Replication {
     }
 }
 
-/// How far one member is, as its leader sees it.
+/// One member's replication progress, as its leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
-    /// Who.
+    /// The member's id.
     pub member_id: u64,
-    /// Highest index known to be persisted there.
+    /// The highest index that the member is known to have persisted.
     pub matched: u64,
     /// Next index to send.
     pub next_index: u64,
-    /// How it is fed.
+    /// How the leader replicates to the member.
     pub replication: Replication,
-    /// Heard of within the last election timeout.
+    /// Whether the leader has heard from the member within the last election timeout.
     pub recently_active: bool,
-    /// Does not vote.
+    /// Whether the member is a learner, which does not vote.
     pub learner: bool,
 }
 
-/// One look at a member.
+/// A member's Raft state at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
-    /// Who.
+    /// The member's id.
     pub member_id: u64,
-    /// The part it plays.
+    /// The member's role.
     pub role: Role,
-    /// Whom it believes to lead.
+    /// The id of the leader, if the member knows one.
     pub leader: Option<u64>,
-    /// Its term.
+    /// The member's current term.
     pub term: u64,
-    /// Whom it voted for in that term.
+    /// The id that the member voted for in the current term.
     pub vote: Option<u64>,
     /// Committed index.
     pub commit: u64,
@@ -61,16 +61,16 @@ pub struct Status {
     pub applied: u64,
     /// Lowest index in the in-memory window.
     pub first_index: u64,
-    /// Highest index.
+    /// The index of the last entry in the log.
     pub last_index: u64,
-    /// Bytes of the window, about.
+    /// The approximate size of the entries in memory.
     pub window_bytes: u64,
-    /// Ticks without a leader before it starts an election.
+    /// The number of ticks without a leader after which the member starts an election.
     pub election_timeout_ticks: u64,
     /// Who belongs to the group.
     pub configuration: Configuration,
-    /// Whom leadership is being handed to.
+    /// The member to which leadership is being transferred, if any.
     pub transferee: Option<u64>,
-    /// Of every member, by id; empty unless it leads.
+    /// The progress of every member, sorted by id. It is empty unless this member is the leader.
     pub progress: Vec<Progress>,
 }

@@ -1,4 +1,4 @@
-//! The log since the last compaction, in memory, as the protocol reads it.
+//! The in-memory copy of the log since the last compaction, from which the `raft` crate reads.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -9,10 +9,10 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use crate::records::entry_weight_bytes;
 use crate::{Compaction, Configuration, Recovered, SnapshotWanted};
 
-/// Entries from `first_index` on, and what is known about the index before it.
+/// The entries after the compaction point, and the term and configuration at that point.
 ///
-/// It holds entries as soon as they are persisted, so reading never touches the disk; the host
-/// bounds it by compacting.
+/// Entries are added as soon as they are persisted, so reading never touches the disk. The host
+/// limits the window's size by compacting.
 #[derive(Debug)]
 pub(crate) struct LogWindow {
     hard_state: HardState,
@@ -24,12 +24,12 @@ pub(crate) struct LogWindow {
     /// Configuration in force from each index on; the first key is at or below `start_index`.
     configurations: BTreeMap<u64, Configuration>,
     provided: Option<Snapshot>,
-    /// By member, filled while the protocol asks through `&self`.
+    /// The lowest snapshot index that each lagging member needs. `Storage::snapshot` fills it.
     wanted: RefCell<BTreeMap<u64, u64>>,
 }
 
 impl LogWindow {
-    /// `configurations`: in force from each index on, up to the applied index.
+    /// Creates a window. `configurations` are keyed by the index at which each took effect.
     pub(crate) fn new(
         recovered: Recovered,
         hard_state: HardState,
@@ -97,7 +97,7 @@ impl LogWindow {
         self.entry_bytes += entries.iter().map(entry_weight_bytes).sum::<u64>();
     }
 
-    /// Replaces everything by a snapshot's position.
+    /// Empties the window, and restarts it at a snapshot's position.
     pub(crate) fn install(&mut self, start: &Compaction) {
         self.entries.clear();
         self.entry_bytes = 0;
@@ -239,7 +239,7 @@ impl Storage for LogWindow {
                 Ok(given.clone())
             }
             _ => {
-                // A member refuses a snapshot from before it was added, for ever.
+                // A member always rejects a snapshot that was taken before it joined the group.
                 let added = self.configurations.last_key_value();
                 let added = added.map_or(least, |(index, _)| *index);
                 self.wanted.borrow_mut().insert(to, least.max(added));

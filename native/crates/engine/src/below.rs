@@ -45,8 +45,8 @@ impl Engine {
         })
     }
 
-    /// Replaces `out` with the pinned blocks that one put wrote. This does not count as a use of
-    /// them.
+    /// Pins the blocks among `ids` that the put `write_id` wrote, and returns them in `out`. The
+    /// eviction policy does not count this as a use.
     pub fn hold_written(
         &self,
         space: u32,

@@ -16,12 +16,13 @@ pub const SLOTS_MAX: u64 = holdfast_index::SLOTS_MAX;
 pub struct EngineConfig {
     /// Memory for payload, bytes; a multiple of `extent_bytes`.
     pub arena_bytes: u64,
-    /// Unit in which memory moves between tenants and block sizes, bytes; a power of two,
-    /// 1 MiB to 256 MiB. No block can be larger. Each extent holds one file descriptor.
+    /// The size of an arena extent, the unit in which memory is assigned to a tenant and block
+    /// size. It is a power of two from 1 to 256 MiB, and limits a block's size. Each holds a file
+    /// descriptor.
     pub extent_bytes: u64,
     /// Touch every page at start, so that no request waits for one.
     pub prefault: bool,
-    /// Ask the kernel for huge pages (granted or not, the engine works).
+    /// Asks the kernel for huge pages. The engine also works if the kernel grants none.
     pub huge_pages: bool,
     /// Aligns and pads the slots of blocks of 64 KiB or more to whole pages, so that a disk can
     /// read directly into them. This costs less than one page per block.
@@ -29,9 +30,9 @@ pub struct EngineConfig {
     /// The most bytes that one tenant may hold with timed pins. The pins of a tenant above its
     /// share of the arena can end early; see [`crate::Engine::pin`].
     pub pin_bytes_max: u64,
-    /// Size the index once, for this many blocks, instead of letting it grow; a hint, not a limit.
+    /// The number of blocks to size the index for at start-up. This is a hint, not a limit.
     pub index_blocks_max: Option<u64>,
-    /// How victims are chosen.
+    /// How blocks are chosen for eviction.
     pub eviction: EvictionConfig,
 }
 
@@ -50,7 +51,7 @@ impl Default for EngineConfig {
     }
 }
 
-/// How victims are chosen.
+/// The settings that control which blocks are evicted.
 #[derive(Debug, Clone)]
 pub struct EvictionConfig {
     /// Creates the policy that ranks the blocks of one class.
@@ -83,7 +84,7 @@ pub enum ConfigError {
          {EXTENT_BYTES_MAX}"
     )]
     ExtentBytes(u64),
-    /// The arena holds no whole number of extents, or none at all.
+    /// The arena's size is not a positive multiple of the extent size.
     #[error(
         "arena_bytes is {arena_bytes}; it must be a positive multiple of extent_bytes \
          ({extent_bytes})"
@@ -99,9 +100,9 @@ pub enum ConfigError {
         "arena_bytes / extent_bytes is {extents}, at most {extents_max}; choose larger extents"
     )]
     TooManyExtents {
-        /// Extents asked for.
+        /// The number of extents that the settings result in.
         extents: u64,
-        /// Extents possible.
+        /// The most extents that an arena can have.
         extents_max: u64,
     },
     /// An eviction setting is out of range.

@@ -167,7 +167,7 @@ impl Engine {
         self.state().export_view(extent, view, tenant)
     }
 
-    /// Bytes of each extent (and of each view).
+    /// Returns the size of one arena extent, which is also the size of its memory file.
     #[must_use]
     pub fn extent_bytes(&self) -> u64 {
         self.shared.arena.extent_bytes()
@@ -193,7 +193,7 @@ impl Engine {
         self.state().has_free_slot(spec)
     }
 
-    /// Replaces `out` by one result per write.
+    /// Reserves a slot for each block of a put, and replaces `out` with one result per write.
     pub fn reserve(
         &self,
         spec: &SpaceSpec,
@@ -260,7 +260,7 @@ impl Engine {
         for Relocation { source, target, .. } in relocations {
             let (from, to) = (self.shared.address(source), self.shared.address(target));
             // SAFETY: The two slots are distinct, mapped and large enough for the block. Until the
-            // relocation is finished, the source is held and immutable, and the target is ours.
+            // relocation ends, the source is held and immutable, and only we use the target.
             unsafe { std::ptr::copy_nonoverlapping(from, to, source.block_bytes as usize) };
         }
         let mut state = self.state();
@@ -335,9 +335,8 @@ impl Engine {
     /// Pins blocks against eviction until `until`, within the tenant's `pin_bytes_max`, and reports
     /// success for each id. A time that is not after `now` removes the pin.
     ///
-    /// A pinned block may move to another slot when its extent is needed. A pin is best effort: it
-    /// ends if there is no such slot, and its tenant is above its share of the arena or a few pins
-    /// would keep a block size out altogether.
+    /// If a pinned block's extent is needed, the block moves to another slot. Without a free slot,
+    /// the pin ends if its tenant exceeds its share, or if a few pins would shut out a block size.
     ///
     /// # Panics
     /// Panics if `out` and `ids` differ in length.
@@ -440,7 +439,7 @@ impl Engine {
         self.state().stats()
     }
 
-    /// Memory that is not payload, bytes.
+    /// Returns the bytes of memory that the engine uses for bookkeeping rather than for blocks.
     #[must_use]
     pub fn index_bytes(&self) -> u64 {
         self.state().index_bytes()

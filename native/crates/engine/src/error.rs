@@ -16,7 +16,7 @@ pub enum EngineError {
          or raise the limit on address space"
     )]
     Reserve {
-        /// Range asked for, bytes.
+        /// The size of the requested range, in bytes.
         bytes: u64,
         /// The error from the operating system.
         source: io::Error,
@@ -29,9 +29,9 @@ pub enum EngineError {
     ArenaExtent {
         /// The extent's number.
         extent: u32,
-        /// Its size, bytes.
+        /// The extent's size in bytes.
         bytes: u64,
-        /// What failed.
+        /// The step that failed, as a verb for the message.
         step: &'static str,
         /// The error from the operating system.
         source: io::Error,

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use crate::record::{Record, Slot};
 use crate::records::Records;
 
-/// Class number of an extent that has none.
+/// The value of `ArenaExtent::class` while the extent is unassigned.
 pub(crate) const NO_CLASS: u32 = u32::MAX;
-/// Tenant number of an extent whose bytes are all zero.
+/// The value of `ArenaExtent::bytes_of` while all bytes of the extent are zero.
 pub(crate) const NO_TENANT: u64 = u64::MAX;
 
 /// One extent: a memory file mapped at a fixed place of the arena, and the records of its slots.

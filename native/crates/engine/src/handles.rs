@@ -100,13 +100,13 @@ impl PinnedBlock {
         self.location.crc
     }
 
-    /// The put that wrote it.
+    /// Returns the id of the put that wrote the block.
     #[must_use]
     pub fn write_id(&self) -> u32 {
         self.location.write_id
     }
 
-    /// Where it lies in shared memory, if it [is in the arena](Self::is_in_arena).
+    /// Returns the block's location in shared memory, if it [is in the arena](Self::is_in_arena).
     #[must_use]
     pub fn location(&self) -> BlockLocation {
         self.location

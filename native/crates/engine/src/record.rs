@@ -20,11 +20,11 @@ const HANDLE_MASK: u16 = (1 << STATE_SHIFT) - 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u16)]
 pub(crate) enum SlotState {
-    /// Committed, nothing holds it.
+    /// The block is committed, and has no readers or pins.
     Committed = 0,
     /// Reserved by a writer; indexed so that racing writers see it, invisible to readers.
     Writing = 1 << STATE_SHIFT,
-    /// Committed, with an entry among the pins.
+    /// The block is committed, and has an entry in the table of pins.
     Pinned = 2 << STATE_SHIFT,
     /// The block has left the index, and the slot is freed when its last holder releases it.
     Doomed = 3 << STATE_SHIFT,
@@ -40,7 +40,7 @@ pub(crate) struct Record {
     pub(crate) crc: u32,
     pub(crate) write_id: u32,
     pub(crate) metadata: EvictionMetadata,
-    /// Handle of the space in the low 14 bits, [`SlotState`] above.
+    /// The space's handle in the low 14 bits, and the [`SlotState`] in the high 2 bits.
     tagged_space: u16,
     /// The block's creation time, in its space's units of age, modulo 2^16.
     pub(crate) birth: u16,

@@ -4,9 +4,9 @@ use crate::{BlockId, Millis, PutKey, RefusedReason, SpaceSpec};
 pub trait StoredBlock: Send {
     /// The block's bytes.
     fn as_slice(&self) -> &[u8];
-    /// CRC-32C that the writer gave for them.
+    /// Returns the CRC-32C that the writer supplied for the block.
     fn crc(&self) -> u32;
-    /// The put that wrote them.
+    /// Returns the id of the put that wrote the block.
     fn write_id(&self) -> u32;
 }
 
@@ -26,7 +26,7 @@ pub enum Reservation<S = crate::WriteSlot> {
     Write(S),
     /// A committed block of this id is stored; nothing to do.
     Present,
-    /// Another put of the same id is under way, or everything evictable is in use.
+    /// Another put of the same id is in progress, or no block can be evicted at the moment.
     Busy,
     /// The block can never be stored as requested.
     Refused(RefusedReason),
@@ -40,7 +40,7 @@ pub enum Reservation<S = crate::WriteSlot> {
 pub trait ChunkStore: Send + Sync {
     /// A block held for reading.
     type Block: StoredBlock;
-    /// Room for a block.
+    /// A slot that is reserved for a block to be written.
     type Slot: BlockSlot;
 
     /// Reports for each id whether its block is committed and unexpired. This does not count as a
@@ -50,7 +50,7 @@ pub trait ChunkStore: Send + Sync {
     /// Replaces `out` with one entry per id. A block stays pinned while its entry lives.
     fn get(&self, space: u32, ids: &[BlockId], now: Millis, out: &mut Vec<Option<Self::Block>>);
 
-    /// Replaces `out` by one result per write.
+    /// Reserves a slot for each block of a put, and replaces `out` with one result per write.
     fn reserve(
         &self,
         spec: &SpaceSpec,

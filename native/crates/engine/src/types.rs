@@ -15,7 +15,7 @@ pub struct SpaceSpec {
     pub block_bytes: u32,
     /// Time to live, seconds; 0 for none.
     pub ttl_s: u32,
-    /// A higher priority keeps blocks longer. Each step is worth half a residence time.
+    /// A higher priority keeps blocks longer. Each step counts as half of a cache turnover in age.
     pub priority: u8,
 }
 
@@ -24,7 +24,7 @@ pub struct SpaceSpec {
 pub struct PutKey {
     /// The block's id.
     pub id: BlockId,
-    /// The block's place in its prefix, counted from 0; deep blocks are evicted first.
+    /// The block's position in its prefix, counted from 0. Higher positions are evicted first.
     pub position: u32,
 }
 
@@ -33,7 +33,7 @@ pub struct PutKey {
 pub struct BlockLocation {
     /// The extent's number.
     pub extent: u32,
-    /// The number of the memory file behind the extent; a replaced file has another.
+    /// The number of the extent's memory file, which changes when the file is replaced.
     pub view: u32,
     /// Where the block begins, bytes from the beginning of the extent.
     pub offset: u64,
@@ -41,7 +41,7 @@ pub struct BlockLocation {
     pub block_bytes: u32,
     /// CRC-32C of the block's bytes.
     pub crc: u32,
-    /// The put that wrote it.
+    /// The id of the put that wrote the block.
     pub write_id: u32,
 }
 
@@ -50,39 +50,39 @@ pub struct BlockLocation {
 pub struct BlockStat {
     /// CRC-32C of the block's bytes.
     pub crc: u32,
-    /// The put that wrote it.
+    /// The id of the put that wrote the block.
     pub write_id: u32,
     /// Logarithmic class of the position in the prefix, 0 to 15.
     pub position_class: u8,
-    /// How often the block was asked for, 0 to 15; 15 stands for more as well.
+    /// The block's use count, which saturates at 15.
     pub touches: u8,
-    /// Time since the block was written, milliseconds, to 1/64 of the space's time to live
-    /// (to the minute for a space without one).
+    /// The block's age in milliseconds. Its resolution is 1/64 of the space's time to live, or one
+    /// minute if the space has none.
     pub age_ms: u64,
     /// Whether the block is currently protected from eviction.
     pub pinned: bool,
 }
 
-/// One block met by [`crate::Engine::list`].
+/// One block returned by [`crate::Engine::list`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListedBlock {
     /// The block's id.
     pub id: BlockId,
-    /// Its space.
+    /// The number of the block's space.
     pub space: u32,
-    /// Its tenant.
+    /// The number of the block's tenant.
     pub tenant: u32,
-    /// Its size, bytes.
+    /// The block's size in bytes.
     pub block_bytes: u32,
-    /// CRC-32C of its bytes.
+    /// The CRC-32C of the block's bytes.
     pub crc: u32,
-    /// The put that wrote it.
+    /// The id of the put that wrote the block.
     pub write_id: u32,
-    /// Its place in its prefix, rounded down to the class that is stored.
+    /// The block's position in its prefix, rounded down to a logarithmic bucket.
     pub position: u32,
-    /// The time since its last use in milliseconds. Memory does not know it, and says 0.
+    /// The milliseconds since the block's last use. The memory tier always reports 0.
     pub idle_ms: u64,
-    /// Time to live left, milliseconds; `None` when it has none.
+    /// The milliseconds until the block expires, or `None` if it never does.
     pub ttl_left_ms: Option<u64>,
 }
 
@@ -93,7 +93,7 @@ pub enum RefusedReason {
     Empty,
     /// The block is larger than an extent.
     TooLarge {
-        /// Size asked for, bytes.
+        /// The requested block size in bytes.
         block_bytes: u32,
         /// Size of an extent, bytes.
         extent_bytes: u64,
@@ -103,14 +103,14 @@ pub enum RefusedReason {
         /// The tenant's limit, bytes.
         limit_bytes: u64,
     },
-    /// The space is known with another tenant or block size.
+    /// The space is already registered with a different tenant or block size.
     SpaceMismatch {
-        /// Tenant that the engine knows.
+        /// The tenant that the space is registered with.
         tenant: u32,
-        /// Block size that the engine knows, bytes.
+        /// The block size that the space is registered with, in bytes.
         block_bytes: u32,
     },
-    /// The node knows as many spaces as it can.
+    /// The node's table of spaces is full.
     TooManySpaces,
     /// The write would replace a block, which its writer may not do.
     NotPermitted,
@@ -119,7 +119,7 @@ pub enum RefusedReason {
 /// Counters and gauges of one engine. Counters only grow.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EngineStats {
-    /// Payload memory, bytes.
+    /// The size of the arena in bytes.
     pub capacity_bytes: u64,
     /// Payload of committed and in-flight blocks, bytes, rounded up to their slots.
     pub used_bytes: u64,
@@ -127,9 +127,9 @@ pub struct EngineStats {
     pub blocks: u64,
     /// Slots that are being written.
     pub blocks_in_flight: u64,
-    /// Extents in all.
+    /// The total number of arena extents.
     pub extents: u32,
-    /// Extents that belong to no class.
+    /// The number of arena extents that are not assigned to a tenant.
     pub extents_free: u32,
     /// Used bytes of each tenant, ascending by tenant.
     pub tenants: Vec<TenantStats>,
@@ -151,7 +151,7 @@ pub struct EngineStats {
     pub deleted: u64,
     /// Puts refused.
     pub refused: u64,
-    /// Puts answered busy.
+    /// The number of block writes that were answered with `Busy`.
     pub busy: u64,
     /// Reservations given up by the writer.
     pub aborted: u64,
@@ -163,7 +163,7 @@ pub struct EngineStats {
     pub pins: u64,
     /// Bytes under timed pins.
     pub pinned_bytes: u64,
-    /// Memory that is not payload: index, records, pins, policy, bytes.
+    /// The bytes of bookkeeping memory: the index, records, pins and eviction state.
     pub index_bytes: u64,
 }
 
@@ -174,7 +174,7 @@ pub struct SpaceUsage {
     pub tenant: u32,
     /// The space's number.
     pub space: u32,
-    /// Bytes of its stored and in-flight blocks.
+    /// The bytes of the space's stored and in-flight blocks.
     pub used_bytes: u64,
 }
 
@@ -183,11 +183,11 @@ pub struct SpaceUsage {
 pub struct TenantStats {
     /// Tenant's number.
     pub tenant: u32,
-    /// Bytes of its committed and in-flight blocks, rounded up to their slots.
+    /// The bytes of the tenant's committed and in-flight blocks, rounded up to their slots.
     pub used_bytes: u64,
-    /// Bytes of the extents that it holds.
+    /// The total size of the arena extents that the tenant holds.
     pub extent_bytes: u64,
-    /// Its limit, bytes, if one is set.
+    /// The tenant's quota in bytes, if one is set.
     pub limit_bytes: Option<u64>,
     /// Bytes under timed pins.
     pub pinned_bytes: u64,
@@ -196,8 +196,8 @@ pub struct TenantStats {
 /// For whom and for how long blocks are pinned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PinTerms {
-    /// 0 for a plain pin. Any other number names the holder of a retention.
+    /// The holder's id: 0 for a plain pin, and any other number for a retention (a KV lease).
     pub holder: u32,
-    /// When this holder's claim ends. A time that has passed releases it.
+    /// When this holder's pin ends. A time in the past releases the pin.
     pub until: Millis,
 }

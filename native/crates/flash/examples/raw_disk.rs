@@ -1,5 +1,5 @@
-//! What a disk does at most: blocks read from, or written to, part of a file past the page cache,
-//! many at a time. Prints the seconds that it took.
+//! Measures a disk's raw throughput with concurrent direct I/O on part of a file, and prints the
+//! elapsed seconds.
 //!
 //! `cargo run --release -p holdfast-flash --example raw_disk -- read|write FILE FIRST COUNT DEPTH
 //! SYNC`. FIRST, COUNT and SYNC are in blocks of 1 MiB. Writes are synced after every SYNC blocks,
@@ -57,7 +57,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Incompressible bytes in huge pages, as a data node's arena has them.
+/// Allocates incompressible bytes in huge pages, like the memory of a data node's arena.
 fn filled(bytes: usize) -> PageMemory {
     let mut memory = PageMemory::new(bytes);
     let mut state = 1u64;
@@ -78,7 +78,7 @@ struct Task {
 }
 
 impl Task {
-    /// Takes one block after another until none is left.
+    /// Reads or writes the next unclaimed block until none is left.
     fn work(&self, memory: &mut [u8]) -> io::Result<()> {
         loop {
             let block = self.next.fetch_add(1, Ordering::Relaxed);

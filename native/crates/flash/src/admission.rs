@@ -3,16 +3,16 @@ use holdfast_index::NumberMap;
 
 use crate::AdmissionConfig;
 
-/// The deepest admitted position halves this many times while one half of the bucket drains.
+/// How often the admitted prompt depth halves while one half of the token bucket drains.
 const DEPTH_DOUBLINGS: f64 = 16.0;
 
 /// Limits the cache blocks written to flash with a token bucket for each tenant. Tenants share the
-/// rate equally. Each prefers prefixes that were seen before, and the heads of prompts to their tails.
+/// rate equally. Prefixes that were seen before are preferred, and so are the starts of prompts.
 ///
-/// New blocks may use the upper half of the bucket, so a one-time scan does not wear out the device.
-/// Blocks that an earlier put or miss named may use the lower half too. Within each half, the depth
-/// to which prompts are admitted falls with the level, until the writes match the budget. Nodes
-/// under the same load settle at the same depth, so what they write forms whole prefixes.
+/// New blocks may use only the upper half of the bucket, so a one-time scan does not wear out the
+/// device. Blocks that an earlier put or miss named may use all of it. As each half drains, prompts
+/// are admitted to a smaller depth, until the writes match the budget. Nodes under the same load
+/// settle at the same depth, so together they store whole prefixes.
 #[derive(Debug)]
 pub(crate) struct Admission {
     rate: f64,
@@ -22,7 +22,7 @@ pub(crate) struct Admission {
     at: Millis,
     /// A table of recently seen ids. Each hash maps to one cell, which a later id overwrites.
     ghost: Box<[u32]>,
-    /// The positions below which blocks of the current put are admitted, as new and as known ones.
+    /// The current put's new blocks are admitted if their position is below this value.
     new_depth: f64,
     known_depth: f64,
 }
@@ -60,8 +60,8 @@ impl Admission {
         (cell as usize, hash as u32 | 1)
     }
 
-    /// Fixes the depths for a put of blocks with these hashes and positions. The blocks before a
-    /// known one count as known, because it is of no use without them.
+    /// Computes how deep the blocks of a put, given as hashes and positions, are admitted. Blocks
+    /// that precede a previously seen one count as seen, because it is useless without them.
     pub(crate) fn begin_put(
         &mut self,
         tenant: u32,
@@ -112,7 +112,7 @@ impl Admission {
         let passed_ms = now.saturating_sub(self.at);
         self.at = self.at.max(now);
         let mut earned = self.rate * passed_ms as f64 / 1000.0;
-        // What overflows from full buckets goes to the others in the next round.
+        // Tokens that overflow a full bucket go to the other buckets in the next iteration.
         while earned > 0.0 && !self.saved.is_empty() {
             let share = std::mem::take(&mut earned) / self.saved.len() as f64;
             self.saved.retain(|_, saved| {

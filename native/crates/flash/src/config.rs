@@ -5,38 +5,38 @@ use thiserror::Error;
 
 use crate::layout::{Geometry, PAGE_BYTES, pages_of};
 
-/// The fewest segments of a store: one open segment of each kind, two in reserve, and two to
-/// alternate.
+/// The fewest flash segments that a store needs: one open for cache blocks and one for durable
+/// blocks, two in reserve, and two to alternate between.
 pub const SEGMENTS_MIN: u32 = 6;
-/// Most blocks of one store (28 bits).
+/// The most blocks that one store can index, because slot numbers have 28 bits.
 pub const BLOCKS_MAX: u64 = holdfast_index::SLOTS_MAX;
 
 /// The settings of a flash store, which are fixed while it is open.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FlashConfig {
-    /// The cluster; a store of another one is refused.
+    /// The cluster's id. A store that another cluster created cannot be opened.
     pub cluster: [u8; 16],
-    /// The node; a store of another one is refused.
+    /// The node's id. A store that another node created cannot be opened.
     pub node: u64,
     /// The segment size in bytes: whole pages, from 4 MiB to 1 GiB, and unchanged since the store
     /// was created. A block may be at most a quarter of it, rounded down to a power of two.
     pub segment_bytes: u64,
-    /// Most blocks in the index, 1,024 to 2^28; memory is taken as blocks come.
+    /// The most blocks in the index, from 1,024 to 2^28. Memory is allocated only as needed.
     pub blocks_max: u64,
-    /// Part of the segments that durable blocks may take, percent, 0 to 100.
+    /// The percentage of the flash segments that durable blocks may use, from 0 to 100.
     pub durable_percent: u8,
     /// The bytes of cache blocks that may wait to be written, from 1 MiB to 64 GiB. Further cache
     /// blocks are refused. Waiting durable blocks are bounded only by their callers' memory.
     pub write_queue_bytes_max: u64,
-    /// One write of blocks, heads included, bytes, 64 KiB to 64 MiB and at most a quarter of a
-    /// segment. A larger block is written alone.
+    /// The size limit of one write, including its header. It is 64 KiB to 64 MiB, and at most a
+    /// quarter of a flash segment. A larger block is written on its own.
     pub batch_bytes_max: u32,
-    /// Writes under way at a time for each kind of segment, 1 to 64. A batch of 4 MiB holds three
-    /// blocks of 1 MiB, so the default keeps more than 64 MiB in flight.
+    /// The most concurrent writes for each kind of flash segment, from 1 to 64. A batch of 4 MiB
+    /// holds three blocks of 1 MiB, so the default keeps more than 64 MiB in flight.
     pub writes_in_flight_max: u32,
-    /// Reads under way at a time, 1 to 4,096.
+    /// The most concurrent reads, from 1 to 4,096.
     pub reads_in_flight_max: u32,
-    /// Reads that may wait, 1 to 2^20. Beyond it reads are refused.
+    /// The most reads that may wait in the queue, from 1 to 2^20. Further reads are refused.
     pub reads_queued_max: u32,
     /// The disk counts as unresponsive after this many milliseconds without a completion, from 10
     /// to 600,000.
@@ -61,7 +61,7 @@ pub struct FlashConfig {
 /// The limits on which cache blocks are written to flash.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AdmissionConfig {
-    /// Budget of writes of cache blocks, bytes a second; 0 for no limit.
+    /// The write budget for cache blocks in bytes per second, or 0 for no limit.
     pub write_bytes_per_s: u64,
     /// The seconds of unused budget that may accumulate, from 1 to 3,600.
     pub burst_s: u32,
@@ -75,9 +75,10 @@ pub struct AdmissionConfig {
 /// residence time is the time that it takes to write all cache segments once.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ReclaimConfig {
-    /// Percent of a residence time, 0 to 400.
+    /// How recently any block must have been used, in percent of a residence time (0 to 400).
     pub base_percent: u32,
-    /// Percent of a residence time, 0 to 400.
+    /// The extra time for each doubling of the use count, in percent of a residence time (0 to
+    /// 400).
     pub credit_percent: u32,
 }
 
@@ -216,7 +217,7 @@ impl FlashConfig {
         self.batch_bytes_max / PAGE_BYTES as u32
     }
 
-    /// Largest block, bytes.
+    /// Returns the size of the largest block that the store accepts, in bytes.
     #[must_use]
     pub fn block_bytes_max(&self) -> u32 {
         ((1 << self.segment_bytes.ilog2()) / 4 - PAGE_BYTES as u64) as u32 - self.trailer_bytes()

@@ -15,7 +15,7 @@ impl Encryption {
         self.0.is_some()
     }
 
-    /// Fills `pages` with what is written in place of the entry's payload, which `bytes` begin with.
+    /// Encrypts the entry's payload from the start of `bytes` into `pages`, and pads with zeros.
     pub(crate) fn seal(&self, entry: &Entry, bytes: &[u8], pages: &mut [u8]) {
         let key = self.0.as_ref().expect("only an encrypted store seals");
         let length = entry.payload_bytes as usize;
@@ -25,7 +25,8 @@ impl Encryption {
         padding.fill(0);
     }
 
-    /// Decrypts a block's pages in place. Returns its `length` bytes, unless they were changed.
+    /// Decrypts a block's pages in place. Returns its `length` bytes, or `None` if they are
+    /// invalid.
     pub(crate) fn open<'a>(
         &self,
         (space, id): (u32, &BlockId),
@@ -51,8 +52,8 @@ impl Encryption {
         opened.is_some_and(|payload| crc32c(payload) == entry.crc)
     }
 
-    /// Hides the checksums and write ids of the entries of the segment with this salt, or reveals
-    /// them again. Both are digests of the plaintext, which would confirm a guess of it.
+    /// Masks or unmasks (by XOR) the checksums and write ids of entries, using their segment's
+    /// salt. Both are digests of the plaintext, which would let an attacker confirm a guess of it.
     pub(crate) fn toggle_mask(&self, salt: u64, entries: &mut [Entry]) {
         let Some(key) = &self.0 else {
             return;

@@ -15,9 +15,9 @@ pub enum FlashError {
     /// The file or device cannot be used.
     #[error("cannot {step} {path}: {source}; check that it exists and is writable")]
     File {
-        /// Its path.
+        /// The path of the file or device.
         path: PathBuf,
-        /// What failed.
+        /// The step that failed, as a verb for the message.
         step: &'static str,
         /// The error from the operating system.
         source: io::Error,
@@ -27,7 +27,7 @@ pub enum FlashError {
         "{path} is in use by another process; each data node needs its own flash file or device"
     )]
     Locked {
-        /// Its path.
+        /// The path of the file or device.
         path: PathBuf,
     },
     /// The file system has no room for the store's file.
@@ -38,7 +38,7 @@ pub enum FlashError {
     NoSpace {
         /// Path of the file.
         path: PathBuf,
-        /// Size that it was to have.
+        /// The size in bytes that could not be allocated.
         bytes: u64,
         /// The error from the operating system.
         source: io::Error,
@@ -55,25 +55,25 @@ pub enum FlashError {
         /// The error from the operating system.
         source: io::Error,
     },
-    /// The disk has no room for the least number of segments.
+    /// The disk is too small for the minimum number of flash segments.
     #[error(
         "the disk has {disk_bytes} bytes, but the store needs {needed_bytes}; enlarge it or use \
          smaller segments"
     )]
     DiskTooSmall {
-        /// What it has, bytes.
+        /// The disk's size in bytes.
         disk_bytes: u64,
-        /// What is needed, bytes.
+        /// The smallest usable size in bytes.
         needed_bytes: u64,
     },
-    /// A read or write that opening needs failed.
+    /// A read or write failed while the store was being opened.
     #[error("cannot {step} at byte {offset} of the disk: {source}; the device may be failing")]
     Io {
-        /// What failed.
+        /// The step that failed, as a verb for the message.
         step: &'static str,
-        /// Where on the disk, bytes.
+        /// The byte offset on the disk.
         offset: u64,
-        /// What the disk said.
+        /// The error that the disk reported.
         source: io::Error,
     },
     /// The disk failed earlier, and stopped responding while its blocks were being verified.
@@ -96,7 +96,7 @@ pub enum FlashError {
     /// The disk holds a store of another version of this program.
     #[error("{source}; use the release that wrote it; the store was not changed")]
     Version {
-        /// Both versions.
+        /// The error that names the version found and the newest one supported.
         source: LayoutError,
     },
     /// The disk holds the store of another cluster or node.
@@ -105,11 +105,11 @@ pub enum FlashError {
          disk; the store was not changed"
     )]
     Foreign {
-        /// `cluster` or `node`.
+        /// Which id differs: `cluster` or `node`.
         what: &'static str,
-        /// Whose store it is.
+        /// The id that is recorded in the store.
         found: String,
-        /// Who asks.
+        /// The id that this node is configured with.
         expected: String,
     },
     /// The store is encrypted, and no master key was given.
@@ -135,9 +135,9 @@ pub enum FlashError {
         "segment_bytes is {configured}, but the store was created with {found}; use that value"
     )]
     SegmentBytes {
-        /// As configured, bytes.
+        /// The configured segment size in bytes.
         configured: u64,
-        /// As created, bytes.
+        /// The segment size that the store was created with, in bytes.
         found: u64,
     },
     /// The index could not be reserved.

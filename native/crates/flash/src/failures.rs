@@ -6,7 +6,7 @@ pub enum AppendRefused {
     /// The block has no bytes.
     #[error("the block is empty")]
     Empty,
-    /// The payload is not of its space's size.
+    /// The payload's size differs from the space's block size.
     #[error("the payload has {found} bytes, but the space's block size is {expected}")]
     Size {
         /// Bytes of the payload.
@@ -19,20 +19,20 @@ pub enum AppendRefused {
         "the block has {block_bytes} bytes, but the limit is {block_bytes_max}; use larger segments"
     )]
     TooLarge {
-        /// Its size, bytes.
+        /// The block's size in bytes.
         block_bytes: u32,
-        /// Largest block, bytes.
+        /// The size limit of a block in bytes.
         block_bytes_max: u32,
     },
-    /// The space is known with another tenant or block size.
+    /// The space is already registered with a different tenant or block size.
     #[error("the space is already stored with tenant {tenant} and blocks of {block_bytes} bytes")]
     SpaceMismatch {
-        /// Tenant that the store knows.
+        /// The tenant that the space is registered with.
         tenant: u32,
-        /// Block size that the store knows, bytes.
+        /// The block size that the space is registered with, in bytes.
         block_bytes: u32,
     },
-    /// The space holds blocks of the other durability.
+    /// The block is durable and the space holds cache blocks, or the reverse.
     #[error("the space already holds blocks of another storage class")]
     SpaceDurability,
     /// Too many spaces hold blocks.
@@ -41,15 +41,15 @@ pub enum AppendRefused {
     /// Too many cache blocks wait to be written.
     #[error("the flash write queue is full ({queued_bytes} of {bytes_max} bytes); try again later")]
     QueueFull {
-        /// What waits, bytes.
+        /// The bytes that are waiting to be written.
         queued_bytes: u64,
-        /// Most that may wait, bytes.
+        /// The limit of the write queue in bytes.
         bytes_max: u64,
     },
-    /// The index has as many blocks as it can.
+    /// The index is full.
     #[error("the index is full; raise blocks_max (now {blocks_max}) or use larger blocks")]
     IndexFull {
-        /// Most blocks of the index.
+        /// The most blocks that the index can hold.
         blocks_max: u64,
     },
     /// Durable blocks have filled their share.
@@ -58,24 +58,24 @@ pub enum AppendRefused {
          durable_percent"
     )]
     DurableFull {
-        /// What they hold, bytes.
+        /// The bytes that durable blocks occupy.
         used_bytes: u64,
-        /// What they may hold, bytes.
+        /// The most bytes that durable blocks may occupy.
         limit_bytes: u64,
     },
     /// The write budget is low, and the block has not been requested before.
     #[error("the flash write budget is exhausted, and the block has not been requested before")]
     NotAdmitted,
-    /// The block is the deepest of its put, and such blocks of this space are rarely read again.
+    /// The block is the last of its put, and the last blocks of this space are rarely read again.
     #[error("the block is the last of its put, and such blocks of this space are never read again")]
     NeverUsed,
-    /// The tenant holds as much as it may.
+    /// The tenant has reached its quota, and none of its blocks can be evicted.
     #[error(
         "the tenant has reached its quota of {limit_bytes} bytes, and none of its blocks can be \
          evicted"
     )]
     TenantFull {
-        /// What it may hold, bytes.
+        /// The tenant's quota in bytes.
         limit_bytes: u64,
     },
     /// The key has a tombstone with a newer stamp.
@@ -98,7 +98,7 @@ pub enum AppendFailure {
     /// The disk refused the write.
     #[error("the disk write failed (errno {errno}); the block may or may not be stored")]
     Write {
-        /// What the disk said.
+        /// The error number that the disk reported.
         errno: i32,
     },
     /// The block was deleted before it was written.
@@ -113,41 +113,41 @@ pub enum AppendFailure {
     /// The store was disabled after a disk failure.
     #[error("the disk has failed; the block may or may not be stored")]
     Failed,
-    /// The store was closed first.
+    /// The store was closed before the write.
     #[error("the store was closed before the block was written")]
     Stopped,
 }
 
-/// Why a block was not read. The first three are misses.
+/// Why a block was not read. `Gone`, `Io` and `Corrupt` count as misses.
 #[derive(Debug, Error, Clone, Copy, PartialEq, Eq)]
 pub enum ReadFailure {
-    /// It was deleted or evicted since it was looked up.
+    /// The block was deleted or evicted after it was looked up.
     #[error("the block was removed after it was looked up")]
     Gone,
-    /// The disk could not read it; it is dropped.
+    /// The disk could not read the block, so it was dropped.
     #[error("the disk read failed (errno {errno}); the block was dropped")]
     Io {
-        /// What the disk said.
+        /// The error number that the disk reported.
         errno: i32,
     },
-    /// Its bytes do not match its checksum; it is dropped.
+    /// The block's bytes do not match its checksum, so it was dropped.
     #[error("the block failed its checksum and was dropped")]
     Corrupt,
-    /// Too many reads wait.
+    /// The read queue is full.
     #[error("the flash read queue is full ({reads_max} reads); try again later")]
     Busy {
-        /// Most that may wait.
+        /// The most reads that the queue can hold.
         reads_max: u32,
     },
     /// The buffer is misaligned or too small.
     #[error("the read buffer must be page-aligned and hold {needed} bytes; it holds {found}")]
     BadBuffer {
-        /// Bytes that it holds.
+        /// The buffer's size in bytes.
         found: usize,
-        /// Bytes that it must hold.
+        /// The size that the block needs, in bytes.
         needed: usize,
     },
-    /// The store was closed first.
+    /// The store was closed before the read.
     #[error("the store was closed before the block was read")]
     Stopped,
 }

@@ -98,7 +98,7 @@ impl PagePool {
     /// plaintext, so the caller must overwrite all of it before any of it reaches the disk.
     pub(crate) fn take(&mut self, bytes: usize) -> PageMemory {
         let bytes = whole_pages(bytes);
-        // Four sizes for each power of two waste at most a fifth of a buffer.
+        // Round up to one of four sizes per power of two, which wastes at most a fifth of a buffer.
         let size = bytes.next_multiple_of(PAGE_BYTES.max(bytes.next_power_of_two() / 8));
         let found = self.free.iter().rposition(|it| it.layout.size() == size);
         let reused = found.and_then(|at| self.free.remove(at));

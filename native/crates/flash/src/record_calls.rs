@@ -7,8 +7,8 @@ use crate::FlashStore;
 use crate::types::{DeleteDone, RecordChange};
 
 impl FlashStore {
-    /// The record of each id; `None` while the disk cannot be read, because "nothing stored" would
-    /// be a false answer then.
+    /// Returns the record of each id. Returns `None` while the disk cannot be read, because
+    /// reporting the blocks as absent would be wrong.
     #[must_use]
     pub fn records(&self, space: u32, ids: &[BlockId]) -> Option<Vec<Record>> {
         let state = self.shared().state.lock();

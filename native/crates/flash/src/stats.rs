@@ -3,24 +3,25 @@ use holdfast_engine::SpaceUsage;
 /// Counters and gauges of one store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FlashStats {
-    /// Room for segments, bytes.
+    /// The total size of all flash segments, in bytes.
     pub capacity_bytes: u64,
     /// The number of readable blocks. An expired block counts until it is noticed.
     pub blocks: u64,
     /// Segments that are free.
     pub segments_free: u32,
-    /// Segments of cache blocks.
+    /// The statistics of the cache segments.
     pub cache: KindStats,
-    /// Segments of durable blocks.
+    /// The statistics of the durable segments.
     pub durable: KindStats,
     /// The value of `durable.live_bytes` at which callers' puts are refused, if further blocks have
     /// the sizes of those that are stored (1 MiB while there are none). Repair may add 3 % more.
     pub durable_limit_bytes: u64,
     /// Tombstones of durable spaces that have not been collected.
     pub tombstones: u64,
-    /// The limit on those tombstones.
+    /// The number of tombstones at which deletes of absent keys are refused.
     pub tombstones_max: u64,
-    /// Durable blocks that were dropped as unreadable, and that repair has not heard of yet.
+    /// The number of durable blocks that were dropped as unreadable, and not yet reported to
+    /// repair.
     pub durable_damaged: u64,
     /// The largest block that the store takes, bytes.
     pub block_bytes_max: u64,
@@ -28,13 +29,13 @@ pub struct FlashStats {
     pub queued_bytes: u64,
     /// Blocks and tombstones that wait to be written.
     pub queued: u64,
-    /// Reads that wait.
+    /// The number of queued reads.
     pub reads_queued: u64,
-    /// Memory of index and admission, bytes.
+    /// The bytes of memory that the index and the admission policy use.
     pub index_bytes: u64,
     /// The store was disabled after a disk failure, and writes nothing.
     pub failed: bool,
-    /// The store no longer reads either.
+    /// The disk has failed so badly that the store neither reads nor writes.
     pub lost: bool,
     /// The disk is unresponsive. New reads and writes are refused until it responds.
     pub unresponsive: bool,
@@ -47,7 +48,7 @@ pub struct FlashStats {
 /// What one kind of segments holds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct KindStats {
-    /// Pages of blocks that can be read, bytes.
+    /// The size of the readable blocks in bytes, rounded up to pages.
     pub live_bytes: u64,
     /// Segments to which a write failed.
     pub segments_broken: u32,
@@ -60,7 +61,7 @@ pub struct Counters {
     pub admitted_bytes: u64,
     /// Payload bytes written because their segment was reused.
     pub reinserted_bytes: u64,
-    /// Bytes of heads and entries written, and of the ends of last pages.
+    /// The bytes written for heads and entries, and to pad payloads to whole pages.
     pub padding_bytes: u64,
     /// Bytes of footers written.
     pub footer_bytes: u64,
@@ -80,25 +81,25 @@ pub struct Counters {
     pub reads: u64,
     /// Payload bytes of successful reads.
     pub read_bytes: u64,
-    /// Syncs.
+    /// The number of syncs that were started.
     pub syncs: u64,
     /// Blocks and tombstones that were completed by a sync.
     pub synced: u64,
-    /// Appends refused because too much waited.
+    /// The number of appends that were refused because the write queue was full.
     pub refused_queue: u64,
-    /// Appends refused because the write budget was short.
+    /// The number of appends that were refused because the write budget was low.
     pub refused_admission: u64,
-    /// Deepest blocks of puts refused because those of their space are never asked for again.
+    /// The number of puts whose last block was refused, because such blocks are rarely read again.
     pub refused_deepest: u64,
     /// Reads that failed on the disk. Their blocks were dropped, except durable blocks that reclaim
     /// was moving.
     pub read_errors: u64,
-    /// Reads whose bytes did not match; their blocks were dropped.
+    /// The number of reads that failed their checksum. Their blocks were dropped.
     pub corrupt: u64,
-    /// Writes that the disk failed.
+    /// The number of disk writes that failed.
     pub write_errors: u64,
-    /// Syncs that the disk failed.
+    /// The number of syncs that failed.
     pub sync_errors: u64,
-    /// Times that the disk stopped answering.
+    /// The number of times that the disk became unresponsive.
     pub stalls: u64,
 }

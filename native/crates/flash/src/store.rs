@@ -30,13 +30,13 @@ const WORKERS_MAX: usize = 8;
 /// Callers should stop deleting once this many tombstones are queued. Each takes about 150 bytes.
 const WAITING_FOR_DELETES_MAX: usize = 1 << 18;
 
-/// The most uses that wait for the store's lock.
+/// The most block uses that are buffered while the store's lock is busy.
 const LATE_USES_MAX: usize = 1 << 14;
 
 /// The time that a closing store has to write its queue.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(10);
 
-/// The extra time, after that deadline, for the disk to finish the operations in flight.
+/// The extra time after `CLOSE_DEADLINE` for the disk to finish the operations in flight.
 const LET_GO_DEADLINE: Duration = Duration::from_secs(1);
 
 /// A log-structured block store. Calls do not wait for the disk: the store's thread reports their
@@ -144,7 +144,7 @@ impl FlashStore {
     }
 
     /// Works like [`FlashStore::append`] for cache blocks that have waited in memory, and returns
-    /// the result for each. Nobody is told when they are written.
+    /// the immediate result for each. There is no completion callback.
     pub fn write_back(
         &self,
         spec: &SpaceSpec,
@@ -168,7 +168,7 @@ impl FlashStore {
         out
     }
 
-    /// Replaces `out` by where each block lies; `None` for those that cannot be read. `touch`
+    /// Replaces `out` with the location of each block, or `None` if it cannot be read. `touch`
     /// counts the lookup as a use, which keeps cache blocks longer.
     pub fn lookup(
         &self,
@@ -204,7 +204,7 @@ impl FlashStore {
     }
 
     /// Records a use of blocks that were read from memory. If the lock is busy, a later call
-    /// records it. A use that is lost would let this node evict a prompt that the others keep.
+    /// records it, because losing it would let this node evict a prompt that other nodes keep.
     pub fn note_use(&self, space: u32, ids: &[BlockId], now: Millis) {
         let Some(mut state) = self.shared.state.try_lock() else {
             let mut late = self.late_uses.lock();
@@ -370,9 +370,8 @@ impl FlashStore {
         next
     }
 
-    /// Appends up to `limit` blocks of wanted groups, starting at record `from`. Returns the next
-    /// record, or 0 at the end. Every position is reported as 0, because the index lacks it.
-    /// `wanted` runs under the lock.
+    /// Appends up to `limit` blocks of wanted groups to `out`, starting at record `from`. Returns
+    /// the next record, or 0 at the end. `wanted` runs under the lock.
     pub fn list(
         &self,
         from: u32,
@@ -393,7 +392,7 @@ impl FlashStore {
         self.shared.state.lock().durable_capacity(spec)
     }
 
-    /// Largest block, bytes.
+    /// Returns the size of the largest block that the store accepts, in bytes.
     #[must_use]
     pub fn block_bytes_max(&self) -> u32 {
         self.shared.state.lock().config.block_bytes_max()

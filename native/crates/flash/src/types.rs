@@ -11,9 +11,9 @@ use crate::failures::{AppendFailure, AppendRefused, ReadFailure};
 /// When an append or a delete counts as done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
-    /// It was taken into the write queue; a crash may undo it.
+    /// Done as soon as it is in the write queue. A crash may undo it.
     Cache,
-    /// It is on stable storage.
+    /// Done once it is on stable storage.
     Durable,
 }
 
@@ -23,23 +23,24 @@ pub struct Append {
     pub tag: u64,
     /// The block's id and place in its prefix.
     pub key: PutKey,
-    /// How long ago it was written elsewhere, milliseconds: its time to live counts from then.
+    /// The milliseconds since the block was first written elsewhere, which count against its TTL.
     pub age_ms: u64,
-    /// The stamp of a durable block, whose write id is its digest. A newer tombstone refuses it.
+    /// The stamp that orders the writes of a durable block. The block is refused if its key has a
+    /// tombstone with a newer stamp. A stamped block's write id is its digest.
     pub stamp: Stamp,
     /// Whether the block is a copy that repair or rebalancing makes, and not a caller's put.
     /// The admission rules do not apply to copies of cache blocks.
     pub is_repair: bool,
-    /// Whose share of the disk a durable block takes. Cache blocks are written in arrival order.
+    /// The fair-queueing flow of a durable block. Cache blocks are written in arrival order.
     pub flow: Flow,
-    /// Payload, checksum and write id. Whole pages at a page's boundary are not copied.
+    /// The payload, checksum and write id. Whole, aligned pages are written without a copy.
     pub block: Box<dyn StoredBlock>,
 }
 
 /// What is known of a put whose blocks reach the store late, and perhaps in several appends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PutFacts {
-    /// When the blocks were last used. Of a caller's put, this is when it arrived.
+    /// When the blocks were last used. For a client's put, this is the time when it arrived.
     pub used: Millis,
     /// The largest position in the whole put.
     pub deepest: u32,
@@ -54,7 +55,7 @@ pub enum Appended {
     Present,
     /// A block of this id is being written.
     Busy,
-    /// It is not stored.
+    /// The block was refused, and is not stored.
     Refused(AppendRefused),
 }
 
@@ -78,41 +79,41 @@ pub struct RecordChange {
     pub to: Record,
 }
 
-/// Deletes that are remembered over a restart at most.
+/// The most deletes that are recovered from tombstones after a restart.
 pub const DELETIONS_MAX: usize = 1 << 20;
 
-/// One write of a block that a caller deleted. The same block, put again, is another write.
+/// A client's delete of one write of a block. Putting the block again makes a different write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deletion {
     /// The block's space.
     pub space: u32,
-    /// Its id.
+    /// The block's id.
     pub id: BlockId,
-    /// The put that wrote it.
+    /// The id of the put that wrote the deleted block.
     pub write_id: u32,
 }
 
 /// A stored block and where it lies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Location {
-    /// Its id.
+    /// The block's id.
     pub id: BlockId,
     /// The block's space, with the settings that its most recent write had.
     pub spec: SpaceSpec,
     /// The block's age in milliseconds, with a resolution of 1/64 of its time to live. Without a
     /// time to live, the resolution is one minute and the age wraps around after about four hours.
     pub age_ms: u64,
-    /// Size, bytes.
+    /// The block's size in bytes.
     pub payload_bytes: u32,
     /// CRC-32C that its writer gave.
     pub crc: u32,
-    /// The put that wrote it.
+    /// The id of the put that wrote the block.
     pub write_id: u32,
-    /// Its position in its prefix, up to 65,535.
+    /// The block's position in its prefix, up to 65,535.
     pub position: u32,
-    /// The time since its last use before this lookup, in milliseconds.
+    /// The milliseconds between the block's last use and this lookup.
     pub idle_ms: u64,
-    /// Its first page, counted over all segments.
+    /// The block's first page, counted over all flash segments.
     pub(crate) page: u64,
     /// The segment's sequence at the lookup. A different sequence means that the segment was
     /// reclaimed.
@@ -164,7 +165,7 @@ pub struct ReadInto {
     pub tag: u64,
     /// The block's location, from a lookup.
     pub location: Location,
-    /// Where its bytes go.
+    /// The buffer that receives the block's bytes.
     pub buffer: Box<dyn ReadBuffer>,
     /// Compare the bytes with the block's checksum before they are handed out.
     pub verify: bool,
@@ -179,7 +180,7 @@ pub struct ReadEnd {
     /// The caller's buffer. It holds the block if `result` is `Ok`, and unspecified bytes
     /// otherwise.
     pub buffer: Box<dyn ReadBuffer>,
-    /// Whether it was read.
+    /// Whether the read succeeded.
     pub result: Result<(), ReadFailure>,
 }
 

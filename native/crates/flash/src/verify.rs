@@ -8,25 +8,25 @@ use crate::store::ends_to;
 use crate::types::{Location, ReadInto};
 use crate::{FlashStore, PageMemory};
 
-/// Payload that is read at a time, bytes.
+/// The most payload bytes that verification reads at a time.
 const GROUP_BYTES_MAX: u64 = 8 << 20;
-/// Blocks that are read at a time.
+/// The most blocks that verification reads at a time.
 const GROUP_BLOCKS_MAX: usize = 64;
-/// Records that are looked at under the lock at a time.
+/// The most records that verification examines while it holds the lock.
 const LOOKED_AT_MAX: u32 = 4096;
 
 /// A block that could not be read or did not match its checksum. It is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BadBlock {
-    /// Its id.
+    /// The block's id.
     pub id: BlockId,
-    /// Its tenant.
+    /// The number of the block's tenant.
     pub tenant: u32,
-    /// Its space.
+    /// The number of the block's space.
     pub space: u32,
-    /// The put that wrote it.
+    /// The id of the put that wrote the block.
     pub write_id: u32,
-    /// What is wrong with it.
+    /// Why the block failed verification.
     pub failure: ReadFailure,
 }
 
@@ -37,7 +37,7 @@ pub struct Verified {
     pub next: u32,
     /// The number of blocks that passed verification.
     pub blocks: u64,
-    /// The payload bytes of those blocks.
+    /// The payload bytes of the blocks that passed verification.
     pub bytes: u64,
     /// The blocks that failed verification.
     pub bad: Vec<BadBlock>,

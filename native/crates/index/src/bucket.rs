@@ -8,10 +8,10 @@ const COUNT_AT: usize = 14;
 const HIGH_AT: usize = 15;
 const LOW_AT: usize = 22;
 
-/// One cache line: 14 tags, a count, 14 slots of 28 bits.
+/// One cache line of the table, with 14 entries. Each has an 8-bit tag and a 28-bit slot number.
 ///
-/// Bytes 0-13 tags; 14 count; 15-21 the slots' highest four bits, two slots a byte; 22-63 the
-/// slots' lower 24 bits, little endian. Entries 0 to count-1 are in use.
+/// Bytes 0-13 hold the tags, byte 14 the count, bytes 15-21 the high four bits of each slot (two
+/// per byte), and bytes 22-63 the low 24 bits, little endian. The first `count` entries are in use.
 #[repr(C, align(64))]
 pub(crate) struct Bucket {
     bytes: [u8; 64],
@@ -34,8 +34,8 @@ impl Bucket {
 
     #[inline]
     pub(crate) fn slot(&self, entry: usize) -> Slot {
-        // The byte before the low part is read along and shifted out, so that the last entry
-        // needs no byte after the bucket.
+        // Read four bytes, starting one before the entry's three, and shift the first out. Starting
+        // at the entry would read past the bucket for the last one.
         let at = LOW_AT - 1 + 3 * entry;
         let word = [
             self.bytes[at],
@@ -69,7 +69,7 @@ impl Bucket {
         true
     }
 
-    /// Takes an entry out; the last one takes its place.
+    /// Removes an entry and returns its slot. The last entry moves into its place.
     pub(crate) fn take(&mut self, entry: usize) -> Slot {
         let slot = self.slot(entry);
         let last = self.count() - 1;

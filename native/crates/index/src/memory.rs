@@ -8,15 +8,15 @@ fn page_bytes() -> usize {
     usize::try_from(bytes).expect("Linux always reports a page size")
 }
 
-/// The size of a transparent huge page in bytes: what one page of 8-byte table entries maps.
+/// Returns the size of a transparent huge page, which is what one page of 8-byte entries maps.
 #[must_use]
 pub fn huge_page_bytes() -> usize {
     page_bytes() * (page_bytes() / 8)
 }
 
-/// Anonymous zeroed memory, reserved at once and resident only where it was touched.
+/// Anonymous zeroed memory that is reserved at once, and resident only where it was touched.
 ///
-/// For tables that grow in place: addresses stay, untouched pages cost nothing.
+/// It suits tables that grow in place, because addresses are stable and unused pages cost nothing.
 #[derive(Debug)]
 pub struct AnonymousMap {
     start: NonNull<u8>,
@@ -30,10 +30,10 @@ unsafe impl Send for AnonymousMap {}
 unsafe impl Sync for AnonymousMap {}
 
 impl AnonymousMap {
-    /// Reserves `bytes` (at least 1), asking for huge pages when told to.
+    /// Reserves `bytes` (at least 1), and asks for huge pages if `huge_pages` is set.
     ///
     /// # Errors
-    /// What the kernel said when it refused.
+    /// Returns the kernel's error if it refuses the mapping.
     pub fn new(bytes: usize, huge_pages: bool) -> io::Result<Self> {
         // SAFETY: The kernel chooses the address, so the new mapping cannot replace an existing
         // one.
@@ -70,12 +70,12 @@ impl AnonymousMap {
         let _ = unsafe { prefault(self.start.as_ptr(), bytes) };
     }
 
-    /// First byte.
+    /// Returns the address of the first byte.
     pub fn start(&self) -> NonNull<u8> {
         self.start
     }
 
-    /// Unit in which memory becomes resident, bytes; the larger when in doubt.
+    /// Returns the size of the pages that back the mapping, assuming that huge pages were granted.
     pub fn page_bytes(&self) -> usize {
         if self.huge_pages && self.bytes >= huge_page_bytes() {
             huge_page_bytes()
@@ -84,7 +84,7 @@ impl AnonymousMap {
         }
     }
 
-    /// First byte, as a bare pointer.
+    /// Returns the address of the first byte as a raw pointer.
     pub fn as_ptr(&self) -> *mut u8 {
         self.start.as_ptr()
     }
@@ -113,7 +113,7 @@ pub unsafe fn prefault(start: *mut u8, bytes: usize) -> io::Result<()> {
     if error.raw_os_error() != Some(libc::EINVAL) {
         return Err(error);
     }
-    // Linux before 5.14 does not know this advice.
+    // Linux before 5.14 lacks `MADV_POPULATE_WRITE`, so touch each page instead.
     for offset in (0..bytes).step_by(page_bytes()) {
         // SAFETY: `offset` lies inside the range, which is writable and which nothing else uses.
         unsafe {

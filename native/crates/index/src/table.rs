@@ -19,7 +19,7 @@ const MOVES_MAX: u32 = 500;
 /// The number of a block's record, which is below [`SLOTS_MAX`].
 pub type Slot = u32;
 
-/// Slots that a table can tell apart (28 bits).
+/// The number of distinct slots that a table can store, because an entry has 28 bits for one.
 pub const SLOTS_MAX: u64 = 1 << 28;
 
 /// Gives the table the hash of a slot's id when it must move that entry.
@@ -30,7 +30,7 @@ pub trait SlotHashes {
     fn prefetch(&self, slot: Slot);
 }
 
-/// Where one id can lie: two buckets and a tag.
+/// The two buckets in which an id can be stored, and the tag that marks it there.
 #[derive(Debug, Clone, Copy)]
 pub struct Probe {
     first: u32,
@@ -58,15 +58,15 @@ pub struct Table {
 }
 
 impl Table {
-    /// A table that can grow to `entries_max`, with room for `entries` from the start.
+    /// Creates a table that can grow to `entries_max`, with room for `entries` from the start.
     ///
-    /// What is there from the start is made resident now, on huge pages if they are asked for. A
-    /// table that grows uses small pages: the first touch of a huge one takes milliseconds.
+    /// The initial part is made resident now, on huge pages if `huge_pages` is set. A table that
+    /// starts empty uses small pages, because the first touch of a huge one takes milliseconds.
     ///
     /// # Errors
-    /// What the kernel said when it refused the address space.
+    /// Returns the kernel's error if it refuses the address space.
     pub fn new(entries_max: u64, entries: u64, huge_pages: bool) -> io::Result<Self> {
-        // Room for one more growth step than the last that is needed.
+        // Reserve room for one growth step beyond `entries_max`.
         let buckets_max = buckets_for(entries_max).max(BUCKETS_MIN);
         let buckets_max = buckets_max + buckets_max / GROWTH_PARTS + 1;
         let bytes = buckets_max as usize * size_of::<Bucket>();
@@ -85,12 +85,12 @@ impl Table {
         })
     }
 
-    /// Entries held.
+    /// Returns the number of entries in the table.
     pub fn len(&self) -> u64 {
         self.entries
     }
 
-    /// Whether it holds none.
+    /// Returns whether the table has no entries.
     pub fn is_empty(&self) -> bool {
         self.entries == 0
     }
@@ -162,7 +162,7 @@ impl Table {
         }
     }
 
-    /// First slot with the probe's tag, to be fetched before [`Table::find`] compares ids.
+    /// Returns the first slot with the probe's tag, so that the caller can prefetch its record.
     #[inline]
     pub fn first_candidate(&self, probe: Probe) -> Option<Slot> {
         for number in [probe.first, probe.second] {
@@ -175,7 +175,7 @@ impl Table {
         None
     }
 
-    /// The slot for which `is_it` holds, among those that the probe leads to.
+    /// Returns the slot with the probe's tag that `is_it` accepts, if there is one.
     #[inline]
     pub fn find(&self, probe: Probe, mut is_it: impl FnMut(Slot) -> bool) -> Option<Slot> {
         for number in [probe.first, probe.second] {
@@ -269,7 +269,7 @@ impl Table {
         false
     }
 
-    /// Begins to grow when it is time, and carries a few old buckets over.
+    /// Starts a growth step if the table is too full, and migrates a few old buckets.
     fn grow(&mut self, hashes: &impl SlotHashes) {
         if self.old_left == 0 {
             let places = u64::from(self.buckets) * BUCKET_ENTRIES as u64;

@@ -1,11 +1,11 @@
 //! Computes the checksums and fingerprints of the metadata store's rows.
 //!
-//! docs/reference/formats.md, "Metadata", draws them. The metadata node verifies them in
-//! Python, and its tests compare the two.
+//! The section "Metadata" of docs/reference/formats.md defines them. The metadata node verifies
+//! them in Python, and its tests compare the two implementations.
 
 const ADLER_MODULUS: u64 = 65_521;
 
-/// The checksums that follow a stored value: the CRC-32 of the key, and that of key and value.
+/// Returns the checksums that follow a stored value: the CRC-32s of the key and of key plus value.
 #[must_use]
 pub fn checksums(key: &[u8], stored: &[u8]) -> u64 {
     let of_key = crc32fast::hash(key);
@@ -21,7 +21,7 @@ pub fn checked<'a>(key: &[u8], row: &'a [u8]) -> Option<&'a [u8]> {
     (u64::from_be_bytes(*sums) == checksums(key, stored)).then_some(stored)
 }
 
-/// A row's part of the store's fingerprint, from its [`checksums`] and its plain value.
+/// Returns a row's contribution to the store's fingerprint, from its [`checksums`] and plain value.
 #[must_use]
 pub fn fingerprint(checksums: u64, value: &[u8]) -> u64 {
     let byte_sum = 1 + value.iter().map(|byte| u64::from(*byte)).sum::<u64>();

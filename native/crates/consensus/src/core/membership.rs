@@ -1,4 +1,4 @@
-//! Membership changes and handing leadership over.
+//! Membership changes and leadership transfer.
 
 use raft::eraftpb::ConfChangeV2;
 use raft::{Changer, StateRole};
@@ -69,8 +69,8 @@ impl Core {
         })
     }
 
-    /// Starts handing leadership to a voter; it is given up after one election timeout. Proposals
-    /// are dropped meanwhile.
+    /// Starts to transfer leadership to a voter. Proposals are dropped during the transfer, which
+    /// is abandoned after one election timeout.
     ///
     /// # Errors
     /// [`CoreError::NotLeader`], [`CoreError::InvalidChange`] for a non-voter;
@@ -88,8 +88,8 @@ impl Core {
         })
     }
 
-    /// A change that an earlier leader proposed can remove the one that applies it. The protocol
-    /// lets it lead on and drop every proposal; others must take over instead.
+    /// Steps down if a change that an earlier leader proposed has removed this leader's vote. The
+    /// `raft` crate would let it remain the leader and drop every proposal.
     fn step_down_if_removed(&mut self, configuration: &Configuration) {
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Leader && !configuration.is_voter(raft.id) {
@@ -98,8 +98,8 @@ impl Core {
         }
     }
 
-    /// A leader that stepped down between entering and leaving a joint configuration leaves that to
-    /// its successor, which the protocol does not notice by itself.
+    /// Proposes to leave a joint configuration that an earlier leader entered but did not leave.
+    /// The `raft` crate does not notice this case by itself.
     pub(super) fn leave_joint_configuration(&mut self) {
         let raft = &self.node.raft;
         let stuck = raft.state == StateRole::Leader
@@ -107,15 +107,15 @@ impl Core {
             && raft.lead_transferee.is_none()
             && !raft.has_pending_conf();
         if stuck {
-            // Dropped only if the leader left the group, and then a successor tries.
+            // The proposal fails only if this leader was removed. Its successor then retries.
             let _ = self
                 .node
                 .propose_conf_change(Vec::new(), ConfChangeV2::default());
         }
     }
 
-    /// The protocol replaces a change that it refuses by an empty entry without telling anybody, so
-    /// its reasons are checked first.
+    /// Fails if another membership change is in progress. The `raft` crate would silently replace
+    /// the new change with an empty entry.
     fn refuse_pending_change(&self) -> Result<(), CoreError> {
         let raft = &self.node.raft;
         if raft.has_pending_conf() || self.configuration().is_joint() {
@@ -164,7 +164,7 @@ impl Core {
         Ok(())
     }
 
-    /// Tries the change on a copy: what could not be applied must not be proposed.
+    /// Tries the change on a copy of the configuration, so that an invalid one is never proposed.
     fn rehearse(&self, change: &ConfChangeV2) -> Result<(), CoreError> {
         let mut changer = Changer::new(self.node.raft.prs());
         let outcome = match change.enter_joint() {

@@ -31,9 +31,9 @@ pub struct Core {
     node: RawNode<LogWindow>,
     timeouts: ElectionTimeouts,
     reads: ReadPoints,
-    /// Handed out by `ready`, not yet given to `advance`.
+    /// The `Ready` that `ready` has returned and `advance` has not yet confirmed.
     outstanding: Option<Ready>,
-    /// Highest index handed out as committed, or installed.
+    /// The highest index that the host was given to apply, as an entry or as a snapshot.
     handed_out: u64,
     /// Configuration entries handed out and not yet applied, in order.
     unapplied_changes: VecDeque<Entry>,
@@ -41,16 +41,16 @@ pub struct Core {
 }
 
 impl Core {
-    /// A member with what its log and its state machine hold.
+    /// Creates a member from its recovered log.
     ///
-    /// `applied` is what the state machine durably holds: at least `recovered.start.index` (0 for
-    /// an empty log, [`crate::BOOTSTRAP_INDEX`] right after bootstrap). `seed` is the only source
-    /// of election timeouts; it must differ between members and between two starts of one member,
-    /// because read contexts are told apart by it.
+    /// `applied` is the index up to which the state machine is durable. It is at least
+    /// `recovered.start.index`: 0 for an empty log, and [`crate::BOOTSTRAP_INDEX`] after bootstrap.
+    /// `seed` determines the election timeouts and makes read contexts unique, so it must differ
+    /// between members and between two starts of one member.
     ///
     /// # Errors
-    /// [`CoreError::InvalidSetting`], or [`CoreError::InconsistentState`] if log and state machine
-    /// do not fit, such as entries that are missing behind `applied`.
+    /// [`CoreError::InvalidSetting`], or [`CoreError::InconsistentState`] if the log does not match
+    /// the state machine, for example if entries after `applied` are missing.
     pub fn new(
         config: &CoreConfig,
         recovered: Recovered,
@@ -78,7 +78,7 @@ impl Core {
         Ok(core)
     }
 
-    /// One unit of the host's clock.
+    /// Advances the member's logical clock by one tick.
     ///
     /// # Errors
     /// [`CoreError::OutOfOrder`], [`CoreError::Stopped`].
@@ -90,7 +90,7 @@ impl Core {
         })
     }
 
-    /// A message from another member. One that the protocol has no use for is ignored.
+    /// Handles a message from another member. Messages that Raft has no use for are ignored.
     ///
     /// # Errors
     /// [`CoreError::Malformed`], [`CoreError::WrongRecipient`]; [`CoreError::MemberOutdated`] when
@@ -121,11 +121,11 @@ impl Core {
         })
     }
 
-    /// As [`Self::step`], on a leader whose host holds a lease: a follower's request for a read
-    /// point is answered without asking a quorum.
+    /// Like [`Self::step`], for a leader that holds the leader lease. It answers a follower's
+    /// request for a read point without contacting a quorum.
     ///
     /// # Errors
-    /// As [`Self::step`].
+    /// The same as for [`Self::step`].
     pub fn step_leased(&mut self, message: &[u8]) -> Result<(), CoreError> {
         self.node.raft.read_only.option = ReadOnlyOption::LeaseBased;
         let outcome = self.step(message);
@@ -150,10 +150,10 @@ impl Core {
         })
     }
 
-    /// Asks for a linearizable read point; on followers the leader is asked. The answer comes in
-    /// `read_points` with the same context, or never (a lost message, a change of leader): the host
-    /// has a deadline and asks again. One point serves every read that was waiting when it was
-    /// asked.
+    /// Requests a linearizable read point, which is valid for every read that is already waiting. A
+    /// follower forwards the request to the leader. The answer arrives in `read_points` with the
+    /// same context. After a lost message or a change of leader it never arrives, so the host must
+    /// retry after a deadline.
     ///
     /// # Errors
     /// [`CoreError::NotLeader`] while no leader is known, [`CoreError::LeaderNotReady`],
@@ -184,7 +184,7 @@ impl Core {
         })
     }
 
-    /// Starts an election now, after asking whether it could succeed.
+    /// Starts an election now, beginning with a pre-vote.
     ///
     /// # Errors
     /// [`CoreError::OutOfOrder`], [`CoreError::Stopped`].
@@ -197,7 +197,7 @@ impl Core {
         })
     }
 
-    /// Overrides the current draw of the election timeout until the next one.
+    /// Overrides the randomized election timeout until the term or the role changes.
     ///
     /// # Errors
     /// [`CoreError::InvalidSetting`] outside `[election_ticks, 2 * election_ticks)`;
@@ -220,7 +220,7 @@ impl Core {
         })
     }
 
-    /// A message to that member was not delivered: it is probed again.
+    /// Reports that a message to `member_id` was not delivered, so that the leader probes it again.
     ///
     /// # Errors
     /// [`CoreError::OutOfOrder`], [`CoreError::Stopped`].
@@ -231,7 +231,7 @@ impl Core {
         })
     }
 
-    /// One look at this member.
+    /// Returns the current status of this member.
     #[must_use]
     pub fn status(&self) -> Status {
         let raft = &self.node.raft;
@@ -254,31 +254,31 @@ impl Core {
         }
     }
 
-    /// The part this member plays.
+    /// Returns this member's Raft role.
     #[must_use]
     pub fn role(&self) -> Role {
         Role::from_raft(self.node.raft.state)
     }
 
-    /// Whom it believes to lead.
+    /// Returns the id of the leader, if this member knows one.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
         known(self.node.raft.leader_id)
     }
 
-    /// Its term.
+    /// Returns this member's current term.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.node.raft.term
     }
 
-    /// Its applied index.
+    /// Returns the index of the last entry that this member has applied.
     #[must_use]
     pub fn applied(&self) -> u64 {
         self.node.raft.raft_log.applied
     }
 
-    /// Who belongs to the group, as of the last configuration change that was applied here.
+    /// Returns the group's membership as of the last configuration change that was applied here.
     #[must_use]
     pub fn configuration(&self) -> Configuration {
         Configuration::from_conf_state(&self.node.raft.prs().conf().to_conf_state())
@@ -309,8 +309,9 @@ impl Core {
         progress
     }
 
-    /// Runs one input: refuses it at a wrong moment, stops for good when an assertion of the
-    /// protocol fails, and keeps the election timeout ours afterwards.
+    /// Runs `change`, unless the core has stopped or effects are waiting for `advance`. A panic in
+    /// the `raft` crate stops the core permanently. Afterwards, restores the seeded election
+    /// timeout.
     fn input<T>(
         &mut self,
         change: impl FnOnce(&mut Self) -> Result<T, CoreError>,
@@ -332,7 +333,7 @@ impl Core {
         &mut self,
         change: impl FnOnce(&mut Self) -> Result<T, CoreError>,
     ) -> Result<T, CoreError> {
-        // The state may be half changed after a panic: nothing reads it again but `status`.
+        // A panic can leave the state half changed. Afterwards, only `status` reads it.
         match catch_unwind(AssertUnwindSafe(|| change(self))) {
             Ok(result) => {
                 self.follow_election_timeout();
@@ -352,8 +353,9 @@ impl Core {
         raft.set_randomized_election_timeout(ticks);
     }
 
-    /// A heartbeat's commit index never exceeds what this member acknowledged. Without this check
-    /// the protocol's assertion would stop a member whose disk was wiped, without saying why.
+    /// Detects a wiped disk: a heartbeat's commit index never exceeds what this member
+    /// acknowledged. Without this check, an assertion in the `raft` crate would stop the member
+    /// without a reason.
     fn refuse_lost_log(&self, envelope: &Envelope) -> Result<(), CoreError> {
         let raft = &self.node.raft;
         let message = envelope.message();

@@ -1,4 +1,4 @@
-//! What the host must do, and its word that it did.
+//! The core's output: `ready` returns effects, and `advance` confirms that the host performed them.
 
 use raft::Ready;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
@@ -19,7 +19,7 @@ impl Core {
             && (self.node.has_ready() || self.node.store().wants_snapshots())
     }
 
-    /// What must be done, or nothing.
+    /// Returns the effects that the host must perform, or `None` if there are none.
     ///
     /// # Errors
     /// [`CoreError::OutOfOrder`] while earlier effects wait for [`Self::advance`];
@@ -36,7 +36,7 @@ impl Core {
         })
     }
 
-    /// The effects of that number are persisted and their messages sent.
+    /// Confirms that the host has persisted the effects with this `number` and sent their messages.
     ///
     /// # Errors
     /// [`CoreError::OutOfOrder`] for another number; [`CoreError::Stopped`].
@@ -50,7 +50,7 @@ impl Core {
         let Some(ready) = self.outstanding.take() else {
             return Ok(());
         };
-        // What persisting makes possible (a commit, further messages) comes with the next effects.
+        // Commits and messages that result from this write are returned with the next effects.
         self.input(|core| {
             let installed = ready.snapshot().get_metadata().index;
             if installed > 0 {
@@ -68,11 +68,11 @@ impl Core {
         })
     }
 
-    /// The state machine holds everything up to `index`.
+    /// Reports that the state machine has applied every entry up to `index`.
     ///
     /// # Errors
-    /// [`CoreError::OutOfOrder`] for an index that goes back, beyond what was handed out, or past a
-    /// configuration entry that was not applied; [`CoreError::Stopped`].
+    /// [`CoreError::OutOfOrder`] if `index` moves backwards, exceeds the entries that were handed
+    /// out, or skips an unapplied configuration change; [`CoreError::Stopped`].
     pub fn advance_apply(&mut self, index: u64) -> Result<(), CoreError> {
         self.input(|core| {
             let applied = core.applied();
@@ -133,7 +133,7 @@ impl Core {
         }
     }
 
-    /// The protocol merges appends that wait for the same member without looking at their size.
+    /// Wraps messages, and splits large appends: the `raft` crate merges them without a size limit.
     fn envelopes(&self, messages: Vec<Message>) -> Vec<Envelope> {
         let bytes_max = self.config.message_bytes_max;
         messages
@@ -156,7 +156,7 @@ fn compaction_of(snapshot: &raft::eraftpb::Snapshot) -> Compaction {
     }
 }
 
-/// One append as several that follow each other, each within the limit or of one entry.
+/// Splits an append into consecutive ones that each fit into `bytes_max` or hold a single entry.
 fn split_append(mut append: Message, bytes_max: u64) -> Vec<Message> {
     let entries = append.take_entries().into_vec();
     let mut pieces = Vec::new();

@@ -1,4 +1,4 @@
-//! From what a log and a state machine hold to a running protocol.
+//! Builds a running Raft node from a recovered log and the state machine's applied index.
 
 use std::collections::BTreeMap;
 
@@ -29,14 +29,14 @@ pub(super) fn start(
     }
     let configurations = configurations_up_to(config, &recovered, applied)?;
     let mut hard_state = recovered.hard_state.0.clone();
-    // The commit index is written without a sync of its own and may lag; what was applied or
-    // compacted was committed.
+    // The commit index is not synced on its own, so it can lag after a crash. Every applied entry
+    // is known to be committed.
     hard_state.commit = hard_state.commit.max(applied);
     let window = LogWindow::new(recovered, hard_state, configurations);
     new_node(config, window, applied)
 }
 
-/// The change in an entry, if it is one.
+/// Returns the membership change that an entry holds, or `None` for a normal entry.
 pub(super) fn change_in(entry: &Entry) -> Result<Option<ConfChangeV2>, CoreError> {
     let parsed = match entry.get_entry_type() {
         EntryType::EntryNormal => return Ok(None),
@@ -57,8 +57,8 @@ pub(super) fn change_in(entry: &Entry) -> Result<Option<ConfChangeV2>, CoreError
     })
 }
 
-/// Configurations by the index they are in force from, up to `applied`. The log alone says so, so
-/// the host need not store them.
+/// Returns the configurations up to `applied`, by the index at which each took effect. They are
+/// derived from the log, so the host does not have to store them.
 fn configurations_up_to(
     config: &CoreConfig,
     recovered: &Recovered,
@@ -90,7 +90,7 @@ fn configurations_up_to(
     Ok(configurations)
 }
 
-/// A node that only knows where the log begins; it computes configurations and is thrown away.
+/// Creates a temporary node at the start of the log, only to replay configuration changes on it.
 fn scratch_node(config: &CoreConfig, start: &Compaction) -> Result<RawNode<LogWindow>, CoreError> {
     let recovered = Recovered {
         start: start.clone(),

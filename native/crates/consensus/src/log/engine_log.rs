@@ -19,7 +19,7 @@ use super::region::{IndexRange, decode_start, encode_start, misuse};
 use crate::core::panic_text;
 use crate::{Compaction, CoreError, EntryRecord, HardStateRecord, LogError, Recovered};
 
-/// The engine keeps many groups; a metadata node has one.
+/// The group id in raft-engine, which supports many Raft groups. A metadata node uses only one.
 const GROUP: u64 = 1;
 const START_KEY: &[u8] = b"start";
 const HARD_STATE_KEY: &[u8] = b"hard_state";
@@ -37,9 +37,9 @@ impl MessageExt for StoredEntry {
 /// Sizes of the log's files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EngineLogConfig {
-    /// A log file is closed and the next one begun beyond this size.
+    /// The size at which a log file is closed and a new one is started.
     pub file_bytes: u64,
-    /// Beyond this in all, compaction reclaims files; at least `file_bytes`.
+    /// The total size above which compaction reclaims files. It is at least `file_bytes`.
     pub purge_bytes: u64,
 }
 
@@ -62,14 +62,13 @@ pub struct EngineLog<F: FileSystem = DefaultFileSystem> {
     /// Encrypts the data of entries.
     key: Option<Key>,
     state: Mutex<State<F>>,
-    /// Beside the state, whose lock is held while the disk syncs: whoever asks does not wait for
-    /// that.
+    /// The number of syncs. It is outside `state`, so that reading it never waits for a sync.
     sync_count: AtomicU64,
 }
 
 struct State<F: FileSystem> {
     engine: Option<Engine<F>>,
-    /// Why nothing more may be written.
+    /// The error of a failed sync, after which all writes are refused.
     failed: Option<String>,
     range: IndexRange,
     hard_state: HardStateRecord,
@@ -181,8 +180,8 @@ impl<F: FileSystem> EngineLog<F> {
         })
     }
 
-    /// Writes one batch. raft-engine panics when a sync fails, rightly: nobody knows what the disk
-    /// holds then, so the log refuses everything from there on.
+    /// Writes one batch. raft-engine panics if a sync fails, because the disk's content is then
+    /// unknown. This method catches the panic, and makes the log refuse all later calls.
     fn write_batch(
         &self,
         state: &mut State<F>,
@@ -218,7 +217,7 @@ impl<F: FileSystem> EngineLog<F> {
         else {
             return Ok(Vec::new());
         };
-        // A compaction that was not synced may be forgotten while its entries are not.
+        // After a crash, raft-engine may still list entries from before the compaction point.
         let first = first.max(start_index + 1);
         let mut entries = Vec::new();
         if first <= last {
@@ -280,7 +279,7 @@ impl<F: FileSystem> DurableLog for EngineLog<F> {
             batch.add_command(GROUP, Command::Clean);
             self.put(&mut batch, START_KEY, encode_start(start))?;
         }
-        // Cleaning the group also dropped its hard state; a sync of nothing else needs some record.
+        // `Command::Clean` also drops the hard state, and raft-engine cannot sync an empty batch.
         let sync_of_nothing = sync && state.dirty && entries.is_empty();
         if hard_state.is_some() || start.is_some() || sync_of_nothing {
             self.put(&mut batch, HARD_STATE_KEY, hard_state_after.encode())?;
@@ -318,9 +317,8 @@ impl<F: FileSystem> DurableLog for EngineLog<F> {
                 index: compaction.index + 1,
             },
         );
-        // The engine reclaims files by what it holds in memory. Without this sync, a power failure
-        // could forget newer records (this one, a hard state) whose older versions are deleted
-        // already.
+        // raft-engine deletes files based on its in-memory state. Without this sync, a power
+        // failure could lose the latest start or hard state after the older one has been deleted.
         self.write_batch(&mut state, batch, true)?;
         state.range = range;
         self.require_engine(&state)?
@@ -359,7 +357,7 @@ impl<F: FileSystem> DurableLog for EngineLog<F> {
         let listing = fs::read_dir(&self.directory)
             .map_err(|error| io(&self.directory, "listing", &error))?;
         for file in listing {
-            // A file that was reclaimed meanwhile takes no bytes.
+            // Skip a file that was deleted since the directory was listed.
             if let Ok(metadata) = file.and_then(|file| file.metadata()) {
                 bytes += metadata.blocks() * 512;
             }
@@ -388,8 +386,7 @@ impl<F: FileSystem> EngineLog<F> {
 }
 
 impl<F: FileSystem> Drop for EngineLog<F> {
-    /// The engine syncs when it is dropped and panics if that fails; whoever needs to know calls
-    /// `close`.
+    /// Ignores the panic that raft-engine raises if its final sync fails. `close` reports it.
     fn drop(&mut self) {
         let engine = self.state.get_mut().engine.take();
         let _ = catch_unwind(AssertUnwindSafe(|| drop(engine)));
@@ -416,7 +413,7 @@ fn open_engine<F: FileSystem>(
         recovery_threads: 1,
         target_file_size: ReadableSize(config.file_bytes),
         purge_threshold: ReadableSize(config.purge_bytes),
-        // A recycled file holds old records behind its tail; without them a tail is plain to see.
+        // A recycled file has stale records after its last one, which obscure where the log ends.
         enable_log_recycle: false,
         ..raft_engine::Config::default()
     };
@@ -442,7 +439,7 @@ fn engine_error(directory: &Path, action: &'static str, error: &raft_engine::Err
         | raft_engine::Error::Protobuf(_)
         | raft_engine::Error::EntryCompacted
         | raft_engine::Error::EntryNotFound => LogError::Corrupt { directory, reason },
-        // The engine has no error of its own for a held lock.
+        // raft-engine reports a locked directory only through the text of the error.
         raft_engine::Error::Other(_) if reason.contains("Failed to lock") => {
             LogError::InUse { directory }
         }

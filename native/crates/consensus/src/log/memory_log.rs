@@ -8,7 +8,7 @@ use super::DurableLog;
 use super::region::{IndexRange, misuse};
 use crate::{Compaction, EntryRecord, HardStateRecord, LogError, Recovered};
 
-/// [`super::EngineLog`]'s twin for simulations.
+/// An in-memory replacement for [`super::EngineLog`], for simulations.
 #[derive(Debug, Default)]
 pub struct MemoryLog {
     state: Mutex<State>,
@@ -72,9 +72,8 @@ impl MemoryLog {
         Self::default()
     }
 
-    /// As if the machine lost power: what was not synced is gone, except the first `unsynced_kept`
-    /// writes, which the disk had written already. An open log stays open, a closed one opens
-    /// again.
+    /// Simulates a power failure, which loses all unsynced writes except the first `unsynced_kept`.
+    /// Afterwards the log is open, even if it was closed before.
     pub fn crash(&self, unsynced_kept: usize) {
         let mut state = self.state.lock();
         let kept = state.unsynced.len().min(unsynced_kept);

@@ -1,4 +1,4 @@
-//! Where one member's log is kept: one seam, two implementations, one conformance suite.
+//! Storage for a member's Raft log: the [`DurableLog`] trait, on disk and in memory.
 
 mod encryption;
 mod engine_log;
@@ -10,7 +10,7 @@ pub use memory_log::MemoryLog;
 
 use crate::{Compaction, Effects, EntryRecord, HardStateRecord, LogError, Recovered};
 
-/// One member's log. Everything that a synced write returned from is recovered after a crash.
+/// One member's Raft log. Once a synced write has returned, it survives a crash.
 pub trait DurableLog {
     /// What the log holds now.
     ///
@@ -18,13 +18,13 @@ pub trait DurableLog {
     /// [`LogError::Corrupt`], [`LogError::Closed`], [`LogError::Io`].
     fn recovered(&self) -> Result<Recovered, LogError>;
 
-    /// Writes a replaced start (dropping every entry), hard state and entries in one batch with at
-    /// most one sync. Entries continue the log without a gap; an index that is already there
-    /// replaces that entry and all after it.
+    /// Writes the hard state and entries in one batch, with at most one sync. If `start` is given,
+    /// the log is first emptied and restarts there. The entries must continue the log without a
+    /// gap. One whose index is already in the log replaces that entry and all after it.
     ///
     /// # Errors
-    /// [`LogError::Misuse`] for entries that do not continue the log; [`LogError::Io`] (nothing of
-    /// the batch counts), [`LogError::SyncFailed`], [`LogError::Closed`].
+    /// [`LogError::Misuse`] for entries that do not continue the log; [`LogError::Io`] (no part of
+    /// the batch is stored), [`LogError::SyncFailed`], [`LogError::Closed`].
     fn write(
         &self,
         start: Option<&Compaction>,
@@ -33,7 +33,7 @@ pub trait DurableLog {
         sync: bool,
     ) -> Result<(), LogError>;
 
-    /// Drops entries up to and including the compaction's index, synced: what it reclaims is gone.
+    /// Permanently drops the entries up to and including the compaction's index, and syncs.
     ///
     /// # Errors
     /// [`LogError::Misuse`] beyond the last entry; [`LogError::Io`], [`LogError::Closed`].
@@ -45,13 +45,13 @@ pub trait DurableLog {
     /// [`LogError::SyncFailed`].
     fn close(&self) -> Result<(), LogError>;
 
-    /// Index of the last entry, or of the start without entries.
+    /// Returns the index of the last entry, or of the compaction point if there are no entries.
     ///
     /// # Errors
     /// [`LogError::Closed`].
     fn last_index(&self) -> Result<u64, LogError>;
 
-    /// Syncs since it was opened.
+    /// Returns the number of syncs since the log was opened.
     fn sync_count(&self) -> u64;
 
     /// Bytes taken on disk (or in memory).
@@ -74,16 +74,17 @@ pub trait DurableLog {
         )
     }
 
-    /// Replaces the whole log by a snapshot's position, synced. The hard state is lifted to it.
+    /// Empties the log, restarts it at a snapshot's position, and syncs. The term and the commit
+    /// index are raised to at least those of the snapshot.
     ///
-    /// A host needs this at start when a crash came between installing a snapshot in the state
-    /// machine and persisting it here: then the state machine is ahead of the log.
+    /// A host calls this at start-up if it crashed after installing a snapshot in the state
+    /// machine, but before recording it in the log.
     ///
     /// # Errors
     /// As [`Self::write`].
     fn install_snapshot(&self, start: &Compaction) -> Result<(), LogError> {
         let known = self.recovered()?.hard_state;
-        // A vote belongs to its term; in a later one this member has not voted.
+        // A vote is valid for one term only, so it is cleared if the snapshot raises the term.
         let vote = if known.term() < start.term {
             0
         } else {

@@ -1,4 +1,4 @@
-//! What both logs share: the stored form of the log's start, and what continues a log.
+//! Code that both logs share: the encoding of the log's start, and checks of its index range.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use raft::eraftpb::SnapshotMetadata;
 use crate::configuration::encode_message;
 use crate::{Compaction, Configuration, CoreError, EntryRecord, LogError};
 
-/// Where the log begins: one version byte, then a protobuf `SnapshotMetadata`.
+/// The version byte of the stored log start. A protobuf `SnapshotMetadata` follows it.
 const START_VERSION: u8 = 1;
 
 pub(super) fn encode_start(start: &Compaction) -> Vec<u8> {
@@ -51,7 +51,7 @@ pub(super) struct IndexRange {
 }
 
 impl IndexRange {
-    /// The range after appending, if the entries continue this one.
+    /// Returns the range after appending `entries`, or an error if they do not continue the log.
     pub(super) fn append(
         self,
         directory: &Path,

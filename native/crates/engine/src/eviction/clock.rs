@@ -1,15 +1,14 @@
-/// The most ticks in one residence time, and so the number of ages that a block can have before
-/// eviction.
+/// The most ticks in one residence time (see [`Clock`]), which limits the resolution of ages.
 const TICKS_PER_RESIDENCE: u64 = 4096;
-/// Ticks between two marks.
+/// The number of ticks between two marks, at which the clock records the engine time.
 const TICKS_PER_MARK: u32 = 64;
 /// The number of marks that the clock keeps, which covers two residence times.
 const MARKS: usize = 128;
 
-/// The logical clock of one class. It advances with insertions, so blocks age alike at any request
-/// rate. A residence time is the time in which as many blocks are inserted as the class holds.
-///
-/// The tick does not change within a batch, so the blocks of one request have the same age.
+/// The logical clock of one class (the extents of one tenant and slot size). It advances with
+/// insertions, so ageing does not depend on the request rate. A residence time is the time in which
+/// as many blocks are inserted as the class holds. The tick does not change within a batch, so the
+/// blocks of one request have the same age.
 #[derive(Debug)]
 pub struct Clock {
     inserts: u64,
@@ -57,7 +56,7 @@ impl Clock {
             }
             self.marked = mark;
         }
-        // A class of few blocks stays at one mark for long, and its new blocks must not look old.
+        // Refresh the mark: a small class stays at one for long, and its new blocks would look old.
         self.marks[mark as usize % MARKS] = engine_time;
     }
 
@@ -65,7 +64,7 @@ impl Clock {
         self.inserts += 1;
     }
 
-    /// Tick of this batch.
+    /// Returns the tick of the current batch.
     #[inline]
     pub fn tick(&self) -> u32 {
         self.tick

@@ -1,4 +1,4 @@
-/// Ghost cells for each hundred slots.
+/// The number of cells in the ghost table, as a percentage of the class's slots.
 const CELLS_PERCENT: u64 = 25;
 
 /// A table of recently evicted blocks, which stores 12 bits of the hash and the use count in two

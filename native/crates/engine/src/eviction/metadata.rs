@@ -67,7 +67,7 @@ impl EvictionMetadata {
         self.0 >> TOUCHES_SHIFT & TOUCHES_MAX
     }
 
-    /// Class of the position in the prefix, 0 to 15.
+    /// Returns the block's position in its prefix, as a logarithmic bucket from 0 to 15.
     #[inline]
     pub fn position_class(self) -> u8 {
         (self.0 >> CLASS_SHIFT & 0xF) as u8

@@ -29,7 +29,7 @@ pub const POLICIES: &[(&str, PolicyFactory)] = &[
 /// Returns the built-in policy of this name.
 ///
 /// # Errors
-/// There is none.
+/// Fails if no built-in policy has the name.
 pub fn policy_named(name: &str) -> Result<PolicyFactory, crate::ConfigError> {
     let found = POLICIES.iter().find(|(known, _)| *known == name);
     let unknown = || crate::ConfigError::EvictionPolicy {

@@ -1,6 +1,6 @@
 use super::{BlockKind, Clock, EvictionMetadata};
 
-/// Bits by which a rank is shifted to leave room for the depth.
+/// The number of low bits of a rank, which hold the block's position class to break ties.
 const DEPTH_BITS: u32 = 4;
 /// The offset that keeps the ranks of young and often-used blocks positive.
 const RANK_ZERO: i32 = 1 << 26;
@@ -9,7 +9,7 @@ const RANK_ZERO: i32 = 1 << 26;
 /// comparable.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Ranking {
-    /// Ages are counted to this tick.
+    /// The tick at which the ages of blocks are measured.
     pub tick: u32,
     /// The ticks subtracted from a block's age, indexed by its use count.
     pub credit_ticks: [i32; 16],
@@ -36,13 +36,13 @@ impl Ranking {
 /// The attributes of a new block that the policy sees.
 #[derive(Debug, Clone, Copy)]
 pub struct Admission {
-    /// Hash of its id.
+    /// The hash of the block's id.
     pub hash: u64,
-    /// Uses before an earlier eviction; 0 when none is known.
+    /// How often the block was used before an earlier eviction, or 0 if that is unknown.
     pub recalled: u32,
-    /// Its place in its prefix.
+    /// The block's position in its prefix.
     pub position: u32,
-    /// Whether it has the largest position of its put.
+    /// Whether the block has the largest position of its put.
     pub deepest: bool,
 }
 

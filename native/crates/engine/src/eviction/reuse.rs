@@ -2,7 +2,7 @@ use super::ghost::Ghost;
 use super::metadata::TOUCHES_MAX;
 use super::{Admission, BlockKind, Clock, EvictionMetadata, EvictionPolicy, Ranking};
 
-/// The share of late returns up to which there is no reuse credit, so that recency alone decides.
+/// The share of late returns (see [`ReusePolicy`]) up to which recency alone decides.
 const RETURNS_FREE: f64 = 0.035;
 /// The reuse credit, in residence times, is this factor times the share of late returns above
 /// `RETURNS_FREE`.

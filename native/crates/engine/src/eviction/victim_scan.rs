@@ -3,7 +3,7 @@
 use super::Ranking;
 use crate::record::Slot;
 
-/// Slots of the first round after a class has filled up.
+/// The number of slots in the first window that is scanned after a class has filled up.
 const WINDOW_FIRST: u64 = 8192;
 /// The number of adjacent slots that the scan examines together. Their records fill four cache
 /// lines.
@@ -11,7 +11,7 @@ pub(crate) const CHUNK_SLOTS: u32 = 8;
 
 /// The view that the victim scan has of a class's slots.
 pub(crate) trait SlotRanks {
-    /// Groups of [`CHUNK_SLOTS`] neighbouring slots, in all.
+    /// Returns the number of chunks, which are groups of [`CHUNK_SLOTS`] adjacent slots.
     fn chunks(&self) -> u64;
     /// Calls back for each slot of a chunk that may be evicted now, with its rank.
     fn rank_chunk(&self, chunk: u64, ranking: &Ranking, found: impl FnMut(Slot, u32));
@@ -35,7 +35,7 @@ pub(crate) struct VictimScan {
     /// Keys of the form `rank << 32 | slot`, in ascending order. The last one is the next victim.
     victims: Vec<u64>,
     victims_ranking: Ranking,
-    /// The worst of the window so far, unordered.
+    /// The keys of the worst-ranked slots that the current window has shown so far, unordered.
     worst: Vec<u64>,
     worst_ranking: Ranking,
     /// A key at or below this value cannot be among the worst of the window.
@@ -66,9 +66,9 @@ impl VictimScan {
         }
     }
 
-    /// The next victim, or `None` when nothing in the class may be evicted now.
+    /// Returns the next victim, or `None` if nothing in the class may be evicted now.
     ///
-    /// `ranking` is asked once for each window.
+    /// `ranking` is called once for each window.
     pub(crate) fn next(
         &mut self,
         slots: &impl SlotRanks,
@@ -91,7 +91,7 @@ impl VictimScan {
         None
     }
 
-    /// Looks at about `budget` slots more, up to the end of the window.
+    /// Scans about `budget` more slots, but not beyond the end of the current window.
     fn look(&mut self, slots: &impl SlotRanks, budget: u64, ranking: &mut dyn FnMut() -> Ranking) {
         let chunks = slots.chunks();
         if chunks == 0 {
@@ -128,8 +128,8 @@ impl VictimScan {
         self.pace_slots = if self.victims.is_empty() {
             self.window_slots
         } else {
-            // One victim has been taken already. The pace completes the window before the victims
-            // run out.
+            // One victim has been taken already. At this pace, the scan of the window ends before
+            // the remaining victims run out.
             self.window_slots.div_ceil(self.victims.len() as u64 + 1)
         };
         self.worst_ranking = ranking;

@@ -7,29 +7,29 @@ use crate::{BlockId, Engine, PutKey, Reservation, SpaceSpec, WriteSlot};
 
 const BATCH_KEYS: u64 = 256;
 
-/// A fill that did not store what it should.
+/// The error of a [`fill_engine`] that could not store every block.
 #[derive(Debug, Error)]
 #[error("{stored} of {asked} blocks were stored; give the engine room for all")]
 pub struct FillError {
-    /// Blocks asked for.
+    /// The number of blocks that were to be stored.
     pub asked: u64,
     /// Blocks stored.
     pub stored: u64,
 }
 
-/// What a fill took.
+/// The measurements of one [`fill_engine`].
 #[derive(Debug, Clone, Copy)]
 pub struct FillResult {
-    /// Time of all calls.
+    /// The total time spent in the engine's calls.
     pub elapsed: Duration,
     /// Largest `index_bytes` seen between batches.
     pub index_bytes_max: u64,
 }
 
-/// What lookups took.
+/// The measurements of one [`lookup_engine`].
 #[derive(Debug, Clone, Copy)]
 pub struct LookupResult {
-    /// Time of all calls.
+    /// The total time spent in the engine's calls.
     pub elapsed: Duration,
     /// Keys looked up.
     pub keys: u64,
@@ -38,10 +38,10 @@ pub struct LookupResult {
 }
 
 /// Stores blocks `first` to `first + count - 1` (named by [`request_id`]) without touching their
-/// payload, and watches the index grow.
+/// payload, and measures the time and the index's peak size.
 ///
 /// # Errors
-/// Not all were stored.
+/// Fails if the engine did not store every block.
 pub fn fill_engine(
     engine: &Engine,
     spec: &SpaceSpec,
@@ -94,8 +94,8 @@ fn commit_granted(engine: &Engine, reservations: &mut Vec<Reservation>) -> u64 {
     committed.into_iter().filter(|&done| done).count() as u64
 }
 
-/// Looks up `batches` batches of 256 random ids, half of them among the `stored` first blocks and
-/// half of them absent.
+/// Times `batches` lookups of 256 random ids each. Half of the ids are among the first `stored`
+/// blocks, and the other half are absent.
 #[must_use]
 pub fn lookup_engine(engine: &Engine, space: u32, stored: u64, batches: u64) -> LookupResult {
     let mut ids: Vec<BlockId> = vec![[0; 16]; BATCH_KEYS as usize];

@@ -1,4 +1,4 @@
-//! Measures of the engine itself, for benches and tests: replays of traces, fills, lookups.
+//! Measurements of the engine for benchmarks and tests: trace replays, fills and lookups.
 
 mod fill;
 mod replay;

@@ -5,7 +5,7 @@ use crate::{
     SpaceSpec,
 };
 
-/// Size of each block of a replay, bytes: the smallest slot there is.
+/// The size of each block in a replay, in bytes. It is the smallest slot size.
 pub const REPLAY_BLOCK_BYTES: u32 = 64;
 
 const EXTENT_BYTES: u64 = 1 << 20;
@@ -24,7 +24,7 @@ pub enum ReplayError {
     /// The engine could not be made.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// No block fits.
+    /// The capacity is zero blocks.
     #[error("capacity is 0 blocks; it must be at least 1")]
     NoCapacity,
 }
@@ -34,7 +34,7 @@ pub enum ReplayError {
 pub struct ReplayResult {
     /// Blocks that were found together with their whole prefix.
     pub hits: u64,
-    /// Blocks asked for.
+    /// The number of blocks that the trace requested.
     pub references: u64,
     /// Blocks that the engine evicted.
     pub evictions: u64,
@@ -55,14 +55,13 @@ pub fn request_id(number: u64) -> BlockId {
     id
 }
 
-/// Replays requests through the engine itself, with the eviction that data nodes run.
+/// Replays a trace of requests through a real engine, and counts the hits.
 ///
-/// The engine's room is exactly `capacity_blocks` slots, all of them in use when it evicts: whole
-/// extents, and a tenant's limit for the rest of the last one. Each block carries its number, and
-/// each block read is compared with it.
+/// The engine evicts only when exactly `capacity_blocks` slots are in use: a tenant quota excludes
+/// the rest of the last extent. Each block contains its number, which every read verifies.
 ///
 /// # Errors
-/// The engine could not be made, or no block fits.
+/// The engine could not be created, or the capacity is zero.
 ///
 /// # Panics
 /// When the engine returns bytes of another block.

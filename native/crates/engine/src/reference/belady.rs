@@ -39,7 +39,7 @@ pub fn belady_hits(requests: &[&[u64]], capacity_blocks: u64) -> u64 {
     hits
 }
 
-/// For each reference the number of the request that uses the block next.
+/// Returns, for each block reference, the number of the next request that uses the same block.
 fn next_uses(requests: &[&[u64]]) -> Vec<u64> {
     let mut next: HashMap<u64, u64> = HashMap::new();
     let mut uses = Vec::new();

@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, HashMap};
 
-/// Hits of the least-recently-used policy.
+/// Returns the number of hits that the least-recently-used policy achieves on a trace.
 #[must_use]
 pub fn lru_hits<'a>(requests: impl IntoIterator<Item = &'a [u64]>, capacity_blocks: u64) -> u64 {
     let mut touched: HashMap<u64, u64> = HashMap::new();

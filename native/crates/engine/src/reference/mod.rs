@@ -1,9 +1,8 @@
-//! Published eviction policies, simulated, to compare the engine with. For benches only: nothing
-//! in the engine uses them.
+//! Simulations of published eviction policies, which benchmarks compare with the engine.
 //!
-//! They count as [`crate::measure::replay_engine`] does: a request is a list of block numbers in
-//! prefix order; a block is a hit when it and every block before it in the request are stored;
-//! then the missing ones are put. Capacity is in blocks.
+//! They count hits like [`crate::measure::replay_engine`]. A request is a list of block numbers in
+//! prefix order. A block is a hit if it and every block before it in the request are stored. The
+//! missing blocks are then put. Capacity is in blocks.
 
 mod belady;
 mod lru;

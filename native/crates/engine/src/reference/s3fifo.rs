@@ -1,10 +1,10 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 
-/// Uses of a block in the main queue that are counted.
+/// The value at which a block's use counter saturates.
 const USES_MAX: u8 = 3;
 
-/// S3-FIFO as published (Yang and others, SOSP 2023): a small queue of a tenth, a main queue,
-/// and a ghost queue as long as the main one.
+/// S3-FIFO as published (Yang and others, SOSP 2023): a small queue with a tenth of the capacity, a
+/// main queue, and a ghost queue as long as the main one.
 struct S3Fifo {
     capacity: usize,
     small_capacity: usize,
@@ -89,7 +89,7 @@ impl S3Fifo {
     }
 }
 
-/// Hits of S3-FIFO.
+/// Returns the number of hits that S3-FIFO achieves on a trace.
 #[must_use]
 pub fn s3fifo_hits<'a>(requests: impl IntoIterator<Item = &'a [u64]>, capacity_blocks: u64) -> u64 {
     let mut cache = S3Fifo::new(capacity_blocks.max(1) as usize);

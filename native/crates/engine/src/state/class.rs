@@ -19,7 +19,7 @@ const PAGE_BYTES: u64 = 4096;
 /// sixteenth.
 const PAGE_SLOT_BYTES_MIN: u64 = 64 << 10;
 
-/// Bytes from one slot to the next for blocks of a size.
+/// Returns the size of the slot for a block of `block_bytes`, including its padding.
 pub(crate) fn slot_bytes(block_bytes: u32, page_slots: bool) -> u64 {
     let block_bytes = u64::from(block_bytes);
     if page_slots && block_bytes >= PAGE_SLOT_BYTES_MIN {
@@ -29,11 +29,11 @@ pub(crate) fn slot_bytes(block_bytes: u32, page_slots: bool) -> u64 {
     }
 }
 
-/// Extents of one tenant and block size.
+/// The arena extents of one tenant and block size. Each class has its own eviction state.
 pub(crate) struct Class {
     number: u32,
     pub(crate) tenant: u32,
-    /// Bytes from one slot to the next.
+    /// The size of a slot, including its padding.
     pub(crate) slot_bytes: u64,
     /// Slots that each extent is cut into.
     pub(crate) extent_slots: u32,
@@ -45,8 +45,7 @@ pub(crate) struct Class {
     pub(crate) partial: Vec<u32>,
     pub(crate) clock: Clock,
     pub(crate) policy: Box<dyn EvictionPolicy>,
-    /// The evictions that remain until the class next checks whether it should take an extent from
-    /// another.
+    /// The number of evictions until this class next checks whether to take another's extent.
     pub(crate) evictions_to_review: u32,
     victim_scan: VictimScan,
     turn: u64,
@@ -116,7 +115,7 @@ impl Class {
         }
     }
 
-    /// Tells the clock and the policy the class's new number of slots.
+    /// Updates the clock and the policy with the class's new number of slots.
     fn resized(&mut self) {
         let slots = self.extents.len() as u64 * u64::from(self.extent_slots);
         self.clock.resize(slots);
@@ -224,7 +223,7 @@ impl State {
     /// that departed tenants leave nothing behind.
     fn vacant_class(&mut self) -> u32 {
         let count = self.classes.len();
-        // A class without extents can still have pinned blocks in the slots of another.
+        // A class without extents can still own pinned blocks that moved to another class's slots.
         let is_empty =
             |class: &Class| class.extents.is_empty() && !self.spaces.has_records_of(class.number);
         let vacant = (count >= CLASSES_KEPT)

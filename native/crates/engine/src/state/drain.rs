@@ -6,26 +6,26 @@ use super::write::Put;
 use crate::Millis;
 use crate::record::{Slot, SlotState};
 
-/// Blocks evicted or relocated at a time while an extent is emptied for another class.
+/// The most blocks that are evicted or relocated in one step while an extent is emptied.
 const DRAIN_SLOTS: u32 = 1024;
-/// Victims in the same extent that one block waits for before it is evicted too.
+/// The most evictions that are tried to find a block a slot outside the extent being emptied.
 const VICTIMS_MAX: u32 = 16;
-/// For how long an extent with readers or writers stays reserved for a put to be repeated.
+/// How long an extent that still has readers or writers stays reserved for a put's retry.
 const AWAIT_MS: Millis = 1000;
 
 /// What a put may do to get the extent that it is emptying.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Claim {
-    /// It gives up at a reader, a writer, or a pinned block that cannot be relocated.
+    /// The put gives up if it meets a reader, a writer, or a pinned block that cannot be relocated.
     Yields,
-    /// It evicts the pinned blocks that cannot be relocated.
+    /// The put evicts the pinned blocks that cannot be relocated.
     EndsPins,
-    /// It leaves the extent closed to new blocks until its readers and writers are done. On a busy
-    /// node, an extent that stays in use would never be without them.
+    /// The put keeps the extent closed to new blocks until its readers and writers are done. On a
+    /// busy node, an extent that accepts new blocks would never become idle.
     Waits,
 }
 
-/// The one extent that a class without extents is waiting for, between its puts.
+/// An extent that stays closed to new blocks between two puts of the class that waits for it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Awaited {
     /// The extent, and the class that owns it.
@@ -44,8 +44,8 @@ pub(super) enum Drained {
 
 impl State {
     /// Removes some of an extent's blocks. They move to free slots of their class if there are any.
-    /// Otherwise pinned blocks and those of the put's own tenant displace others, and the rest are
-    /// evicted.
+    /// If not, other blocks are evicted to make room for those that are pinned or belong to the
+    /// put's tenant, and the rest are evicted themselves.
     pub(super) fn drain(&mut self, number: u32, put: &Put<'_>) -> Drained {
         let extent = self.extents.extent_mut(number);
         if extent.held > 0 && put.claim != Claim::Waits {
@@ -118,7 +118,7 @@ impl State {
         (extent.draining && extent.class == class).then_some(number)
     }
 
-    /// Leaves the extent that a put began to empty with its current class.
+    /// Stops emptying the extent that a put claimed, and reopens it to its current class.
     pub(super) fn abandon_drain(&mut self, put: &mut Put<'_>) {
         self.reopen(put.draining.take());
     }

@@ -2,15 +2,15 @@
 
 use crate::Millis;
 
-/// The holders of a block that are told apart. A system prompt may be retained by thousands of
-/// sessions, and the rest of them share one entry, which ends only with time.
+/// The most holders that are tracked individually for one block. Thousands of sessions may retain
+/// one system prompt. Further holders share one entry, which can only expire.
 const HOLDERS_MAX: usize = 16;
 
 /// Who keeps a block pinned, and until when. The pin ends with the last of them.
 #[derive(Debug, Clone)]
 pub(crate) struct Holders {
-    /// Whether the pin counts against the tenant's limit on retention, and not that on plain pins.
-    /// The first holder decides it.
+    /// Whether the pin counts against the tenant's retention limit rather than `pin_bytes_max`. The
+    /// first holder decides this.
     pub(crate) is_retention: bool,
     named: Vec<(u32, Millis)>,
     others_until: Millis,
@@ -25,7 +25,7 @@ impl Holders {
         }
     }
 
-    /// Replaces a holder's time. A time that is not after `now` removes the holder.
+    /// Sets the time at which a holder's pin ends. A time not after `now` removes the holder.
     pub(crate) fn set(&mut self, holder: u32, until: Millis, now: Millis) {
         self.named.retain(|it| it.0 != holder && it.1 > now);
         if until <= now {
@@ -38,7 +38,7 @@ impl Holders {
         }
     }
 
-    /// Returns when the last holder's time ends.
+    /// Returns the time at which the last holder's pin ends.
     pub(crate) fn until(&self) -> Millis {
         let times = self.named.iter().map(|it| it.1);
         times.fold(self.others_until, Millis::max)

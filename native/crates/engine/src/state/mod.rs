@@ -62,10 +62,10 @@ pub(crate) struct State {
     engine_time: u64,
     view_next: u32,
     swept: u64,
-    /// The lowest cursor of a slot that a block has moved to since the last `retain_groups`.
+    /// The lowest scan position that a block was relocated to since the last `retain_groups`.
     relocated: u64,
     awaited: Option<drain::Awaited>,
-    /// The latest time that was passed in.
+    /// The latest time that any caller has passed to the engine.
     noted: Millis,
 }
 
@@ -172,7 +172,7 @@ impl State {
         record.metadata = self.classes[class].touch(record.metadata);
     }
 
-    /// Latches the logical time of a class for the batch that begins.
+    /// Fixes the class's clock tick for the batch that is starting.
     fn begin_batch(&mut self, class: u32) {
         let class = &mut self.classes[class as usize];
         class.clock.begin_batch(self.engine_time, class.used);

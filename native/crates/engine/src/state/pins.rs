@@ -10,7 +10,7 @@ pub(crate) struct Pin {
     pub(crate) readers: u32,
     /// The block is dropped with its last reader, unless it is used again before that.
     pub(crate) passing: bool,
-    /// End of a timed hold; 0 for none.
+    /// The time at which the timed pin ends, or 0 if there is none.
     pub(crate) until: Millis,
 }
 
@@ -25,9 +25,9 @@ impl Pin {
 pub(crate) enum Released {
     /// Other readers hold the slot.
     Held,
-    /// Only a timed pin holds it.
+    /// Only a timed pin holds the slot.
     Pinned,
-    /// Nothing holds it, and its block stays.
+    /// Nothing holds the slot, and its block stays in memory.
     Free,
     /// Nothing holds the slot, and its block was to be dropped with its last reader.
     Passed,
@@ -109,7 +109,7 @@ impl Pins {
         free
     }
 
-    /// A slot whose timed hold has ended.
+    /// Returns a slot whose timed pin has expired, if there is one.
     pub(crate) fn ended(&self, now: Millis) -> Option<Slot> {
         let &(until, slot) = self.timed.first()?;
         (until <= now).then_some(slot)

@@ -9,7 +9,7 @@ use crate::RefusedReason;
 use crate::extent::{NO_CLASS, NO_TENANT};
 use crate::record::Slot;
 
-/// Blocks evicted for one key while a tenant is above its limit.
+/// The most blocks that are evicted for one key to bring a tenant within its quota.
 const LIMIT_EVICTIONS_MAX: u32 = 1024;
 /// The number of free extents that are searched for one that needs no clearing.
 const FREE_LOOK_MAX: usize = 64;
@@ -48,7 +48,7 @@ impl State {
         }
         let begun = self.still_draining(put.draining).map(|it| (it, put.claim));
         if let Some(placed) = self.place_in_free_extent(class, put) {
-            // The last relocation frees the extent that the put was emptying.
+            // If the last relocation freed the extent that the put was emptying, count a move.
             let was_emptied = put.draining.take_if(|_| begun.is_none()).is_some();
             self.counters.extents_moved +=
                 u64::from(was_emptied && matches!(placed, Placed::Slot(_)));
@@ -109,9 +109,8 @@ impl State {
         }
     }
 
-    /// Evicts until one more block fits the tenant's quota, or returns the put's result if that is
-    /// impossible. Extents that become empty are freed, except the one that will take the new
-    /// block.
+    /// Evicts until one more block fits the tenant's quota. If that is impossible, returns the
+    /// put's result. Emptied extents are freed, except the one that will take the new block.
     fn obey_limit(&mut self, class: u32, put: &mut Put<'_>) -> Option<Placed> {
         let mut emptied = Vec::new();
         let verdict = self.evict_to_limit(class, put, &mut emptied);
@@ -274,9 +273,9 @@ impl State {
 }
 
 pub(crate) enum Cleared {
-    /// It has a new memory file.
+    /// The extent has a new memory file.
     Replaced(OwnedFd),
-    /// Its bytes are zero.
+    /// The extent was filled with zeros.
     Zeroed,
     /// The kernel refused a new memory file.
     Failed,

@@ -1,7 +1,7 @@
 //! Moves blocks out of an extent that another class needs.
 //!
-//! The bytes are copied outside the lock. Meanwhile the source is held as by a reader and stays in
-//! the index, and the target is a doomed slot, which no lookup finds. Both belong to one tenant.
+//! The bytes are copied outside the lock. Meanwhile the source has a reader's pin and stays in the
+//! index. The target is marked `Doomed`, so no lookup finds it. Both belong to the same tenant.
 
 use super::{RecordHashes, State};
 use crate::BlockLocation;
@@ -62,7 +62,7 @@ impl State {
         None
     }
 
-    /// Holds a committed block, and the slot that was just taken for it.
+    /// Pins the block in `from`, and reserves the newly taken slot `to` for its copy.
     pub(super) fn begin_relocation(&mut self, from: Slot, to: Slot) -> Relocation {
         let mut record = *self.extents.record(from);
         record.set_state(SlotState::Doomed);
@@ -85,8 +85,8 @@ impl State {
         }
     }
 
-    /// Makes the copy the block, with its pin, unless the block was dropped meanwhile. Readers of
-    /// the old slot keep it until they release it.
+    /// Switches the index and the timed pin to the copy, unless the block was dropped meanwhile.
+    /// Readers of the old slot keep it until they release it.
     pub(crate) fn finish_relocation(&mut self, relocation: &Relocation) {
         let &Relocation { from, to, .. } = relocation;
         let mut record = *self.extents.record(from);
@@ -96,7 +96,7 @@ impl State {
         if record.is_visible() && self.table.insert(hash, to, &hashes) {
             let (host, holders) = (self.class_of(to), self.pins.holders.get(&from).cloned());
             if host != self.class_of(from) {
-                // Each class has a clock of its own.
+                // Ticks are not comparable across classes, so the new class admits the block again.
                 self.begin_batch(host);
                 record.metadata = self.classes[host as usize].admit(Admission {
                     hash,

@@ -40,8 +40,8 @@ impl State {
         }
     }
 
-    /// Also cancels an incoming copy, because the caller wants its original gone. A put in progress
-    /// is left alone, as if it had come after the delete.
+    /// Deletes one block, or cancels an incoming copy of it. A put in progress is left alone, as if
+    /// it had come after the delete.
     fn delete_one(&mut self, handle: SpaceHandle, id: &BlockId, write_id: Option<u32>) -> bool {
         let Some(slot) = self.find(handle, id) else {
             return false;

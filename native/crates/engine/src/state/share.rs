@@ -7,22 +7,22 @@ impl State {
     /// Returns an extent that should move to this class from another one. The check runs
     /// periodically, and whenever the class has no extent.
     ///
-    /// A class that is at most half full gives first, because it loses no block. Beyond that, every
-    /// tenant has an equal share of the arena. A tenant below its share takes from the tenant that
-    /// is furthest above it. A tenant at its share takes from its own least recently used class.
+    /// The first choice of donor is a class that is at most half full, because it loses no block.
+    /// Otherwise each tenant is entitled to an equal share of the arena. One below its share takes
+    /// from the tenant furthest above it, and any other from its own least recently used class.
     pub(super) fn review(&mut self, class_number: u32, put: &Put<'_>) -> Option<(u32, Claim)> {
         let class = &self.classes[class_number as usize];
         if class.evictions_to_review > 0 && !class.extents.is_empty() {
             return None;
         }
-        // A stuck put skips the full searches, which would be too slow to repeat for each key.
+        // A put that already failed to find room skips this search, which is too slow for each key.
         if !put.stuck
             && let Some(extent) = self.spare_extent(class_number)
         {
             return Some((extent, Claim::Yields));
         }
         let found = self.extent_of_donor(class_number, put);
-        // While another class can give, no put may evict this one's blocks, which are newer.
+        // Delay the next check only if there is no donor, whose blocks are older than this class's.
         if found.is_none() {
             let class = &mut self.classes[class_number as usize];
             class.evictions_to_review = class.extent_slots;
@@ -112,20 +112,20 @@ impl State {
         self.last_resort(&sources, put)
     }
 
-    /// Waits for an extent that only readers and writers keep. If pins alone keep every extent,
-    /// although they fill less than half of their tenant's memory, it ends the fewest of them.
+    /// Chooses an extent to wait for, if only its readers and writers keep it in use. If pins block
+    /// every extent but fill under half of their tenant's memory, chooses the one with the fewest.
     fn last_resort(&self, sources: &[u32], put: &Put<'_>) -> Option<(u32, Claim)> {
         let class = |number: u32| &self.classes[number as usize];
         let held = sources.iter().filter_map(|&it| self.relocatable(it, true));
         let held: Vec<u32> = held.collect();
         if !held.is_empty() {
-            // A class must keep an extent that takes new blocks.
+            // The donor must keep another extent that accepts new blocks.
             let has_others = |&it: &u32| class(self.extents.extent(it).class).extents.len() > 1;
             let extent = held.into_iter().find(has_others)?;
             return self.awaited.is_none().then_some((extent, Claim::Waits));
         }
         let mut numbers = sources.iter().flat_map(|&it| &class(it).extents);
-        // A copy is stored elsewhere too, and an extent that is being emptied may soon be free.
+        // Do not end pins for a copy of a block, or while an extent is already being emptied.
         if put.copies || numbers.any(|&it| self.extents.extent(it).draining) {
             return None;
         }
@@ -185,7 +185,7 @@ impl State {
             .map(|(other, _)| other)
     }
 
-    /// Another class of the same tenant with blocks clearly older than this one's.
+    /// Returns another class of the same tenant whose blocks are clearly older than this one's.
     fn stale_sibling(&mut self, class: u32, empty: bool) -> Option<u32> {
         let tenant = self.classes[class as usize].tenant;
         let (staleness, donor) = self.stalest_class(tenant, Some(class))?;
@@ -196,7 +196,8 @@ impl State {
         (staleness > own + own / 8).then_some(donor)
     }
 
-    /// Returns the staleness too. It comes from a sample, so a second one may differ widely.
+    /// Returns the staleness and number of the tenant's least recently used class. Staleness is
+    /// sampled, so computing it again could give a very different value.
     fn stalest_class(&mut self, tenant: u32, except: Option<u32>) -> Option<(u64, u32)> {
         self.classes_with_extents(tenant)
             .into_iter()
@@ -222,7 +223,7 @@ impl State {
             .collect()
     }
 
-    /// Bytes inserted anywhere since the class's oldest block was used.
+    /// Returns the bytes inserted into the whole engine since the class's oldest block was used.
     fn staleness(&mut self, class: u32) -> u64 {
         let oldest = self.classes[class as usize].oldest_touch(&self.extents, self.engine_time);
         self.engine_time.saturating_sub(oldest)

@@ -4,7 +4,7 @@ use holdfast_index::NumberMap;
 
 /// A block's age is stored with a resolution of 1/N of its time to live.
 const AGE_PARTS: u64 = 64;
-/// Unit of age in a space without a time to live, milliseconds.
+/// The resolution of block ages in a space without a time to live, in milliseconds.
 const AGE_UNIT_MS: u64 = 60_000;
 
 /// Shortest time to live, milliseconds.
@@ -25,7 +25,7 @@ pub(crate) struct Space {
     pub(crate) number: u32,
     pub(crate) tenant: u32,
     pub(crate) block_bytes: u32,
-    /// Class of its extents.
+    /// The class whose extents hold the space's blocks.
     pub(crate) class: u32,
     /// A higher priority keeps blocks longer.
     pub(crate) priority: u8,
@@ -35,9 +35,9 @@ pub(crate) struct Space {
     pub(crate) writing: u32,
     /// The space was dropped. Its remaining blocks are unreachable, and are evicted first.
     pub(crate) dropped: bool,
-    /// Unit in which births are kept, milliseconds.
+    /// The resolution of the stored creation times of blocks, in milliseconds.
     unit_ms: u64,
-    /// Time to live in units; 0 for none.
+    /// The time to live in units of `unit_ms`, or 0 if blocks do not expire.
     ttl_units: u16,
 }
 
@@ -47,7 +47,7 @@ impl Space {
         self.ttl_units = units.min(u64::from(TTL_UNITS_MAX)) as u16;
     }
 
-    /// The time in the space's units, modulo 2^16.
+    /// Converts `now` to units of `unit_ms`, modulo 2^16.
     #[inline]
     pub(crate) fn units(&self, now: Millis) -> u16 {
         (now / self.unit_ms) as u16
@@ -73,7 +73,7 @@ impl Space {
         u64::from(self.units(now).wrapping_sub(birth)) * self.unit_ms
     }
 
-    /// Time that a block has left, milliseconds; `None` when it has no end.
+    /// Returns the milliseconds until a block expires, or `None` if it never does.
     pub(crate) fn ttl_left_ms(&self, birth: u16, now: Millis) -> Option<u64> {
         let ttl_ms = u64::from(self.ttl_units) * self.unit_ms;
         (self.ttl_units != 0).then(|| ttl_ms.saturating_sub(self.age_ms(birth, now)))

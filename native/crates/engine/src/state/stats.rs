@@ -58,7 +58,7 @@ impl State {
         }
     }
 
-    /// Everything resident that is not payload, bytes.
+    /// Returns the resident bytes of everything other than block payloads.
     pub(crate) fn index_bytes(&self) -> u64 {
         let records: u64 = self.extents.iter().map(ArenaExtent::record_bytes).sum();
         let classes: u64 = self.classes.iter().map(super::Class::bytes).sum();

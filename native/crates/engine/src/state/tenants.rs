@@ -3,14 +3,14 @@ use holdfast_index::NumberMap;
 
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Tenant {
-    /// Slots in use, bytes.
+    /// The total size of the tenant's slots that are in use.
     pub(crate) used_bytes: u64,
     pub(crate) extents: u32,
     /// The tenant's quota, in bytes.
     pub(crate) limit_bytes: Option<u64>,
     /// The bytes under timed pins, including retentions.
     pub(crate) pinned_bytes: u64,
-    /// The part of them that is retained, and the number of those blocks.
+    /// The part of `pinned_bytes` that KV leases retain.
     pub(crate) retained_bytes: u64,
     pub(crate) retained_blocks: u64,
 }
@@ -29,7 +29,7 @@ impl Tenants {
         self.by_number.get(&tenant).copied().unwrap_or_default()
     }
 
-    /// Tenants and their extents, those with none left out.
+    /// Returns each tenant that has extents, with its number of extents.
     pub(crate) fn holders(&self) -> impl Iterator<Item = (u32, u32)> {
         let extents = |(&tenant, account): (&u32, &Tenant)| (tenant, account.extents);
         self.by_number

@@ -1,4 +1,4 @@
-//! Timed pins: plain pins and retentions, each within a limit of its tenant.
+//! Timed pins, which are plain pins or retentions (KV leases). Each kind has a per-tenant limit.
 
 use super::State;
 use super::holders::Holders;
@@ -9,11 +9,11 @@ use crate::{BlockId, Millis, PinTerms};
 const ENDED_PER_CALL: usize = 64;
 /// The number of times that expired pins are removed before a new pin is refused.
 const REFUSAL_ROUNDS: usize = 64;
-/// A retained block counts for at least this many bytes, which bounds the heap that tiny blocks take.
+/// The least that a retained block counts for, which bounds the bookkeeping for tiny blocks.
 const RETAINED_BYTES_MIN: u64 = 4096;
 
 impl State {
-    /// Pins live blocks within the tenant's limit. A past time removes the holder.
+    /// Pins live blocks within the tenant's limit. An end time in the past removes the holder.
     pub(crate) fn pin(
         &mut self,
         space: u32,
@@ -34,8 +34,8 @@ impl State {
         }
     }
 
-    /// A tenant may retain half of its memory: of what it holds or of an equal share of the arena,
-    /// whichever is larger, and never more than half of its quota.
+    /// Returns how many bytes a tenant may retain: half of its extents or of an equal share of the
+    /// arena, whichever is larger, and never more than half of its quota.
     fn retained_bytes_max(&self, tenant: u32) -> u64 {
         let account = self.tenants.get(tenant);
         let tenants = self.tenants.holders().count().max(1) as u64;
@@ -63,7 +63,7 @@ impl State {
         if is_new && !self.has_pin_capacity(slot, retention, now) {
             return false;
         }
-        // The limit may have fallen since the block was retained. Such a retention must run out.
+        // If the limit has fallen since the block was retained, the retention cannot be extended.
         let retained_bytes = self.tenants.get(self.pin_charge(slot).0).retained_bytes;
         let is_over_limit = retention.is_some_and(|bytes_max| retained_bytes > bytes_max);
         if is_over_limit && holders.until() > self.pins.get(slot).until {
@@ -96,7 +96,7 @@ impl State {
         }
     }
 
-    /// Returns who pays for a block's pin, and how much. Relocation does not change either.
+    /// Returns the tenant and the bytes that a block's pin is charged to. Relocation keeps both.
     fn pin_charge(&self, slot: Slot) -> (u32, u64) {
         let space = self.spaces.get(self.extents.record(slot).space());
         (space.tenant, self.classes[space.class as usize].slot_bytes)

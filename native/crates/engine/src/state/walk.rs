@@ -92,7 +92,7 @@ impl State {
         group_count: u32,
         keep: &dyn Fn(u32, u32) -> bool,
     ) -> u64 {
-        // A block that has moved behind the cursor must not escape the walk.
+        // Rewind to any block that was relocated to an earlier slot, so that the walk sees it.
         let cursor = cursor.min(std::mem::replace(&mut self.relocated, u64::MAX));
         self.walk(cursor, budget, |state, extent, place| {
             let record = &state.extents.extent(extent).records[place];
@@ -144,7 +144,7 @@ impl State {
         })
     }
 
-    /// The memory file behind an extent, if it is still this view and belongs to this tenant.
+    /// Returns an extent's memory file, if the file is still number `view` and belongs to `tenant`.
     pub(crate) fn export_view(
         &mut self,
         extent: u32,

@@ -56,8 +56,8 @@ pub(crate) struct Put<'a> {
     /// Set when nothing could be evicted for a key, so that later keys do not try again under the
     /// same lock.
     pub(super) stuck: bool,
-    /// The classes to evict from at the tenant's quota, least recently used last. Computed once per
-    /// lock.
+    /// The classes to evict from when the tenant is at its quota, least recently used last. The
+    /// list is computed again each time the put takes the lock.
     pub(super) sources: Option<Vec<u32>>,
     /// Set when an extent could not be cleared. The put then uses only the extents that its class
     /// has.
@@ -192,7 +192,8 @@ impl State {
         let mut uses = 0;
         for (write, recalled) in put.writes.iter().zip(&mut put.recalled).rev() {
             if write.position >= deeper.position {
-                // The positions do not decrease here, so this key belongs to another prefix.
+                // Positions fall along one prefix in this reverse walk, so a new prefix starts
+                // here.
                 uses = 0;
             }
             uses = uses.max(policy.recall(self.hash.of(&write.id)));

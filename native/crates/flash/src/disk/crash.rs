@@ -12,18 +12,18 @@ use crate::layout::PAGE_BYTES;
 /// The unit, in bytes, that a power failure cannot tear.
 const SECTOR_BYTES: usize = 512;
 
-/// Faults that a [`CrashDisk`] is told to have.
+/// The faults that a test injects into a [`CrashDisk`].
 #[derive(Debug, Clone, Default)]
 pub struct Faults {
     /// Reads that touch one of these bytes of the disk fail.
     pub unreadable: Vec<u64>,
-    /// So many of the next reads fail.
+    /// The number of upcoming reads that fail.
     pub reads_failing: u32,
-    /// So many of the next writes fail.
+    /// The number of upcoming writes that fail.
     pub writes_failing: u32,
-    /// They fail for want of space rather than for an error of the device.
+    /// Whether failing writes report `ENOSPC` instead of `EIO`.
     pub out_of_space: bool,
-    /// So many of the next syncs fail.
+    /// The number of upcoming syncs that fail.
     pub syncs_failing: u32,
     /// The power fails after this many more operations, and nothing completes afterwards.
     pub operations_left: Option<u64>,
@@ -35,9 +35,9 @@ pub struct Faults {
     pub reads_stalled: bool,
 }
 
-/// A disk in memory that forgets what was not synced when [`CrashImage::crash`] says so.
+/// An in-memory disk that can lose its unsynced writes when [`CrashImage::crash`] is called.
 ///
-/// Pages of zeros take no memory. Everything random follows from the seed.
+/// Pages of zeros take no memory. All random choices are determined by the seed.
 pub struct CrashDisk {
     image: CrashImage,
     life: u64,
@@ -67,7 +67,7 @@ struct Unsynced {
     write: u64,
     /// Whether the write's completion has been returned. A sync covers only such writes.
     completed: bool,
-    /// Sectors as they were before.
+    /// The contents that the overwritten sectors had before the write.
     before: Vec<Sector>,
 }
 
@@ -76,7 +76,7 @@ type Sector = (u64, Box<[u8; SECTOR_BYTES]>);
 struct Pending {
     token: u64,
     read: Option<Span>,
-    /// Number of the write, if it is one that was done.
+    /// The sequence number of a successful write, or `None` for any other operation.
     write: Option<u64>,
     result: io::Result<Vec<u8>>,
 }
@@ -119,7 +119,7 @@ impl Image {
         page[from..from + SECTOR_BYTES].copy_from_slice(bytes);
     }
 
-    /// Writes whole pages from `offset` on, and forgets those that are all zeros.
+    /// Writes whole pages at `offset`. Pages that are all zeros are not stored.
     fn write(&mut self, offset: u64, pieces: &[Span]) {
         let mut at = offset;
         let mut before = Vec::new();
@@ -279,7 +279,7 @@ impl CrashImage {
         image.life += 1;
     }
 
-    /// Changes a byte of the disk, as if it had rotted.
+    /// Corrupts the byte at `offset`, to simulate bit rot.
     pub fn flip(&self, offset: u64) {
         let mut image = self.0.lock();
         let sector = offset / SECTOR_BYTES as u64;
@@ -288,7 +288,7 @@ impl CrashImage {
         image.write_sector(sector, &bytes[..]);
     }
 
-    /// Memory that the pages take, bytes.
+    /// Returns the bytes of memory that the stored pages occupy.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         (self.0.lock().pages.len() * PAGE_BYTES) as u64

@@ -17,7 +17,7 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 pub struct DiskFile {
     /// The file.
     pub file: File,
-    /// Its size, bytes.
+    /// The size of the file or device in bytes.
     pub size_bytes: u64,
 }
 

@@ -22,7 +22,7 @@ pub use uring::UringDisk;
 /// One thread owns a disk. The offsets, addresses and lengths of all reads and writes are whole
 /// pages. An implementation must stop using the memory of its operations before its `drop` returns.
 pub trait Disk: Send {
-    /// Size, bytes.
+    /// Returns the disk's size in bytes.
     fn size_bytes(&self) -> u64;
 
     /// Starts as many operations from the front of the queue as the disk has room for, and leaves
@@ -56,7 +56,7 @@ pub struct Span {
 unsafe impl Send for Span {}
 
 impl Span {
-    /// The memory of a slice.
+    /// Returns the span that covers `slice`, as the source of a write.
     #[must_use]
     pub fn of(slice: &[u8]) -> Self {
         Self {
@@ -65,7 +65,7 @@ impl Span {
         }
     }
 
-    /// The memory of a slice that may be written.
+    /// Returns the span that covers `slice`, as the destination of a read.
     #[must_use]
     pub fn of_mut(slice: &mut [u8]) -> Self {
         Self {
@@ -80,7 +80,7 @@ impl Span {
         self.start.as_ptr()
     }
 
-    /// Length, bytes.
+    /// Returns the span's length in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -90,18 +90,18 @@ impl Span {
 /// What a disk is asked to do.
 #[derive(Debug)]
 pub enum Action {
-    /// Fill the memory from this offset on.
+    /// Reads from the disk into memory.
     Read {
-        /// Where on the disk, bytes.
+        /// The byte offset on the disk.
         offset: u64,
-        /// The memory.
+        /// The memory to read into, whose length is that of the read.
         into: Span,
     },
-    /// Write the pieces one after another from this offset on.
+    /// Writes pieces of memory to consecutive positions on the disk.
     Write {
-        /// Where on the disk, bytes.
+        /// The byte offset on the disk.
         offset: u64,
-        /// The memory; at most 1,024 pieces.
+        /// The memory to write, in at most 1,024 pieces.
         pieces: Vec<Span>,
     },
     /// Put all writes that have completed on stable storage.
@@ -127,13 +127,13 @@ impl Operation {
         Self { token, action }
     }
 
-    /// What its completion carries.
+    /// Returns the token that identifies the operation in its completion.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.token
     }
 
-    /// What is to be done.
+    /// Returns the read, write or sync to perform.
     #[must_use]
     pub fn action(&self) -> &Action {
         &self.action

@@ -40,10 +40,10 @@ impl Wake for EventWaker {
 }
 
 impl ThreadDisk {
-    /// Opens `path` (see [`open_file`]) with `threads` (1 to 256) operations at a time.
+    /// Opens `path` (see [`open_file`]) and starts `threads` I/O threads, from 1 to 256.
     ///
     /// # Errors
-    /// As of [`open_file`], or the kernel refuses a thread.
+    /// Fails like [`open_file`], or if a thread cannot be started.
     pub fn open(path: &Path, bytes: u64, threads: usize) -> Result<Self, FlashError> {
         let opened = open_file(path, bytes)?;
         let threads = threads.clamp(1, 256);

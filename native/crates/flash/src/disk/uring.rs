@@ -15,7 +15,7 @@ use crate::FlashError;
 
 /// The token of the read on the waker's eventfd.
 const WAKE_TOKEN: u64 = u64::MAX;
-/// The disk's file among the ring's registered ones.
+/// The index of the disk's file among the files that are registered with the ring.
 const FILE: Fixed = Fixed(0);
 
 /// A file or block device behind io_uring: one ring, used by the thread that owns the disk.
@@ -67,10 +67,11 @@ impl Wake for Event {
 }
 
 impl UringDisk {
-    /// Opens `path` (see [`open_file`]) with room for so many operations at a time.
+    /// Opens `path` (see [`open_file`]) with a ring for about `operations_max` operations.
     ///
     /// # Errors
-    /// As of [`open_file`], or the kernel refuses a ring; [`super::ThreadDisk`] needs none.
+    /// Fails like [`open_file`], or if the kernel refuses io_uring ([`super::ThreadDisk`] works
+    /// then).
     pub fn open(path: &Path, bytes: u64, operations_max: u32) -> Result<Self, FlashError> {
         let opened = open_file(path, bytes)?;
         let refused = |source| FlashError::Ring { source };

@@ -1,4 +1,4 @@
-//! When each block was last used, and so the order in which a tenant at its quota loses blocks.
+//! Tracks each block's last use, which decides what a tenant at its quota loses first.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -7,18 +7,18 @@ use std::{io, mem, slice};
 use holdfast_engine::Millis;
 use holdfast_index::{AnonymousMap, Slot};
 
-/// The clock has this many steps in a millisecond, so that later calls rank above earlier ones.
+/// The clock's steps per millisecond, so that calls within one millisecond are still ordered.
 const STEPS_PER_MS: u64 = 64;
 /// The clock starts this long before the store was opened, and then lasts for 59 years.
 const PAST_MS: u64 = 10 * 365 * 86_400_000;
-/// Positions beyond this one rank alike.
+/// The largest prefix position that a rank can hold. Larger positions are clamped to it.
 const POSITION_MAX: u32 = 0xFFFF;
 const STEP_SHIFT: u32 = 17;
 /// Set when a block's rank has risen above that of its entry in the heap.
 const RAISED: u64 = 1;
 
-/// A block's rank for eviction, lowest first: the time of its last use, and for one time the deepest
-/// position. It is the same on every node, so that all of them drop the same prompts.
+/// A block's eviction rank. The lowest goes first: the oldest last use, and among equals the
+/// deepest position. Every node ranks alike, so all of them drop the same prompts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank(u64);
 
@@ -56,12 +56,12 @@ impl LastUses {
         })
     }
 
-    /// Returns the reading for a use in the past.
+    /// Converts a time in the past to a clock reading.
     pub(crate) fn time_at(&self, at: Millis) -> UseTime {
         UseTime(at.saturating_sub(self.origin_ms) * STEPS_PER_MS)
     }
 
-    /// Returns a reading that is later than all that this method has returned before.
+    /// Returns the clock reading for `now`, which is strictly greater than every earlier result.
     pub(crate) fn advance(&mut self, now: Millis) -> UseTime {
         self.latest = self.time_at(now).0.max(self.latest + 1);
         UseTime(self.latest)
@@ -97,8 +97,8 @@ impl LastUses {
         }
     }
 
-    /// Returns the entry that the block of a slot needs now, or `None` if `entry` belongs to a
-    /// block that had the slot before.
+    /// Returns `entry` with its block's current rank, or `None` if `entry` belongs to an earlier
+    /// block in the same slot.
     fn renew(&mut self, entry: HeapEntry) -> Option<HeapEntry> {
         let (rank, slot) = (self.rank(entry.slot), entry.slot);
         let was_raised = mem::replace(self.word(slot), rank.0) & RAISED != 0;
@@ -118,11 +118,11 @@ struct HeapEntry {
 const COMPACTED_PER_INSERT: usize = 8;
 /// The outdated entries that one insertion takes from the top of the heap.
 const TRIMMED_PER_INSERT: usize = 2;
-/// A heap is compacted when it has a quarter more entries than blocks, and this many besides.
+/// A heap is compacted when its entries exceed 125% of its blocks by this number.
 const SPARE_ENTRIES: usize = 64;
 
-/// One tenant's cache blocks by rank. A use or a removal leaves the heap alone, so entries may be
-/// outdated. Every method takes `is_own`, which says whether a slot holds such a block now.
+/// A min-heap of one tenant's cache blocks by rank. Uses and removals do not update it, so entries
+/// may be outdated. The `is_own` argument tests whether a slot still holds such a block.
 #[derive(Debug, Default)]
 pub(crate) struct EvictionOrder {
     heap: BinaryHeap<Reverse<HeapEntry>>,
@@ -154,13 +154,13 @@ impl EvictionOrder {
         }
     }
 
-    /// Notes that a block has left, and returns whether it was the last.
+    /// Counts the removal of a block, and returns whether the tenant has no cache blocks left.
     pub(crate) fn note_removed(&mut self) -> bool {
         self.blocks -= 1;
         self.blocks == 0
     }
 
-    /// Returns the block with the lowest rank, or `None` if so many steps do not find it.
+    /// Returns the block with the lowest rank, or `None` if it is not found within `steps`.
     pub(crate) fn lowest(
         &mut self,
         steps: u32,

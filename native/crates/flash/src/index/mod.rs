@@ -126,7 +126,7 @@ impl Index {
             .find(probe, |slot| self.is_block(slot, id, space))
     }
 
-    /// Calls `found` with the slot of each id, fetching many at a time.
+    /// Calls `found` with the position and slot of each id. Lookups are prefetched in batches.
     pub(crate) fn find_all(
         &mut self,
         space: SpaceHandle,
@@ -216,8 +216,8 @@ impl Index {
         true
     }
 
-    /// Returns the readable cache block that a tenant loses first. Returns `None` if it has none, or
-    /// if a bounded search does not find it.
+    /// Returns the tenant's next cache block to evict. Returns `None` if it has none, or if a
+    /// bounded search does not find it.
     pub(crate) fn lowest_ranked(&mut self, tenant: u32) -> Option<Slot> {
         let is_own = cache_blocks_of(tenant, &self.slots, &self.spaces);
         let order = self.orders.get_mut(&tenant)?;
@@ -270,7 +270,7 @@ impl Index {
         record.place = record.place.at(page);
     }
 
-    /// Records a use of the block, by the clock of reclaim and by that of quotas.
+    /// Records a use of the block: `tick` for segment reclaim, and `time` for eviction at a quota.
     pub(crate) fn touch(&mut self, slot: Slot, (tick, time): (u8, UseTime)) {
         self.uses.touch(slot, time);
         let record = self.slots.get_mut(slot);

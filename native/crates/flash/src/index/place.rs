@@ -7,7 +7,7 @@ pub(crate) type SpaceHandle = u16;
 pub(crate) const SPACES_MAX: u16 = (1 << HANDLE_BITS) - 1;
 
 pub(crate) const TOUCHES_MAX: u8 = 3;
-/// Ticks after which the time of the last touch repeats.
+/// The modulus of the stored tick of a block's last use.
 pub(crate) const TICKS: u8 = 64;
 
 /// The page value of a block that is still being written.
@@ -40,7 +40,7 @@ impl Place {
         )
     }
 
-    /// The page; `None` while the block is written.
+    /// Returns the block's first page, or `None` while the block is being written.
     #[inline]
     pub(crate) fn page(self) -> Option<u64> {
         let page = self.0 & PAGE_MASK;

@@ -1,6 +1,6 @@
 //! Measures how often a space's blocks are reused, which guides admission to flash.
 
-/// The store observes this many deepest blocks of a space before it may refuse them.
+/// The number of deepest blocks (each the last of its put) observed before any are refused.
 const ENDS_MIN: u32 = 48;
 /// Deepest blocks are refused if their reuse rate is below this fraction of that of other blocks.
 const REUSE_PART: f64 = 0.2;
@@ -53,7 +53,7 @@ impl ReuseStats {
         }
     }
 
-    /// Whether the deepest block of a put, of this hash, is worth writing.
+    /// Returns whether to write a put's deepest block. `hash` selects those that are sampled.
     pub(crate) fn wants_deepest(&self, hash: u64) -> bool {
         let lost = self.deepest.ends >= ENDS_MIN
             && self.deepest.share_used() < REUSE_PART * self.others.share_used();

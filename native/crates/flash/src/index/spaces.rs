@@ -72,12 +72,12 @@ impl Space {
         ((now / self.unit_ms) as u8).wrapping_sub(age_units)
     }
 
-    /// Returns the unit of age in milliseconds, or `None` if the space's blocks never expire.
+    /// Returns the resolution of block ages in milliseconds, or `None` if blocks never expire.
     pub(crate) fn end_unit_ms(&self) -> Option<u64> {
         (self.ttl_units != 0).then_some(self.unit_ms)
     }
 
-    /// Returns whether the stored ages may have wrapped around `pause_ms` after the last full pass.
+    /// Returns whether the stored ages may have wrapped around if no sweep ran for `pause_ms`.
     pub(crate) fn is_unsure_after(&self, pause_ms: u64) -> bool {
         self.ttl_units != 0 && pause_ms >= u64::from(TTL_UNITS_MAX) * self.unit_ms
     }
@@ -104,12 +104,12 @@ impl Space {
     }
 }
 
-/// Why a space's blocks cannot be taken.
+/// Why the store cannot accept blocks of a space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SpaceConflict {
-    /// It is known with another tenant or block size.
+    /// The space is already registered with a different tenant or block size.
     Mismatch { tenant: u32, block_bytes: u32 },
-    /// Its blocks are of the other kind.
+    /// The space holds cache blocks and the new one is durable, or the reverse.
     Kind,
     /// Too many spaces hold blocks.
     TooMany,

@@ -16,15 +16,15 @@ pub const BATCH_ENTRIES_MAX: usize = 4 * PAGE_BYTES / ENTRY_BYTES - 1;
 /// boundary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchHead {
-    /// The store.
+    /// The id of the store that wrote the batch.
     pub store: StoreId,
-    /// Sequence of the segment.
+    /// The sequence number of the flash segment that holds the batch.
     pub sequence: u64,
-    /// Salt of the segment.
+    /// The salt of the flash segment that holds the batch.
     pub salt: u64,
     /// Number of the batch in its segment, from 0.
     pub number: u32,
-    /// Entries, 1 to [`BATCH_ENTRIES_MAX`].
+    /// The number of entries, from 1 to [`BATCH_ENTRIES_MAX`].
     pub entries: u32,
     /// Pages of head, entries and payloads together.
     pub pages: u32,
@@ -34,7 +34,7 @@ pub struct BatchHead {
 }
 
 impl BatchHead {
-    /// Pages that head and `entries` entries take.
+    /// Returns the number of pages that the head and `entries` entries occupy.
     #[must_use]
     pub fn head_pages(entries: usize) -> u32 {
         pages_of((HEAD_BYTES + entries * ENTRY_BYTES) as u64)
@@ -122,7 +122,7 @@ pub fn decode_batch(
     Ok((head, entries))
 }
 
-/// Checksum of the head, without the place of the checksum itself, and of the entries.
+/// Returns the checksum of the head, excluding its checksum field, and of the entries.
 fn checksum(bytes: &[u8], entries: usize) -> u32 {
     let mut checksum = Crc32c::new();
     checksum.update(&bytes[..CRC_AT]);

@@ -11,7 +11,7 @@ pub const ENTRY_BYTES: usize = 64;
 pub const FLAG_TOMBSTONE: u8 = 1;
 /// The block was appended as a durable one.
 pub const FLAG_DURABLE: u8 = 2;
-/// A copy of a record whose segment was about to be reused.
+/// The record was copied forward from a flash segment that was about to be reused.
 pub const FLAG_REINSERTED: u8 = 4;
 
 /// The block had the largest position of those it was appended with.
@@ -33,19 +33,19 @@ const WHAT: &str = "entry";
 pub struct Entry {
     /// The block's id.
     pub id: [u8; 16],
-    /// Its tenant.
+    /// The number of the block's tenant.
     pub tenant: u32,
-    /// Its space.
+    /// The number of the block's space.
     pub space: u32,
     /// Size of the payload, bytes; 0 in a tombstone.
     pub payload_bytes: u32,
     /// CRC-32C of the payload.
     pub crc: u32,
-    /// The put that wrote it.
+    /// The id of the put that wrote the block.
     pub write_id: u32,
     /// The block's place in its prefix.
     pub position: u32,
-    /// Where the payload begins, pages from the beginning of the segment.
+    /// The payload's first page, counted from the start of the flash segment.
     pub page: u32,
     /// When the block was first appended, Unix seconds.
     pub birth_s: u32,
@@ -53,8 +53,8 @@ pub struct Entry {
     pub ttl_s: u32,
     /// The space's priority when the block was written.
     pub priority: u8,
-    /// [`FLAG_TOMBSTONE`], [`FLAG_DURABLE`], [`FLAG_REINSERTED`], [`FLAG_DEEPEST`],
-    /// [`FLAG_RESTAMP`], [`FLAG_ENCRYPTED`].
+    /// A combination of [`FLAG_TOMBSTONE`], [`FLAG_DURABLE`], [`FLAG_REINSERTED`],
+    /// [`FLAG_DEEPEST`], [`FLAG_RESTAMP`] and [`FLAG_ENCRYPTED`].
     pub flags: u8,
     /// The stamp of a record of a durable space; otherwise zero.
     pub stamp: Stamp,
@@ -67,23 +67,23 @@ impl Entry {
         self.flags & FLAG_TOMBSTONE != 0
     }
 
-    /// Whether it gives a stored block a newer stamp.
+    /// Returns whether the entry only gives a stored block a newer stamp.
     #[must_use]
     pub fn is_restamp(&self) -> bool {
         self.flags & FLAG_RESTAMP != 0
     }
 
-    /// Pages of the payload.
+    /// Returns the number of pages that the payload occupies, including any encryption trailer.
     #[must_use]
     pub fn payload_pages(&self) -> u32 {
         let has_trailer = self.flags & FLAG_ENCRYPTED != 0 && !self.is_tombstone();
         pages_of(u64::from(self.payload_bytes) + u64::from(has_trailer) * TRAILER_BYTES as u64)
     }
 
-    /// Writes it to the first [`ENTRY_BYTES`] of `bytes`, which are zeros.
+    /// Encodes the entry into the first [`ENTRY_BYTES`] of `bytes`, which must be zeroed.
     ///
     /// # Panics
-    /// `bytes` is shorter.
+    /// Panics if `bytes` is too short.
     pub fn encode(&self, bytes: &mut [u8]) {
         put(bytes, 0, &self.id);
         put(bytes, 16, &self.tenant.to_le_bytes());

@@ -1,38 +1,38 @@
 use thiserror::Error;
 
-/// Why bytes are not the structure that they were read as.
+/// Why an on-disk structure could not be decoded.
 #[derive(Debug, Error, Clone, Copy, PartialEq, Eq)]
 pub enum LayoutError {
-    /// Fewer bytes than the structure has.
+    /// The input is shorter than the structure.
     #[error("truncated {what}: {bytes} of {needed} bytes")]
     Short {
-        /// The structure.
+        /// The name of the structure.
         what: &'static str,
-        /// Bytes that are there.
+        /// The number of bytes available.
         bytes: usize,
-        /// Bytes that it has.
+        /// The number of bytes needed.
         needed: usize,
     },
     /// The magic number is wrong.
     #[error("invalid {what}: wrong magic number")]
     Magic {
-        /// The structure.
+        /// The name of the structure.
         what: &'static str,
     },
-    /// Damaged, or written in part only.
+    /// The checksum does not match, because the structure is damaged or was only partly written.
     #[error("the checksum of this {what} does not match")]
     Checksum {
-        /// The structure.
+        /// The name of the structure.
         what: &'static str,
     },
-    /// Written by another version of this program.
+    /// The structure has a format version that this release cannot read.
     #[error(
         "this {what} has format version {found}, but this release reads only up to version {known}"
     )]
     Version {
-        /// The structure.
+        /// The name of the structure.
         what: &'static str,
-        /// Version that it has.
+        /// The version that was found.
         found: u16,
         /// Newest version that this program reads.
         known: u16,
@@ -40,11 +40,11 @@ pub enum LayoutError {
     /// A field holds a value that no writer produces.
     #[error("{field} of this {what} has the invalid value {value}")]
     Field {
-        /// The structure.
+        /// The name of the structure.
         what: &'static str,
-        /// The field.
+        /// The name of the field.
         field: &'static str,
-        /// What it holds.
+        /// The invalid value.
         value: u64,
     },
 }

@@ -14,15 +14,15 @@ const WHAT: &str = "footer";
 /// The last 64 bytes of a closed segment. The entries of all the segment's records precede them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FooterTail {
-    /// The store.
+    /// The id of the store that wrote the footer.
     pub store: StoreId,
-    /// Sequence of the segment.
+    /// The flash segment's sequence number, as in its head.
     pub sequence: u64,
-    /// Salt of the segment.
+    /// The flash segment's salt, as in its head.
     pub salt: u64,
-    /// What the segment is for.
+    /// Whether the segment holds cache or durable blocks.
     pub kind: SegmentKind,
-    /// Entries in all.
+    /// The number of entries in the footer.
     pub entries: u32,
     /// When the segment was closed, Unix seconds.
     pub closed_at: u64,
@@ -31,7 +31,7 @@ pub struct FooterTail {
 }
 
 impl FooterTail {
-    /// Pages of a footer of so many entries.
+    /// Returns the number of pages in a footer with `entries` entries.
     #[must_use]
     pub fn footer_pages(entries: usize) -> u32 {
         pages_of((entries * ENTRY_BYTES + HEAD_BYTES) as u64)
@@ -43,11 +43,11 @@ impl FooterTail {
         Self::footer_pages(self.entries as usize)
     }
 
-    /// Reads the tail from the last bytes of `bytes`.
+    /// Decodes the tail from the last bytes of `bytes`.
     ///
     /// # Errors
-    /// It is not a footer's, is damaged, of another version, or has more entries than a segment
-    /// has room for.
+    /// The bytes are not a footer, are damaged, have an unknown version, or count more entries than
+    /// fit into a segment.
     pub fn decode(bytes: &[u8], geometry: &Geometry) -> Result<Self, LayoutError> {
         let tail = &bytes[bytes.len().saturating_sub(HEAD_BYTES)..];
         check(tail, MAGIC, WHAT, CRC_AT)?;

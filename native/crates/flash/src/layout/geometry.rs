@@ -5,7 +5,7 @@ pub(crate) const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 /// The most pages that a record can address, 64 TiB: 34 bits, less two reserved values.
 pub(crate) const PAGES_MAX: u64 = (1 << 34) - 2;
 
-/// The lead-in before segments whose size is no power of two, bytes.
+/// The bytes before the first flash segment, if the segment size is not a power of two.
 const SHORT_LEAD_IN_BYTES: u64 = 128 << 10;
 
 /// How a disk is divided: a lead-in, then the segments. The lead-in is as long as a segment if that
@@ -31,7 +31,7 @@ impl Geometry {
         })
     }
 
-    /// Bytes before the first segment of this size.
+    /// Returns the number of bytes before the first flash segment, for a given segment size.
     #[must_use]
     pub fn lead_in_bytes(segment_bytes: u64) -> u64 {
         if segment_bytes.is_power_of_two() {
@@ -73,13 +73,13 @@ impl Geometry {
             + u64::from(page) * PAGE_BYTES as u64
     }
 
-    /// A page of a segment, counted over all segments.
+    /// Converts a page within a flash segment to a page number that counts over all segments.
     #[must_use]
     pub fn page(&self, segment: u32, page: u32) -> u64 {
         u64::from(segment) * u64::from(self.segment_pages()) + u64::from(page)
     }
 
-    /// The segment of a page that is counted over all segments, and its place there.
+    /// Splits a store-wide page number into its flash segment and the page within that segment.
     #[must_use]
     pub fn split(&self, page: u64) -> (u32, u32) {
         let pages = u64::from(self.segment_pages());

@@ -35,7 +35,7 @@ impl SegmentKind {
 /// old head or the new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentHead {
-    /// The store.
+    /// The id of the store that wrote the segment.
     pub store: StoreId,
     /// Number of the segment in the order in which segments were opened.
     pub sequence: u64,
@@ -43,14 +43,14 @@ pub struct SegmentHead {
     /// sequence alone is not unique, because it is issued again if a crash loses the segment's
     /// head.
     pub salt: u64,
-    /// What it is for.
+    /// Whether the segment holds cache or durable blocks.
     pub kind: SegmentKind,
-    /// When it was opened, Unix seconds.
+    /// When the segment was opened, in Unix seconds.
     pub opened_at: u64,
 }
 
 impl SegmentHead {
-    /// The page that holds it.
+    /// Encodes the head as the segment's first page.
     #[must_use]
     pub fn encode(&self) -> [u8; PAGE_BYTES] {
         let mut page = [0; PAGE_BYTES];
@@ -66,10 +66,10 @@ impl SegmentHead {
         page
     }
 
-    /// Reads a segment's first page; `None` when the segment is free, which is a head of zeros.
+    /// Decodes a segment's first page. Returns `None` for a free segment, whose head is all zeros.
     ///
     /// # Errors
-    /// It is not a head, is damaged, or of another version.
+    /// The page is not a segment head, is damaged, or has an unknown version.
     pub fn decode(page: &[u8]) -> Result<Option<Self>, LayoutError> {
         if page.len() >= HEAD_BYTES && page[..HEAD_BYTES].iter().all(|&byte| byte == 0) {
             return Ok(None);

@@ -26,13 +26,13 @@ pub use superblock::Superblock;
 pub const FORMAT_VERSION: u16 = 2;
 /// Unit of everything that is read or written, bytes. Independent of the kernel's page size.
 pub const PAGE_BYTES: usize = 4096;
-/// Bytes of the head of a segment, of a batch, and of a footer's tail.
+/// The size in bytes of a segment head, of a batch head, and of a footer's tail.
 pub const HEAD_BYTES: usize = 64;
 
-/// Random number of one store, new whenever a store is created.
+/// A store's random id, which is generated when the store is created.
 pub type StoreId = [u8; 16];
 
-/// Whole pages that `bytes` take.
+/// Returns the number of pages that `bytes` occupy, rounded up.
 #[must_use]
 pub fn pages_of(bytes: u64) -> u32 {
     bytes.div_ceil(PAGE_BYTES as u64) as u32

@@ -15,13 +15,13 @@ const WHAT: &str = "superblock";
 /// The owner and geometry of a store. Page 0 holds the superblock, and page 1 a copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Superblock {
-    /// The cluster.
+    /// The id of the cluster that owns the store.
     pub cluster: [u8; 16],
-    /// The node.
+    /// The id of the node that owns the store.
     pub node: u64,
-    /// The store, a random number.
+    /// The store's random id.
     pub store: StoreId,
-    /// When it was created, Unix seconds.
+    /// When the store was created, in Unix seconds.
     pub created_at: u64,
     /// How the disk is divided.
     pub geometry: Geometry,
@@ -30,7 +30,7 @@ pub struct Superblock {
 }
 
 impl Superblock {
-    /// The page that holds it.
+    /// Encodes the superblock as one page.
     #[must_use]
     pub fn encode(&self) -> [u8; PAGE_BYTES] {
         let mut page = [0; PAGE_BYTES];
@@ -53,11 +53,11 @@ impl Superblock {
         page
     }
 
-    /// Reads a page.
+    /// Decodes a superblock from its page.
     ///
     /// # Errors
-    /// It is not a superblock, is damaged, of another version, or divides the disk in a way that
-    /// cannot be.
+    /// The page is not a superblock, is damaged, has an unknown version, or has an invalid
+    /// geometry.
     pub fn decode(page: &[u8]) -> Result<Self, LayoutError> {
         let wrapped_key = match check(page, MAGIC, WHAT, CRC_AT) {
             Err(LayoutError::Version {

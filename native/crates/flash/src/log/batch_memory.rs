@@ -7,9 +7,9 @@ use crate::state::Pending;
 pub(super) struct BatchMemory {
     /// The segment's head, which is written with the first batch.
     head: Option<PageMemory>,
-    /// Head and entries of the batch.
+    /// The encoded head and entries of the batch.
     entries: PageMemory,
-    /// All payloads, in an encrypted store.
+    /// All payloads in encrypted form, if the store is encrypted.
     pub(super) sealed: Option<PageMemory>,
     /// Copies of unaligned payloads, and of the partial last pages of the others.
     copies: Vec<PageMemory>,

@@ -8,7 +8,7 @@ use crate::state::{
     Cleaning, Pending, Queue, RESERVE_SEGMENTS, SegmentState, State, Target, of_kind,
 };
 
-/// The most durable batches in flight while another flow's small writes would wait behind them.
+/// The most durable batches in flight while another client's small writes would queue behind them.
 const CONTENDED_WRITES_MAX: u32 = 4;
 
 impl Log {
@@ -87,8 +87,8 @@ impl Log {
             }
             self.writers[at].stage = Stage::Closing;
         }
-        // Only moved records may use the reserve, or exceed the durable limit by one segment. The
-        // reclaimed segment repays both when the move is over.
+        // Only moved records may use the reserved segments, or exceed the durable limit by one
+        // segment. Both are restored when the segment that they come from is freed.
         let durable_full = kind == SegmentKind::Durable
             && state.segments.in_use(kind) >= state.durable_segments_max();
         if durable_full && !moving {
@@ -130,8 +130,8 @@ impl Log {
             let (writer, count) = (&self.writers[at], items.len() + 1);
             let more = next.entry.payload_pages();
             let fits = writer.fits(&self.geometry, count, pages + more);
-            // The limit includes the heads, because a write just over the device's largest request
-            // becomes two.
+            // Count the heads too, because the kernel splits a write that exceeds the device's
+            // largest request.
             let full = writer.write_pages(count, pages + more) > pages_max;
             if !items.is_empty() && (full || !fits) {
                 return items;
@@ -200,7 +200,7 @@ impl Log {
             if kind == SegmentKind::Cache {
                 state.fail_queued(kind, failure, let_go, ended);
             } else if let Some(next) = state.queues[of_kind(kind)].pop_front() {
-                // Tombstones and smaller blocks behind it may still fit.
+                // Fail only this record, because later tombstones and smaller blocks may fit.
                 state.fail_unwritten(next, kind, failure, let_go, ended);
             }
         }
@@ -248,8 +248,8 @@ impl Log {
 }
 
 /// Returns whether a durable segment stays open although a caller's record of `pages` pages does
-/// not fit. If no new segment can be opened, the remaining space is kept for cleaning and for
-/// tombstones, unless this segment should be cleaned itself.
+/// not fit. If no new segment can be opened, the remaining space is kept for moved blocks and
+/// tombstones, unless this segment is itself worth reclaiming.
 fn stays_open(writer: &Writer, state: &State, pages: u32) -> bool {
     let segments = &state.segments;
     let is_victim =

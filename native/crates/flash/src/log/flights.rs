@@ -7,9 +7,9 @@ use crate::state::QueuedRead;
 pub(super) enum Flight {
     /// The write of a batch. The segment's writer owns the memory.
     Batch { segment: u32, number: u32 },
-    /// A segment's footer.
+    /// The write of a flash segment's footer.
     Footer { segment: u32, memory: PageMemory },
-    /// Zeros over the last page or the head of a segment.
+    /// A write of zeros over the last page or the head of a flash segment.
     Wipe {
         segment: u32,
         page: u32,
@@ -29,11 +29,11 @@ pub(super) enum Flight {
     },
     /// The read of the footer of a segment that is being reclaimed.
     Footing { memory: PageMemory },
-    /// The read of a block that reclaim moves. `place` is its index in the current group.
+    /// The read of a block that reclaim moves. `place` is its index in `Reclaim::group`.
     Moving { place: usize, memory: PageMemory },
 }
 
-/// Operations under way, by their tokens.
+/// The disk operations in flight, indexed by their tokens.
 #[derive(Default)]
 pub(super) struct Flights {
     list: Vec<Option<(Flight, Instant)>>,

@@ -35,7 +35,7 @@ pub(super) struct CheckRead {
 
 /// Decrypts and verifies a block that reclaim moves.
 pub(super) struct CheckMove {
-    /// The block's index in the current group.
+    /// The block's index in `Reclaim::group`.
     pub(super) place: usize,
     pub(super) entry: Entry,
     pub(super) memory: PageMemory,
@@ -43,7 +43,7 @@ pub(super) struct CheckMove {
 }
 
 impl Job {
-    /// Returns the number of bytes that the job passes over.
+    /// Returns the number of bytes that the job checksums, encrypts or decrypts.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Seal(job) => job.sealed.len(),

@@ -45,7 +45,7 @@ impl Log {
         let shared = Arc::clone(&self.shared);
         let mut state = shared.state.lock();
         if state.health != Health::Serving {
-            // In a failed store, the end of a batch fails its records.
+            // The store has failed, so `end_batch` fails the batch's records despite the `Ok`.
             return self.end_batch(&mut state, job.segment, job.number, Ok(()));
         }
         drop(state);

@@ -67,7 +67,7 @@ pub struct Log {
     geometry: Geometry,
     store: StoreId,
     encryption: Encryption,
-    /// Random at first, and one more with each segment that is opened.
+    /// The salt of the last opened flash segment. It starts at a random value and counts up.
     salt: u64,
     /// Operations that the disk had no room for.
     operations: VecDeque<Operation>,
@@ -86,11 +86,11 @@ pub struct Log {
     /// Set when cleaning had nowhere to move blocks to. It is cleared when a segment is freed.
     cleaning_hopeless: bool,
     sync_flying: bool,
-    /// The callers' reads that the disk or a worker has.
+    /// The number of callers' reads that are at the disk or at a worker.
     reads_flying: u32,
     read_bytes_flying: u64,
     write_errors: u32,
-    /// Reads that failed one after another.
+    /// The number of consecutive failed reads.
     read_errors: u32,
     /// The time of the disk's latest completion.
     answered_at: Instant,
@@ -154,17 +154,17 @@ impl Log {
         }
     }
 
-    /// Starts the threads that compute checksums and ciphers. Without them, turns do that work.
+    /// Starts the threads that compute checksums and ciphers. Without any, `turn` does that work.
     pub(crate) fn spawn_workers(&mut self, count: usize) -> io::Result<()> {
         self.workers.spawn(count)
     }
 
-    /// Returns whether the disk or a worker will report something.
+    /// Returns whether a disk operation or a worker's job is outstanding.
     fn awaits_event(&self) -> bool {
         !self.flights.is_empty() || !self.workers.is_idle()
     }
 
-    /// Returns whether an operation is in flight, or whether a turn would start one.
+    /// Returns whether an operation is in flight, or whether [`Log::turn`] would start one.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         let state = self.shared.state.lock();

@@ -13,12 +13,12 @@ use crate::disk::{Action, Span};
 use crate::layout::{Entry, FLAG_REINSERTED, PAGE_BYTES, SegmentKind};
 use crate::state::{End, Payload, Pending, State, Target, of_kind};
 
-/// A record that is written again.
+/// A live record of a reclaimed flash segment, which is copied to another one.
 pub(super) struct Moving {
     entry: Entry,
     /// The block's slot, or `None` for a tombstone.
     slot: Option<Slot>,
-    /// Its payload, once it was read.
+    /// The block's payload, once it has been read.
     memory: Option<PageMemory>,
     /// The number of failed reads.
     failures: u32,
@@ -40,8 +40,8 @@ impl Moving {
 }
 
 impl Log {
-    /// Starts the reads of a new group. This runs without the lock, because it may allocate their
-    /// buffers.
+    /// Starts the reads of the next group of blocks to move. This runs without the lock, because it
+    /// may allocate their buffers.
     pub(super) fn read_group(&mut self) {
         let Some(reclaim) = &mut self.reclaim else {
             return;
@@ -89,7 +89,7 @@ impl Log {
         }
     }
 
-    /// Ends the read of a block that is being moved. `result` tells whether the block is intact.
+    /// Finishes the read of a block that is being moved. `result` is whether it is intact.
     pub(super) fn finish_moving(
         &mut self,
         place: usize,

@@ -13,10 +13,10 @@ use crate::layout::{PAGE_BYTES, SegmentKind};
 use crate::state::{Health, QueuedRead, State};
 use crate::types::{ReadEnd, ReadInto};
 
-/// No further read starts while the disk and the workers have this many bytes. With more, a client's
-/// batches finish together, and the disk idles while they are sent.
+/// The most bytes of reads at the disk and the workers. With more, all of a client's batches would
+/// finish together, and the disk would idle while they are sent.
 const BYTES_FLYING_MAX: u64 = 32 << 20;
-/// The same limit while another flow's small reads would wait behind them.
+/// The most bytes of reads in flight while another client's small reads would queue behind them.
 const CONTENDED_BYTES_MAX: u64 = 16 << 20;
 /// The smallest cost of a read in fair queueing, because a disk also limits operations per second.
 const READ_COST_BYTES_MIN: u64 = 16 << 10;
@@ -146,8 +146,8 @@ impl Log {
     }
 }
 
-/// Requeues a failed read of a durable block and returns `None`; returns any other read. An
-/// unreadable block is dropped, and a transient error must not lose a durable one.
+/// Requeues a failed read of a durable block and returns `None`, so that a transient error does not
+/// drop the block. Returns any other read to the caller, to be finished.
 fn read_again(
     shared: &Shared,
     mut queued: QueuedRead,

@@ -8,19 +8,19 @@ use crate::disk::{Action, Span};
 use crate::layout::{Entry, FooterTail, PAGE_BYTES, SegmentKind, decode_footer};
 use crate::state::{GROUP_BYTES_MAX, Health, ReuseCounts, SegmentState, State, Target};
 
-/// Pages of the first read of a footer.
+/// The number of pages that are read first for a footer, before its length is known.
 pub(crate) const FOOTER_READ_PAGES: u32 = 8;
-/// Records that are looked at for one group.
+/// The most records that reclaim examines in one step.
 const GROUP_ENTRIES_MAX: usize = 1024;
 /// At most this percentage of reclaimed cache payload is rewritten, so that reclaim always frees
 /// space.
 const MOVED_PERCENT_MAX: u64 = 75;
-/// The rewrite budget can accumulate up to this many segments. One segment can then be moved whole,
-/// so the limit does not break up a prefix.
+/// The rewrite budget can accumulate up to this many flash segments. A whole segment can then be
+/// moved, so the budget does not cut a prompt's prefix in two.
 const MOVES_SAVED_SEGMENTS: u64 = 16;
 
-/// A segment whose live blocks are being moved out. Only one is reclaimed at a time, so the reserve
-/// suffices.
+/// A flash segment whose live blocks are being moved out. Only one is reclaimed at a time, so the
+/// free segments in reserve always have room for its blocks.
 pub(super) struct Reclaim {
     pub(super) segment: u32,
     pub(super) kind: SegmentKind,
@@ -211,8 +211,8 @@ impl Log {
                 true
             }
             Phase::Moving => {
-                // Take only one group per turn, even if nothing in it moves, because callers wait
-                // for the lock.
+                // Examine only one group of records per turn, even if none of them moves, because
+                // callers are waiting for the lock.
                 self.begin_group(state);
                 false
             }
@@ -286,9 +286,9 @@ impl Log {
             state.forget_segment(segment, durable);
         }
         let left = state.segments.get(segment).live_pages > 0;
-        // A tombstone that could not be moved keeps its segment if an older segment may hold the
-        // deleted block, or if it carries the stamp of a durable key. Otherwise it only reported a
-        // delete, and may be lost.
+        // A tombstone that could not be moved keeps its segment alive if an older segment may hold
+        // the deleted block, or if it carries the stamp of a durable key. Any other tombstone hides
+        // nothing, and may be lost.
         let has_records = || {
             reclaim
                 .entries

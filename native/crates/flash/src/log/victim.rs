@@ -7,22 +7,22 @@ use crate::state::{Cleaning, State, of_kind};
 
 /// A segment is reclaimed when fewer than this many are free.
 const FREE_SEGMENTS_TARGET: u32 = 2;
-/// Under a backlog of writes, up to this many more segments are prepared, so that writes go on while
-/// a slow sync frees the next ones.
+/// The most extra free segments that are kept under a backlog of writes, so that writing continues
+/// while a slow sync frees the next ones.
 const SPARE_SEGMENTS_MAX: u32 = 4;
-/// Those spare segments take at most 1/N of the store, because they hold no cache blocks.
+/// The extra free segments take at most 1/N of the store, because they hold no cache blocks.
 const SPARE_PART: u32 = 10;
 /// The number of batches, queued or in flight, that count as a backlog.
 const BACKLOG_BATCHES: u64 = 4;
 
-/// A pass that cleans every durable segment, oldest first. A tombstone must stay while an older
+/// A pass that reclaims every durable segment, oldest first. A tombstone must stay while an older
 /// segment exists, so only this order can drop tombstones when some blocks are never deleted.
 #[derive(Debug, Default)]
 pub(super) struct Rotation {
     /// Segments with a lower sequence are still to be cleaned; 0 while there is no pass.
     end_sequence: u64,
-    /// The lowest count of obsolete tombstones since the last pass began. Another pass would not
-    /// remove these.
+    /// The lowest count of obsolete tombstones since the last pass began, which estimates how many
+    /// a pass cannot remove.
     left_tombstones: u64,
 }
 
@@ -45,7 +45,7 @@ impl Log {
         self.choose_durable(state, cache.is_some()).or(cache)
     }
 
-    /// Returns how many free segments the current load calls for, beyond the usual ones.
+    /// Returns how many free segments the write backlog needs beyond `FREE_SEGMENTS_TARGET`.
     fn spares_wanted(&self, state: &State) -> u32 {
         let backlog_bytes = BACKLOG_BATCHES * u64::from(state.config.batch_bytes_max);
         match state.queued_bytes.iter().sum::<u64>() >= backlog_bytes {
@@ -54,8 +54,8 @@ impl Log {
         }
     }
 
-    /// Returns whether wiped segments call for a sync of their own. While writes go on and segments
-    /// are free, the sync that closes the current segment frees them too.
+    /// Returns whether to sync only in order to free wiped segments. While writes continue and free
+    /// segments remain, they can wait for the sync that closes the current segment.
     pub(super) fn wipes_want_sync(&self, state: &State) -> bool {
         let is_writing = self.writers.iter().any(|writer| writer.flying() > 0);
         let is_short = state.segments.free_count() < FREE_SEGMENTS_TARGET;
@@ -79,7 +79,7 @@ impl Log {
             return Some(oldest);
         }
         let cleaning = match self.blocked_pages(state) {
-            // Below their share, durable blocks take the segments of cache blocks.
+            // While durable blocks are below their share, evicting a cache segment makes room.
             Some(_) if may_evict && in_use < segments_max => Cleaning::Sparse,
             Some(pages) => Cleaning::For { pages },
             None if in_use > segments_max => Cleaning::Dead,
@@ -97,9 +97,9 @@ impl Log {
         (!fits && !state.may_open_durable()).then_some(pages)
     }
 
-    /// Returns whether callers' durable records must wait because cleaning has borrowed the open
+    /// Returns whether callers' durable records must wait because reclaim is using the open
     /// segment. The moved blocks need its space, and crash recovery assumes that the last free
-    /// segment holds only them.
+    /// segment holds only moved blocks.
     pub(super) fn holds_back_callers(&self, state: &State) -> bool {
         let segments = &state.segments;
         let is_cleaning = (self.reclaim.as_ref()).is_some_and(|it| it.kind == Durable);
@@ -109,8 +109,8 @@ impl Log {
         is_cleaning && segments.in_use(Durable) > state.durable_segments_max()
     }
 
-    /// Starts a rotation when obsolete tombstones have grown by a quarter of the slack, and ends a
-    /// rotation that has cleaned all of its segments.
+    /// Starts a [`Rotation`] when obsolete tombstones have grown by a quarter of `slack_records`,
+    /// and ends one that has reclaimed all of its segments.
     pub(super) fn plan_rotation(&mut self, state: &State) {
         let segments = &state.segments;
         let current = state.records.tombstone_count();

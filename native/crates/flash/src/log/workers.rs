@@ -14,8 +14,8 @@ use crate::encryption::Encryption;
 
 /// A pool of threads. The limits on writes and reads in flight bound its queue.
 ///
-/// Without threads, [`Workers::collect`] runs the jobs, so a stepped store sees the same delay
-/// between the start and the end of a job, but in a reproducible order.
+/// Without threads, [`Workers::collect`] runs the jobs. A store that is stepped by hand then still
+/// finishes each job later than it starts it, but in a reproducible order.
 pub(super) struct Workers {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
@@ -71,7 +71,7 @@ impl Workers {
         self.outstanding += 1;
         let mut queues = self.shared.queues.lock();
         match job {
-            // A reader is waiting, and its one block takes less time than a batch.
+            // Reads go ahead of other jobs, because a caller is waiting and one block is quick.
             Job::CheckRead(_) => {
                 let is_write = |job: &Job| !matches!(job, Job::CheckRead(_));
                 let at = queues.waiting.iter().position(is_write);

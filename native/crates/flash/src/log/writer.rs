@@ -15,11 +15,11 @@ use crate::{PageMemory, disk::Span};
 pub(super) enum Stage {
     /// More batches may come.
     Open,
-    /// No more batches; the footer follows when they are on stable storage.
+    /// The segment takes no more batches. Its footer is written once they are all synced.
     Closing,
     /// The footer is being written.
     Footing,
-    /// A write failed: no more is written to it.
+    /// A write failed, so nothing more is written to the segment.
     Broken,
 }
 

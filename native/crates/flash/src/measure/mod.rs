@@ -1,4 +1,4 @@
-//! Measures of the store itself, for benches and tests: replays of traces, and restarts.
+//! Measurements of the flash store for benchmarks and tests: trace replays and restart times.
 
 mod replay;
 mod restart;

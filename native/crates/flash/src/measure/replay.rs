@@ -17,7 +17,7 @@ use crate::{FlashConfig, FlashError, FlashStore, HeapBlock, Log, PageMemory, Rec
 pub const REPLAY_BLOCK_BYTES: u32 = 64 << 10;
 
 const SEGMENT_BYTES: u64 = 4 << 20;
-/// Blocks of one segment: its pages less head, footer and batch heads.
+/// The number of blocks that fit into one flash segment beside its heads and footer.
 const SEGMENT_BLOCKS: u64 = 62;
 /// Segments that the store keeps free.
 const SEGMENTS_FREE: u64 = 2;
@@ -35,12 +35,12 @@ pub enum ReplayError {
     /// The store could not be made.
     #[error(transparent)]
     Store(#[from] FlashError),
-    /// Too few segments.
+    /// The capacity is too small for the minimum number of flash segments.
     #[error("capacity is {capacity_blocks} blocks; it must be at least {least}")]
     Capacity {
-        /// Blocks asked for.
+        /// The requested capacity in blocks.
         capacity_blocks: u64,
-        /// Fewest that make a store.
+        /// The smallest possible capacity in blocks.
         least: u64,
     },
 }
@@ -50,15 +50,15 @@ pub enum ReplayError {
 pub struct FlashReplay {
     /// Blocks that were found together with their whole prefix.
     pub hits: u64,
-    /// Blocks asked for.
+    /// The number of blocks that the trace requested.
     pub references: u64,
     /// Payload bytes written for puts.
     pub admitted_bytes: u64,
-    /// Payload bytes that were put and not written: deepest blocks that are never asked for again.
+    /// Payload bytes that were not written, as the last blocks of puts that are rarely reused.
     pub refused_bytes: u64,
     /// Payload bytes written because their segment was reused.
     pub reinserted_bytes: u64,
-    /// Everything else that was written: heads, entries, ends of pages, footers.
+    /// All other bytes that were written: heads, entries, page padding and footers.
     pub other_bytes: u64,
     /// Most blocks that were stored at once.
     pub blocks_max: u64,
@@ -73,7 +73,7 @@ impl FlashReplay {
         self.written_bytes() as f64 / self.admitted_bytes.max(1) as f64
     }
 
-    /// Bytes written to the disk for each byte that was put, written or not.
+    /// Returns the bytes written to the disk per byte that was put, including refused blocks.
     #[must_use]
     pub fn written_per_put(&self) -> f64 {
         let put = self.admitted_bytes + self.refused_bytes;
@@ -85,11 +85,11 @@ impl FlashReplay {
     }
 }
 
-/// Replays requests through a store in memory whose blocks all fit `capacity_blocks`. Each block
-/// carries its number, and each block read is compared with it.
+/// Replays a trace through a store on an in-memory disk with room for `capacity_blocks`. Each block
+/// contains its number, which every read verifies.
 ///
 /// # Errors
-/// The store could not be made, or so few blocks make none.
+/// The store could not be created, or the capacity is too small.
 ///
 /// # Panics
 /// When the store returns bytes of another block.
@@ -225,7 +225,7 @@ impl Replay {
     }
 }
 
-/// A block that is its number and zeros, which take no memory on the disk.
+/// Returns a block that holds its number and then zeros, which the simulated disk does not store.
 fn block(number: u64) -> HeapBlock {
     let mut memory = PageMemory::new(REPLAY_BLOCK_BYTES as usize);
     memory[..8].copy_from_slice(&number.to_le_bytes());

@@ -12,23 +12,23 @@ use crate::layout::{
 };
 use crate::random::random_number;
 
-/// What a store looks like whose opening is measured.
+/// The dimensions of the store whose opening time is measured.
 #[derive(Debug, Clone, Copy)]
 pub struct RestartShape {
-    /// Full segments.
+    /// The number of flash segments, which are all full.
     pub segments: u32,
     /// Size of each block, bytes.
     pub block_bytes: u32,
 }
 
-/// Writes a file that is a store of closed, full segments, with heads and footers and no payload:
-/// the file has holes there. Returns the number of blocks.
+/// Writes a store of full, closed segments as a sparse file, with heads and footers but holes in
+/// place of the payloads. Returns the number of blocks.
 ///
 /// # Errors
 /// The file cannot be written.
 ///
 /// # Panics
-/// The configuration has no such store.
+/// The segment size and count do not form a valid geometry.
 pub fn write_sparse_store(
     path: &Path,
     config: &FlashConfig,
@@ -94,7 +94,7 @@ fn write_segment(
     Ok(entries.len() as u64)
 }
 
-/// Entries of a full segment, batch by batch of four mebibytes.
+/// Returns the entries of a segment that is filled with batches of 4 MiB.
 fn entries_of(geometry: &Geometry, block_bytes: u32, first: u64) -> Vec<Entry> {
     let pages = pages_of(block_bytes.into());
     let per_batch = ((4 << 20) / block_bytes).clamp(1, 255) as usize;

@@ -6,7 +6,7 @@ use crate::FlashError;
 use crate::encryption::Encryption;
 use crate::layout::Superblock;
 
-/// Makes the data key of a new store, if there is a master key.
+/// Generates a new store's data key and wraps it with the first master key, if there is one.
 pub(super) fn create(master_keys: &[Key]) -> (Encryption, Option<WrappedKey>) {
     let Some(master_key) = master_keys.first() else {
         return (Encryption(None), None);

@@ -25,9 +25,9 @@ use scan::{Scanned, scan};
 use superblocks::find_or_create;
 pub use superblocks::{owner_of, segment_bytes_of};
 
-/// Heads that are read at a time.
+/// The number of segment heads that are read concurrently.
 const HEADS_WINDOW: u32 = 256;
-/// Footers that are read at a time.
+/// The number of footers that are read concurrently.
 const FOOTERS_WINDOW: usize = 64;
 
 /// What opening a store found.
@@ -37,7 +37,7 @@ pub struct OpenReport {
     pub created: bool,
     /// The store's id: random, new for each store.
     pub store: StoreId,
-    /// Segments in all.
+    /// The total number of flash segments.
     pub segments: u32,
     /// Segments of cache blocks.
     pub segments_cache: u32,
@@ -53,15 +53,15 @@ pub struct OpenReport {
     /// Segments with neither a readable head nor a footer. If the head is corrupt, the contents are
     /// lost and the segment is freed. After a read error, the next start tries again.
     pub segments_unreadable: u32,
-    /// Entries read.
+    /// The number of entries that were read.
     pub entries: u64,
-    /// Tombstones among them.
+    /// The number of tombstones among the entries that were read.
     pub tombstones: u64,
     /// Blocks that can be read.
     pub blocks: u64,
     /// Records that had expired.
     pub expired: u64,
-    /// Records that were written in part only.
+    /// The number of records that a crash left only partly written.
     pub torn: u64,
     /// Records for which the index had no room.
     pub index_full: u64,
@@ -221,8 +221,8 @@ impl Opening<'_> {
         Ok(None)
     }
 
-    /// Frees the corrupt segments. No tombstone can be dropped while such a segment might still be
-    /// read.
+    /// Frees the segments with a corrupt head and no footer. As long as such a segment might still
+    /// be read, no tombstone could be dropped.
     fn free_rotten(&mut self) -> Result<(), FlashError> {
         if self.rotten.is_empty() {
             return Ok(());
@@ -241,8 +241,8 @@ impl Opening<'_> {
         sync(self.disk)
     }
 
-    /// Frees the segment that an interrupted cleaning wrote to, if every segment is durable,
-    /// because cleaning could never resume otherwise. No segment has been freed since that one was
+    /// If every segment is durable, frees the one that an interrupted reclaim was copying into,
+    /// because reclaim needs a free segment to resume. No segment has been freed since that one was
     /// opened, so the originals of its records still exist.
     fn undo_cleaning(&mut self, used: &mut Vec<Used>) -> Result<(), FlashError> {
         let is_jammed = self.report.segments_durable == self.geometry.segments();

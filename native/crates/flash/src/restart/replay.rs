@@ -60,8 +60,8 @@ impl State {
             report.expired += 1;
             return;
         }
-        // Uses are not stored, so the order of the log stands for them. Reclaim rewrites a block that
-        // is in use with its old birth.
+        // Last uses are not stored, so the order of the log approximates them. The running maximum
+        // is needed because reclaim rewrites a block in use with its original creation time.
         if kind == SegmentKind::Cache {
             self.replayed_birth = self.replayed_birth.max(born.min(self.now));
         }

@@ -8,7 +8,7 @@ use crate::layout::{
 use crate::state::State;
 use crate::{FlashError, PageMemory};
 
-/// Pages that are read at a time.
+/// The number of pages that the scan reads at a time.
 const WINDOW_PAGES: u32 = 1024;
 /// The pages of payload that are verified at a time.
 const CHECKSUMMED_PAGES: u32 = 4096;
@@ -17,9 +17,9 @@ const HEAD_PAGES_MAX: u32 = ((HEAD_BYTES + BATCH_ENTRIES_MAX * ENTRY_BYTES) / PA
 
 /// The result of scanning a segment that has no footer.
 pub(super) struct Scanned {
-    /// Records whose payload is there.
+    /// The records that were written completely.
     pub(super) entries: Vec<Entry>,
-    /// Records that were written in part only.
+    /// The number of records that a crash left only partly written.
     pub(super) torn: u64,
     /// A read failed, so the segment may hold more records.
     pub(super) cut: bool,
@@ -37,8 +37,8 @@ pub(super) fn scan(disk: &mut dyn Disk, state: &State, used: &Used) -> Result<Sc
     let mut cut = false;
     while page < geometry.segment_pages() {
         let Some(bytes) = window.at(disk, geometry, segment, page)? else {
-            // A cache segment is closed despite the error: its blocks may be lost, and a segment
-            // that stays unclosed keeps tombstones alive.
+            // A cache segment gets its footer despite the read error. Losing its blocks is
+            // harmless, and a segment without a footer keeps tombstones from being dropped.
             cut = used.kind == SegmentKind::Durable;
             break;
         };

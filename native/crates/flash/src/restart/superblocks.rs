@@ -7,7 +7,7 @@ use crate::layout::{Geometry, LayoutError, PAGE_BYTES, StoreId, Superblock};
 use crate::random::random_number;
 use crate::{FlashConfig, FlashError, PageMemory};
 
-/// Heads that are zeroed at a time.
+/// The number of segment heads that are zeroed concurrently when a store is created.
 const WINDOW: u32 = 256;
 
 /// Returns the disk's superblock, its data key, and whether this call created the store.
@@ -58,9 +58,9 @@ pub(super) fn find_or_create(
     })
 }
 
-/// Rewrites superblocks of an older version, so that a program which knows no stamps refuses the
-/// store, and those of an older master key. One page is written at a time: a crash leaves the other
-/// one whole.
+/// Rewrites the superblocks if they have an older master key or an older version. The new version
+/// makes releases without stamps refuse the store. The two copies are written one at a time, so
+/// that a crash leaves one intact.
 fn upgrade(
     disk: &mut dyn Disk,
     superblock: &Superblock,
@@ -84,7 +84,7 @@ fn upgrade(
     Ok(())
 }
 
-/// Segment size of the store on a disk, bytes; `None` when there is none that can be read.
+/// Returns the segment size of the store on a disk, or `None` if no superblock can be read.
 pub fn segment_bytes_of(disk: &mut dyn Disk) -> Option<u64> {
     if disk.size_bytes() < 2 * PAGE_BYTES as u64 {
         return None;
@@ -95,7 +95,8 @@ pub fn segment_bytes_of(disk: &mut dyn Disk) -> Option<u64> {
     found.next().map(|found| found.geometry.segment_bytes())
 }
 
-/// The ids of the cluster and the node whose store starts with `head`, by either superblock.
+/// Returns the cluster and node ids from the first valid superblock in `head`, a disk's first
+/// bytes.
 #[must_use]
 pub fn owner_of(head: &[u8]) -> Option<([u8; 16], u64)> {
     let mut pages = head.chunks_exact(PAGE_BYTES).take(2);
@@ -103,7 +104,7 @@ pub fn owner_of(head: &[u8]) -> Option<([u8; 16], u64)> {
     Some((found.cluster, found.node))
 }
 
-/// Whether the store is this node's and fits the disk and the configuration.
+/// Checks that the store belongs to this node, and matches the disk and the configuration.
 fn check(config: &FlashConfig, disk: &dyn Disk, found: &Superblock) -> Result<(), FlashError> {
     let foreign = |what, found, expected| FlashError::Foreign {
         what,

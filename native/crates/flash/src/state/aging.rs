@@ -4,12 +4,12 @@ use holdfast_index::Slot;
 use super::State;
 use crate::index::Spaces;
 
-/// Records that one step of a pass looks at.
+/// The number of records that one step of an expiry pass examines.
 const STEP_SLOTS: u32 = 8192;
-/// The interval between the starts of two passes, in units of age.
+/// The interval between the starts of two expiry passes, in multiples of `Aging::unit_ms`.
 const PASS_UNITS: u64 = 16;
-/// If the last complete pass began this many units of age ago, a full pass runs before any other
-/// work.
+/// If the last complete pass began this many `Aging::unit_ms` ago, a full pass runs before any
+/// other work.
 const LATE_UNITS: u64 = 64;
 
 /// Periodic passes over all records, which drop expired blocks.
@@ -25,7 +25,7 @@ pub(crate) struct Aging {
     begun: Millis,
     /// When the newest complete pass began.
     sure: Millis,
-    /// The shortest unit of age in milliseconds, or 0 while no block can expire.
+    /// The finest resolution of any space's block ages in milliseconds, or 0 if none can expire.
     unit_ms: u64,
     /// Set when a space is dropped, so that a pass starts at once and frees its capacity.
     hurried: bool,
@@ -78,7 +78,7 @@ impl State {
         self.aging.complete(self.index.spaces());
     }
 
-    /// Lowers the shortest unit of age for a new block that can expire.
+    /// Makes expiry passes frequent enough for a space whose ages have a resolution of `unit_ms`.
     pub(crate) fn note_unit(&mut self, unit_ms: u64) {
         let known = self.aging.unit_ms;
         if known == 0 || unit_ms < known {
@@ -109,7 +109,7 @@ impl State {
         self.aging.complete(self.index.spaces());
     }
 
-    /// Goes on with a pass, or begins one when it is time.
+    /// Runs one step of the current expiry pass, or starts a pass if one is due.
     pub(crate) fn age(&mut self) {
         let aging = self.aging;
         let due = aging.begun + PASS_UNITS * aging.unit_ms;

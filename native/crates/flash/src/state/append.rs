@@ -11,9 +11,9 @@ use crate::types::{Append, AppendDone, Appended, Durability, PutFacts};
 
 /// The result of reserving a record for a block.
 pub(crate) enum Reserved {
-    /// A record for the block, which cannot be read yet.
+    /// The slot that was reserved for the block, which is not readable yet.
     Slot(Slot),
-    /// This variant and those below mean the same as in [`Appended`].
+    /// The block is already stored. `Busy` and `Refused` also mean the same as in [`Appended`].
     Present,
     Busy,
     Refused(AppendRefused),

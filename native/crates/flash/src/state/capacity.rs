@@ -1,8 +1,8 @@
 //! The capacity of a store for durable blocks.
 //!
-//! Each block is charged the space that it takes in a tightly packed segment, and the charges must
-//! add up to less than the durable segments hold. Cleaning can therefore make room for every
-//! admitted block, as long as blocks of mixed sizes pack no worse than blocks of one size.
+//! Each block is charged the space that it takes in a tightly packed flash segment, and the total
+//! must stay below what the durable segments hold. Cleaning (reclaiming durable segments) can thus
+//! make room for every admitted block, if mixed sizes pack no worse than a single size.
 
 use holdfast_engine::SpaceSpec;
 
@@ -20,11 +20,11 @@ const DURABLE_SEGMENTS_MIN: u32 = 3;
 const FILL_PERCENT: u64 = 91;
 /// The percentage of the capacity that only repair and rebalancing may use.
 const REPAIR_PERCENT: u64 = 3;
-/// Block size for which a store without durable blocks states its capacity, bytes.
+/// The block size that is assumed for reporting capacity while there are no durable blocks.
 const NOMINAL_BLOCK_BYTES: u32 = 1 << 20;
 
 impl State {
-    /// Segments that `durable_percent` stands for.
+    /// Returns the number of flash segments that `durable_percent` amounts to.
     fn durable_share(&self) -> u32 {
         let percent = u64::from(self.config.durable_percent);
         if percent == 0 {
@@ -54,8 +54,8 @@ impl State {
         let all_but_one = u64::from(self.durable_segments_max().saturating_sub(1)) * usable_bytes;
         let bytes = filled.min(all_but_one);
         let percent = if is_repair { 100 } else { 100 - REPAIR_PERCENT };
-        // Tombstones beyond their half of the slack take the room of blocks until they are
-        // collected.
+        // Tombstones may use half of the slack (see `FILL_PERCENT`). Any more reduce the room for
+        // blocks until they are collected.
         let tombstones = (self.records.tombstone_count()).saturating_sub(self.slack_records() / 2);
         (bytes * percent / 100).saturating_sub(tombstones * RECORD_BYTES)
     }
@@ -64,7 +64,7 @@ impl State {
     pub(crate) fn slack_records(&self) -> u64 {
         let usable_bytes = self.segments.packing().usable_bytes;
         let share_bytes = u64::from(self.durable_share()) * usable_bytes;
-        // The reserve and the segment for cache blocks may be part of the share.
+        // The share may include reserved and cache segments, which do not count as slack.
         let outside = u64::from(self.durable_share() - self.durable_segments_max()) * usable_bytes;
         let slack_bytes = (share_bytes * (100 - FILL_PERCENT) / 100).saturating_sub(outside);
         slack_bytes.max(usable_bytes) / RECORD_BYTES

@@ -1,7 +1,7 @@
-//! Detects small requests of one flow among the large ones of another.
+//! Detects when one flow (a client's traffic) has small requests among another's large ones.
 //!
-//! A deep queue fills a fast drive, but the fair queue cannot order what the drive already has. So
-//! less is kept in flight while that would delay another flow's small requests.
+//! A fast drive needs a deep queue, but the fair queue cannot reorder what the drive already has.
+//! Fewer bytes are therefore kept in flight while they would delay another flow's small requests.
 
 use holdfast_engine::Millis;
 use holdfast_qos::{Flow, SMALL_BYTES_MAX};

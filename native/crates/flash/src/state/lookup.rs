@@ -11,7 +11,7 @@ use crate::types::{DeleteDone, Location};
 use crate::verify::Owned;
 
 impl State {
-    /// Replaces `out` by the location of each block that can be read.
+    /// Replaces `out` with the location of each readable block. `touch` records a use of it.
     pub(crate) fn lookup(
         &mut self,
         space: u32,
@@ -163,8 +163,7 @@ impl State {
     ///
     /// `named` holds the write id that each tombstone records; 0 or a missing element means none.
     /// With `done`, even absent blocks of a known space get a tombstone, and `done` is called once
-    /// all are synced. `done` is returned uncalled if there is no tombstone to write or the log has
-    /// ended.
+    /// all are synced. It is returned uncalled if there is no tombstone or the log has stopped.
     pub(crate) fn delete(
         &mut self,
         space: u32,

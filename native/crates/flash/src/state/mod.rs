@@ -45,7 +45,7 @@ pub(crate) use segments::{Cleaning, FlashSegments, SegmentState};
 pub(crate) use settle::Ended;
 use tenants::Tenants;
 
-/// Ticks of the reuse clock in one residence time.
+/// The ticks of the reuse clock in the time that it takes to write all cache segments once.
 pub(crate) const TICKS_PER_RESIDENCE: f64 = 16.0;
 /// The free segments that only reclaim may use, for the records that it moves.
 pub(crate) const RESERVE_SEGMENTS: u32 = 1;
@@ -80,17 +80,17 @@ pub(crate) struct State {
     pub(crate) records: Records,
     pub(crate) segments: FlashSegments,
     pub(crate) queues: [Queue; 2],
-    /// Payload of appends that are queued or being written, bytes, for each kind.
+    /// The payload bytes that are queued or being written, for cache and for durable blocks.
     pub(crate) queued_bytes: [u64; 2],
     /// The number of blocks that are queued or being written.
     pub(crate) queued_blocks: usize,
     /// Pages of durable blocks that were admitted and have not been synced yet.
     durable_queued_pages: u64,
-    /// What those blocks are charged, bytes.
+    /// The capacity that admitted but unsynced durable blocks are charged, in bytes.
     durable_queued_charge_bytes: u64,
     pub(crate) reads: FairQueue<QueuedRead>,
     pub(crate) read_contention: Contention,
-    /// Among durable writes. No caller waits for the write of a cache block.
+    /// Contention among durable writes. Cache writes are ignored, because no caller waits for them.
     pub(crate) write_contention: Contention,
     pub(crate) admission: Admission,
     pub(crate) counters: Counters,
@@ -105,9 +105,9 @@ pub(crate) struct State {
     pub(crate) tenants: Tenants,
     /// The deletes recovered at startup, kept until the owner takes them.
     pub(crate) deletions: Deletions,
-    /// The latest time that was passed in.
+    /// The latest time that any caller has passed to the store.
     pub(crate) now: Millis,
-    /// The latest birth among the cache blocks that the restart has replayed.
+    /// The latest creation time among the cache blocks that recovery has replayed.
     pub(crate) replayed_birth: Millis,
     /// The reuse clock in ticks. It advances as cache segments are written.
     clock: f64,
@@ -188,7 +188,7 @@ impl State {
         (self.clock as u64 % 64) as u8
     }
 
-    /// Returns the readings of both clocks for a use that happens now.
+    /// Returns the reuse clock's tick and the last-use time for a use that happens now.
     pub(crate) fn use_now(&mut self) -> (u8, UseTime) {
         (self.tick(), self.index.uses.advance(self.now))
     }

@@ -1,4 +1,4 @@
-//! How much of a segment durable records take once cleaning has rewritten them in full batches.
+//! Estimates the space that durable records take once reclaim has rewritten them in full batches.
 
 use crate::layout::{ENTRY_BYTES, PAGE_BYTES};
 
@@ -9,7 +9,7 @@ pub(super) const RECORD_BYTES: u64 = 2 * ENTRY_BYTES as u64 + 12;
 /// Bytes of each segment that no record is charged for: its head, the unused end of its footer and
 /// the heads of two batches that are not full.
 const SEGMENT_OVERHEAD_BYTES: u64 = 4 * PAGE;
-/// Payload that cleaning moves at a time, bytes. The last batch of each such group may not be full.
+/// The payload bytes that reclaim moves as one group. A group's last batch may not be full.
 pub(crate) const GROUP_BYTES_MAX: u64 = 8 << 20;
 
 /// Upper estimates of the space that blocks take.
@@ -36,8 +36,8 @@ impl Packing {
         payload_bytes + RECORD_BYTES + heads
     }
 
-    /// Bytes of capacity that a block is charged: its footprint, and its part of the end of a
-    /// segment that is too short for one more block of its size.
+    /// Returns the bytes of capacity that a block is charged: its footprint, plus its share of the
+    /// space at a segment's end that is too small for another block of this size.
     pub(super) fn charge_bytes(&self, pages: u32) -> u64 {
         self.usable_bytes / (self.usable_bytes / self.footprint_bytes(pages)).max(1)
     }

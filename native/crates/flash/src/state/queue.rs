@@ -29,7 +29,7 @@ pub(crate) struct Pending {
 pub(crate) enum Payload {
     /// The caller's memory.
     Caller(Box<dyn StoredBlock>),
-    /// Read from a segment that is reused.
+    /// A block that reclaim has read from a flash segment in order to move it.
     Moved(PageMemory),
 }
 
@@ -109,17 +109,18 @@ impl End {
 /// The capacity that an empty queue keeps.
 const ITEMS_KEPT: usize = 8192;
 
-/// What waits to be written to segments of one kind.
+/// The records that wait to be written to flash segments of one kind.
 ///
-/// The records of one key must reach the log in the order of their calls. A tombstone is ordered at
-/// once, so no later block passes it. It would pass an earlier block of its key in the backlog, so
-/// that block is cancelled. The index allows a key only one waiting block that is not deleted.
+/// The records of one key must reach the log in the order of their calls. A tombstone joins `items`
+/// at once, so no later block overtakes it. It would overtake an earlier block of its key in
+/// `backlog`, so that block is cancelled. A key has at most one waiting block that is not
+/// cancelled.
 pub(crate) struct Queue {
     /// Records from reclaimed segments. They are written first, because they free space.
     pub(crate) moves: VecDeque<Pending>,
     /// Callers' records, in the order in which they will be written.
     items: VecDeque<Pending>,
-    /// The payload of `items`, pages.
+    /// The total payload of `items`, in pages.
     item_pages: u64,
     /// Durable blocks that wait for their flow's turn to join `items`.
     backlog: FairQueue<Pending>,
@@ -138,7 +139,7 @@ impl Queue {
         }
     }
 
-    /// Adds a record behind those that are ordered already.
+    /// Appends a record to the write order, bypassing the fair queue.
     pub(crate) fn push_back(&mut self, pending: Pending) {
         self.item_pages += u64::from(pending.entry.payload_pages());
         self.items.push_back(pending);
@@ -155,8 +156,8 @@ impl Queue {
         self.backlog.push(flow, Priority::Bulk, pending);
     }
 
-    /// Orders blocks of the backlog until `window_pages` of payload are ordered. Returns the blocks
-    /// that were deleted while they waited; they are never written.
+    /// Moves blocks from the backlog to the write order until it holds `window_pages` of payload.
+    /// Returns the blocks that were deleted while they waited, which are never written.
     pub(crate) fn admit(
         &mut self,
         window_pages: u32,
@@ -184,7 +185,7 @@ impl Queue {
         let pending = self.items.pop_front()?;
         self.item_pages -= u64::from(pending.entry.payload_pages());
         if self.items.is_empty() {
-            // A burst of tombstones must not keep its memory.
+            // Free the memory that a burst of tombstones has left allocated.
             self.items.shrink_to(ITEMS_KEPT);
         }
         Some(pending)
@@ -200,7 +201,7 @@ impl Queue {
         self.items.len() + self.backlog.len()
     }
 
-    /// Returns whether the ordered records fill a batch of `batch_pages` pages, head included.
+    /// Returns whether the records outside the backlog fill a batch of `batch_pages` pages.
     pub(crate) fn fills_batch(&self, batch_pages: u32) -> bool {
         let all = self.moves.iter().chain(&self.items);
         let (mut count, mut pages) = (0, 0);

@@ -7,7 +7,7 @@ use crate::layout::{Entry, FLAG_DEEPEST, FLAG_REINSERTED, SegmentKind};
 /// A block that is idle for this many ticks is always evicted. Reclaim sees each block at least
 /// once per residence time, so the tick of its last use cannot wrap around unnoticed.
 const IDLE_TICKS_MAX: f64 = 40.0;
-/// One step of priority keeps a block for this many more residence times.
+/// Each step of priority keeps a block for this fraction of a residence time longer.
 const PRIORITY_RESIDENCE: f64 = 0.5;
 
 /// The fate of a record whose segment is reclaimed.
@@ -23,8 +23,7 @@ pub(crate) enum ReuseCounts {
 
 impl State {
     /// Decides the fate of a record in a reclaimed segment, and drops the block if it is not moved.
-    /// The caller passes in `FlashSegments::has_older`, which is too slow
-    /// to call per record.
+    /// The caller passes in `FlashSegments::has_older`, which is too slow to call per record.
     pub(crate) fn fate(
         &mut self,
         segment: u32,

@@ -32,7 +32,7 @@ struct StampedBlock {
 #[derive(Debug, Clone, Copy)]
 struct Tombstone {
     stamp: Stamp,
-    /// Unix seconds.
+    /// When the tombstone was written, in Unix seconds.
     written_s: u32,
 }
 
@@ -69,9 +69,9 @@ impl Records {
         self.tombstones.len() as u64 - u64::from(self.tombstones.contains_key(&RecordKey::MARK))
     }
 
-    /// Notes that the block of a log entry can be read.
+    /// Records the stamp and content of a durable block that has become readable.
     pub(crate) fn add_block(&mut self, entry: &Entry) {
-        // Without a stamp the write id is a random number and no digest.
+        // In an entry without a stamp, the write id is a random number rather than a digest.
         let is_stamped = entry.stamp != Stamp::ZERO;
         let block = StampedBlock {
             stamp: entry.stamp,
@@ -140,15 +140,14 @@ impl Records {
         }
     }
 
-    /// Notes that a block was rewritten with this entry.
+    /// Clears a block's `is_restamped` if it was rewritten with its current stamp.
     pub(crate) fn note_rewritten(&mut self, entry: &Entry) {
         if let Some(block) = self.blocks.get_mut(&key_of(entry)) {
             block.is_restamped &= block.stamp != entry.stamp;
         }
     }
 
-    /// Forgets tombstones that still have the given stamps. Their log entries go with their
-    /// segments.
+    /// Forgets tombstones that still have the given stamps. Reclaim later drops their log entries.
     pub(crate) fn collect(&mut self, tombstones: &[(RecordKey, Stamp)]) {
         for (key, stamp) in tombstones {
             if self.get(key) == Record::tombstone(*stamp) {

@@ -10,7 +10,7 @@ const GAIN_PERCENT_MIN: u64 = 30;
 /// Tombstones that are kept only to report a caller's delete may fill 1/N of a segment.
 const REMEMBERED_PART: u64 = 16;
 
-/// Which durable segments are worth cleaning. Each kind includes those before it.
+/// Which durable segments are worth cleaning (reclaiming). Each variant includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cleaning {
     /// Segments that are largely dead or unwritten, such as the one that each restart closes early.
@@ -26,15 +26,15 @@ pub(crate) enum Cleaning {
 pub(crate) enum SegmentState {
     /// The segment is empty, and its zeroed head is synced.
     Free,
-    /// Written to, or waiting for its footer.
+    /// The segment is being written to, or is waiting for its footer.
     Open,
     /// Complete, with a footer.
     Closed,
-    /// Read only and without a footer, since a write to it failed.
+    /// The segment is read-only and has no footer, because a write to it failed.
     Broken,
-    /// Its live blocks are moved out of it.
+    /// The segment's live blocks are being moved out.
     Reclaiming,
-    /// Empty; its head is being zeroed.
+    /// The segment is empty, and its head is being zeroed.
     Wiping,
     /// The segment is out of use until the store is reopened.
     Retired,
@@ -49,14 +49,14 @@ pub(crate) struct FlashSegment {
     pub(crate) state: SegmentState,
     /// The payload pages of the blocks that the index refers to.
     pub(crate) live_pages: u32,
-    /// What those blocks take when they are rewritten, bytes; 0 in a cache segment.
+    /// The bytes that the live blocks would take if they were rewritten, or 0 in a cache segment.
     footprint_bytes: u64,
     /// Pages of payloads that were written.
     pub(crate) payload_pages: u32,
     pub(crate) tombstones: u32,
-    /// The tombstones that name a caller's delete, less those that reclaim has already handled.
+    /// The number of tombstones with a write id, less those that reclaim has already handled.
     pub(crate) deletions: u32,
-    /// Reads under way.
+    /// The number of reads from the segment that are in flight.
     pub(crate) readers: u32,
 }
 
@@ -85,7 +85,7 @@ impl FlashSegment {
 pub(crate) struct FlashSegments {
     geometry: Geometry,
     packing: Packing,
-    /// What the live durable blocks are charged, bytes.
+    /// The capacity that the live durable blocks are charged, in bytes.
     durable_charge_bytes: u64,
     /// Tombstones in the segments of each kind.
     tombstones: [u64; 2],
@@ -98,7 +98,7 @@ pub(crate) struct FlashSegments {
     entries: BTreeMap<u32, Vec<Entry>>,
     /// Live pages of each kind.
     live_pages: [u64; 2],
-    /// Tombstones of each kind that name a caller's delete.
+    /// The number of tombstones with a write id in the segments of each kind.
     deletions: [u64; 2],
     /// Segments of each kind that are not free.
     in_use: [u32; 2],
@@ -163,7 +163,6 @@ impl FlashSegments {
         &self.packing
     }
 
-    /// What the live durable blocks are charged, bytes.
     pub(super) fn durable_charge_bytes(&self) -> u64 {
         self.durable_charge_bytes
     }
@@ -296,8 +295,9 @@ impl FlashSegments {
         }
     }
 
-    /// Uncounts one delete of a reclaimed segment. Returns whether its tombstone must be rewritten,
-    /// which is the case while few other deletes are remembered.
+    /// Subtracts one tombstone with a write id from a reclaimed segment's count. Returns whether to
+    /// rewrite it, which is the case while all such tombstones fit in `1/REMEMBERED_PART` of a
+    /// segment.
     pub(crate) fn pass_deletion(&mut self, segment: u32) -> bool {
         let passed = &mut self.list[segment as usize];
         let left = &mut self.deletions[index(passed.kind)];
@@ -350,7 +350,7 @@ impl FlashSegments {
         })
     }
 
-    /// The oldest durable segment that may be cleaned, if its sequence is below this one.
+    /// Returns the oldest durable segment that may be cleaned, if it was opened before `sequence`.
     pub(crate) fn oldest_durable_before(&self, sequence: u64) -> Option<u32> {
         if sequence == 0 {
             return None;
@@ -369,7 +369,7 @@ impl FlashSegments {
             .map(|(number, _)| number)
     }
 
-    /// Whether cleaning a durable segment gains enough.
+    /// Returns whether cleaning a durable segment frees enough space for the given purpose.
     pub(crate) fn is_worth_cleaning(&self, segment: &FlashSegment, cleaning: Cleaning) -> bool {
         let usable_bytes = self.packing.usable_bytes;
         let gained_bytes = match segment.state {
@@ -383,7 +383,7 @@ impl FlashSegments {
             Cleaning::Sparse => is_sparse,
             Cleaning::Dead => is_sparse || has_dead,
             Cleaning::For { pages } => {
-                // The record may need a head of its own.
+                // Add a page, because the record may need a batch head of its own.
                 let needed_bytes = (u64::from(pages) + 1) * PAGE_BYTES as u64;
                 is_sparse || has_dead || gained_bytes >= needed_bytes
             }

@@ -6,8 +6,8 @@ use crate::layout::{Entry, SegmentKind};
 pub(crate) type Ended = Vec<(End, Result<(), AppendFailure>)>;
 
 impl State {
-    /// Takes a record's payload and uncounts it. The caller must drop the payload after releasing
-    /// the lock, because dropping it may take its owner's locks.
+    /// Takes a record's payload and subtracts it from the queued totals. The caller must drop the
+    /// payload after releasing the lock, because dropping it may take its owner's locks.
     pub(crate) fn release(&mut self, pending: &mut Pending, kind: SegmentKind) -> Option<Payload> {
         if let Target::Block(_) = pending.target {
             self.queued_bytes[of_kind(kind)] -= u64::from(pending.entry.payload_bytes);
@@ -101,7 +101,7 @@ impl State {
         ended.push((pending.end, Err(failure)));
     }
 
-    /// Deletes a block that waits or is being written.
+    /// Deletes a block that is queued or being written, so that it never becomes readable.
     pub(super) fn doom(&mut self, slot: holdfast_index::Slot) {
         let kind = self.index.space_of(self.index.record(slot)).kind;
         self.queues[of_kind(kind)].has_deleted = true;

@@ -69,8 +69,8 @@ impl State {
         }
     }
 
-    /// How many more durable blocks of a space its tenant's limit allows, and the refusal of the
-    /// next one; `None` without a limit.
+    /// Returns how many more durable blocks of a space fit its tenant's quota, and the error that
+    /// the next one would get. Returns `None` if the tenant has no quota.
     pub(super) fn durable_quota(&self, spec: &SpaceSpec) -> Option<(u64, AppendRefused)> {
         let account = self.tenants.by_number.get(&spec.tenant)?;
         let pages_max = account.pages_max?;
@@ -95,7 +95,7 @@ impl State {
         Ok(())
     }
 
-    /// Returns how long the next victim has been idle, if one more block of a space needs a victim.
+    /// Returns the idle time of the block that one more block of this space would evict, if any.
     pub(crate) fn victim_idle_ms(&mut self, spec: &SpaceSpec) -> Option<u64> {
         let account = self.tenants.by_number.get(&spec.tenant)?;
         let needed = u64::from(self.config.stored_pages(spec.block_bytes));
@@ -105,7 +105,7 @@ impl State {
     }
 
     /// Evicts the tenant's cache blocks, lowest rank first, until one more block of this space fits
-    /// its quota. A cache block of `rank` is refused rather than evict one that ranks higher.
+    /// its quota. If `rank` is given, fails instead of evicting a block that ranks higher.
     pub(crate) fn obey_limit(
         &mut self,
         spec: &SpaceSpec,
