@@ -87,7 +87,7 @@ pub enum FlashError {
     /// The disk holds something that is not a store.
     #[error(
         "the disk does not contain a Holdfast flash store ({source}); check that this is the \
-         right disk, and see docs/operations/flash.md; the disk was not changed"
+         right disk, and see docs/operations/data-nodes.md; the disk was not changed"
     )]
     NotAStore {
         /// What is wrong with the superblock.
