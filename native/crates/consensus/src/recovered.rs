@@ -1,5 +1,7 @@
 //! What a log holds after a restart.
 
+use raft::eraftpb::SnapshotMetadata;
+
 use crate::{Configuration, CoreError, EntryRecord, HardStateRecord};
 
 /// The index that a new cluster starts from. It is not 0, so that a member that joins with an empty
@@ -18,6 +20,16 @@ pub struct Compaction {
     pub term: u64,
     /// Configuration in force at `index`.
     pub configuration: Configuration,
+}
+
+impl Compaction {
+    pub(crate) fn from_metadata(metadata: &SnapshotMetadata) -> Self {
+        Self {
+            index: metadata.index,
+            term: metadata.term,
+            configuration: Configuration::from_conf_state(metadata.get_conf_state()),
+        }
+    }
 }
 
 /// What a log holds; input of [`crate::Core::new`].

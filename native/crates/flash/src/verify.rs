@@ -46,13 +46,6 @@ pub struct Verified {
     pub hurried: bool,
 }
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Owned {
-    pub(crate) location: Location,
-    pub(crate) tenant: u32,
-    pub(crate) space: u32,
-}
-
 impl FlashStore {
     /// Verifies the checksums of about `bytes_max` bytes of blocks, starting at record `from`. Bad
     /// blocks are dropped and reported. The call blocks for up to `deadline`, so a completion
@@ -69,7 +62,7 @@ impl FlashStore {
             let (group, next) = self.next_group(verified.next);
             read_bytes += group
                 .iter()
-                .map(|owned| u64::from(owned.location.payload_bytes))
+                .map(|location| u64::from(location.payload_bytes))
                 .sum::<u64>();
             if !self.verify_group(&group, until, &mut verified) {
                 verified.hurried = true;
@@ -90,7 +83,7 @@ impl FlashStore {
     }
 
     /// Returns the next group of blocks, and the record at which to continue.
-    fn next_group(&self, from: u32) -> (Vec<Owned>, u32) {
+    fn next_group(&self, from: u32) -> (Vec<Location>, u32) {
         let state = self.shared().state.lock();
         let used = state.index.slots_used();
         let end = used.min(from.saturating_add(LOOKED_AT_MAX));
@@ -100,23 +93,23 @@ impl FlashStore {
             if group.len() == GROUP_BLOCKS_MAX || bytes >= GROUP_BYTES_MAX {
                 return (group, slot);
             }
-            if let Some(owned) = state.locate_slot(slot) {
-                bytes += u64::from(owned.location.payload_bytes);
-                group.push(owned);
+            if let Some(location) = state.locate_slot(slot) {
+                bytes += u64::from(location.payload_bytes);
+                group.push(location);
             }
         }
         (group, if end == used { 0 } else { end })
     }
 
     /// Verifies a group, and returns false if some of its reads did not run.
-    fn verify_group(&self, group: &[Owned], until: Instant, verified: &mut Verified) -> bool {
+    fn verify_group(&self, group: &[Location], until: Instant, verified: &mut Verified) -> bool {
         let (sender, ends) = channel();
         let reads: Vec<ReadInto> = (0..)
             .zip(group)
-            .map(|(tag, owned)| ReadInto {
+            .map(|(tag, location)| ReadInto {
                 tag,
-                location: owned.location,
-                buffer: Box::new(PageMemory::new(owned.location.buffer_bytes())),
+                location: *location,
+                buffer: Box::new(PageMemory::new(location.buffer_bytes())),
                 verify: true,
             })
             .collect();
@@ -127,18 +120,18 @@ impl FlashStore {
             let Ok(end) = ends.recv_timeout(rest) else {
                 return false;
             };
-            let owned = &group[end.tag as usize];
+            let location = &group[end.tag as usize];
             match end.result {
                 Ok(()) => {
                     verified.blocks += 1;
-                    verified.bytes += u64::from(owned.location.payload_bytes);
+                    verified.bytes += u64::from(location.payload_bytes);
                 }
                 Err(failure @ (ReadFailure::Io { .. } | ReadFailure::Corrupt)) => {
                     verified.bad.push(BadBlock {
-                        id: owned.location.id,
-                        tenant: owned.tenant,
-                        space: owned.space,
-                        write_id: owned.location.write_id,
+                        id: location.id,
+                        tenant: location.spec.tenant,
+                        space: location.spec.space,
+                        write_id: location.write_id,
                         failure,
                     });
                 }

@@ -6,8 +6,8 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use super::{Core, known};
 use crate::records::entry_weight_bytes;
 use crate::{
-    CommittedEntry, Compaction, Configuration, CoreError, Effects, EntryKind, EntryRecord,
-    Envelope, HardStateRecord, Position, Role, Snapshot, SoftState,
+    CommittedEntry, Compaction, CoreError, Effects, EntryKind, EntryRecord, Envelope,
+    HardStateRecord, Position, Role, Snapshot, SoftState,
 };
 
 impl Core {
@@ -54,7 +54,7 @@ impl Core {
         self.input(|core| {
             let installed = ready.snapshot().get_metadata().index;
             if installed > 0 {
-                let start = compaction_of(ready.snapshot());
+                let start = Compaction::from_metadata(ready.snapshot().get_metadata());
                 core.node.mut_store().install(&start);
             }
             core.node.mut_store().append(ready.entries());
@@ -98,7 +98,7 @@ impl Core {
     fn effects_of(&mut self, ready: &mut Ready) -> Effects {
         let snapshot = ready.snapshot();
         let snapshot = (!snapshot.is_empty()).then(|| Snapshot {
-            start: compaction_of(snapshot),
+            start: Compaction::from_metadata(snapshot.get_metadata()),
             data: snapshot.get_data().to_vec(),
         });
         if let Some(snapshot) = &snapshot {
@@ -144,15 +144,6 @@ impl Core {
             })
             .map(Envelope::from_raft)
             .collect()
-    }
-}
-
-fn compaction_of(snapshot: &raft::eraftpb::Snapshot) -> Compaction {
-    let metadata = snapshot.get_metadata();
-    Compaction {
-        index: metadata.index,
-        term: metadata.term,
-        configuration: Configuration::from_conf_state(metadata.get_conf_state()),
     }
 }
 

@@ -168,6 +168,12 @@ impl<F: FileSystem> EngineLog<F> {
         engine_error(&self.directory, action, error)
     }
 
+    fn put(&self, batch: &mut LogBatch, key: &[u8], value: Vec<u8>) -> Result<(), LogError> {
+        batch
+            .put(GROUP, key.to_vec(), value)
+            .map_err(|error| self.engine_error("encoding", &error))
+    }
+
     fn require_engine<'a>(&self, state: &'a State<F>) -> Result<&'a Engine<F>, LogError> {
         if let Some(reason) = &state.failed {
             return Err(LogError::SyncFailed {
@@ -374,14 +380,6 @@ impl<F: FileSystem> DurableLog for EngineLog<F> {
         }
         let first = Recovered::bootstrap(voters);
         self.write(Some(&first.start), Some(&first.hard_state), &[], true)
-    }
-}
-
-impl<F: FileSystem> EngineLog<F> {
-    fn put(&self, batch: &mut LogBatch, key: &[u8], value: Vec<u8>) -> Result<(), LogError> {
-        batch
-            .put(GROUP, key.to_vec(), value)
-            .map_err(|error| self.engine_error("encoding", &error))
     }
 }
 

@@ -6,7 +6,7 @@ use protobuf::Message as _;
 use raft::eraftpb::SnapshotMetadata;
 
 use crate::configuration::encode_message;
-use crate::{Compaction, Configuration, CoreError, EntryRecord, LogError};
+use crate::{Compaction, CoreError, EntryRecord, LogError};
 
 /// The version byte of the stored log start. A protobuf `SnapshotMetadata` follows it.
 const START_VERSION: u8 = 1;
@@ -36,11 +36,7 @@ pub(super) fn decode_start(bytes: &[u8]) -> Result<Compaction, CoreError> {
     metadata
         .merge_from_bytes(rest)
         .map_err(|error| malformed(error.to_string()))?;
-    Ok(Compaction {
-        index: metadata.index,
-        term: metadata.term,
-        configuration: Configuration::from_conf_state(metadata.get_conf_state()),
-    })
+    Ok(Compaction::from_metadata(&metadata))
 }
 
 /// First and last index of a log: everything up to `start_index` is compacted away.

@@ -28,7 +28,7 @@ pub(crate) trait SlotRanks {
 /// 1/`scan_slots`. Those become the next round when the current one runs out. A class of up to
 /// `window_slots_max` slots is one window, so a round is its true worst part. The scan visits
 /// chunks in a scattered order, so a window of a larger class is a fair sample.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct VictimScan {
     scan_slots: u64,
     window_slots_max: u64,
@@ -53,16 +53,7 @@ impl VictimScan {
         Self {
             scan_slots: u64::from(scan_slots),
             window_slots_max: u64::from(window_slots_max),
-            victims: Vec::new(),
-            victims_ranking: Ranking::default(),
-            worst: Vec::new(),
-            worst_ranking: Ranking::default(),
-            floor: 0,
-            window_slots: 0,
-            seen_slots: 0,
-            pace_slots: 0,
-            position: 0,
-            open: false,
+            ..Self::default()
         }
     }
 

@@ -18,7 +18,7 @@ pub struct FillError {
 }
 
 /// The measurements of one [`fill_engine`].
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct FillResult {
     /// The total time spent in the engine's calls.
     pub elapsed: Duration,
@@ -27,7 +27,7 @@ pub struct FillResult {
 }
 
 /// The measurements of one [`lookup_engine`].
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct LookupResult {
     /// The total time spent in the engine's calls.
     pub elapsed: Duration,
@@ -50,10 +50,7 @@ pub fn fill_engine(
 ) -> Result<FillResult, FillError> {
     let mut writes: Vec<PutKey> = Vec::new();
     let mut reservations: Vec<Reservation> = Vec::new();
-    let mut result = FillResult {
-        elapsed: Duration::ZERO,
-        index_bytes_max: 0,
-    };
+    let mut result = FillResult::default();
     let mut stored = 0;
     let mut next = first;
     while next < first + count {
@@ -100,11 +97,7 @@ fn commit_granted(engine: &Engine, reservations: &mut Vec<Reservation>) -> u64 {
 pub fn lookup_engine(engine: &Engine, space: u32, stored: u64, batches: u64) -> LookupResult {
     let mut ids: Vec<BlockId> = vec![[0; 16]; BATCH_KEYS as usize];
     let mut out = vec![false; BATCH_KEYS as usize];
-    let mut result = LookupResult {
-        elapsed: Duration::ZERO,
-        keys: 0,
-        found: 0,
-    };
+    let mut result = LookupResult::default();
     let mut random = 0x9E37_79B9_7F4A_7C15u64;
     for _ in 0..batches {
         for (key, id) in ids.iter_mut().enumerate() {

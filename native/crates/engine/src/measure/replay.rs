@@ -30,7 +30,7 @@ pub enum ReplayError {
 }
 
 /// What a replay through the engine counted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ReplayResult {
     /// Blocks that were found together with their whole prefix.
     pub hits: u64,
@@ -89,12 +89,7 @@ pub fn replay_engine<'a>(
         found: Vec::new(),
         writes: Vec::new(),
         reservations: Vec::new(),
-        result: ReplayResult {
-            hits: 0,
-            references: 0,
-            evictions: 0,
-            blocks_max: 0,
-        },
+        result: ReplayResult::default(),
     };
     for (turn, request) in requests.into_iter().enumerate() {
         replay.serve(request, turn as u64);

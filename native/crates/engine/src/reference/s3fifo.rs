@@ -5,6 +5,7 @@ const USES_MAX: u8 = 3;
 
 /// S3-FIFO as published (Yang and others, SOSP 2023): a small queue with a tenth of the capacity, a
 /// main queue, and a ghost queue as long as the main one.
+#[derive(Default)]
 struct S3Fifo {
     capacity: usize,
     small_capacity: usize,
@@ -20,11 +21,7 @@ impl S3Fifo {
         Self {
             capacity,
             small_capacity: (capacity / 10).max(1),
-            uses: HashMap::new(),
-            small: VecDeque::new(),
-            main: VecDeque::new(),
-            ghost: VecDeque::new(),
-            ghosts: HashSet::new(),
+            ..Self::default()
         }
     }
 

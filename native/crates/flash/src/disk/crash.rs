@@ -81,6 +81,7 @@ struct Pending {
     result: io::Result<Vec<u8>>,
 }
 
+#[derive(Default)]
 struct Signal {
     woken: Mutex<bool>,
     changed: Condvar,
@@ -236,10 +237,7 @@ impl CrashImage {
         CrashDisk {
             image: self.clone(),
             life: self.0.lock().life,
-            signal: Arc::new(Signal {
-                woken: Mutex::new(false),
-                changed: Condvar::new(),
-            }),
+            signal: Arc::default(),
             pending: Vec::new(),
         }
     }

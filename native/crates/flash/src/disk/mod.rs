@@ -85,6 +85,13 @@ impl Span {
     pub fn bytes(&self) -> usize {
         self.bytes
     }
+
+    fn vector(&self) -> libc::iovec {
+        libc::iovec {
+            iov_base: self.start().cast(),
+            iov_len: self.bytes,
+        }
+    }
 }
 
 /// What a disk is asked to do.

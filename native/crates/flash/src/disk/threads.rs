@@ -155,7 +155,7 @@ fn perform(file: &File, action: &Action) -> io::Result<()> {
 fn perform_once(file: &File, action: &Action) -> io::Result<()> {
     match action {
         Action::Read { offset, into } => {
-            let vector = [vector(into)];
+            let vector = [into.vector()];
             // SAFETY: `vector` describes the read's span, which the contract of `Operation::new`
             // keeps valid and unaliased until the completion.
             let moved =
@@ -163,7 +163,7 @@ fn perform_once(file: &File, action: &Action) -> io::Result<()> {
             moved_all(moved, into.bytes())
         }
         Action::Write { offset, pieces } => {
-            let vectors: Vec<libc::iovec> = pieces.iter().map(vector).collect();
+            let vectors: Vec<libc::iovec> = pieces.iter().map(Span::vector).collect();
             let count = vectors.len() as i32;
             // SAFETY: `vectors` has `count` entries. The contract of `Operation::new` keeps the
             // spans that they describe valid and unchanged until the completion.
@@ -172,13 +172,6 @@ fn perform_once(file: &File, action: &Action) -> io::Result<()> {
             moved_all(moved, pieces.iter().map(Span::bytes).sum())
         }
         Action::Sync => file.sync_data(),
-    }
-}
-
-fn vector(span: &Span) -> libc::iovec {
-    libc::iovec {
-        iov_base: span.start().cast(),
-        iov_len: span.bytes(),
     }
 }
 

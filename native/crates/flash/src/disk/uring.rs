@@ -141,12 +141,8 @@ impl UringDisk {
                     .build()
             }
             Action::Write { offset, pieces } => {
-                let vector = |piece: &super::Span| libc::iovec {
-                    iov_base: piece.start().cast(),
-                    iov_len: piece.bytes(),
-                };
                 bytes = pieces.iter().map(super::Span::bytes).sum();
-                vectors = pieces.iter().map(vector).collect();
+                vectors = pieces.iter().map(super::Span::vector).collect();
                 opcode::Writev::new(FILE, vectors.as_ptr(), pieces.len() as u32)
                     .offset(offset)
                     .build()

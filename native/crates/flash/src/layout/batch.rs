@@ -1,6 +1,6 @@
 use holdfast_checksum::Crc32c;
 
-use super::fields::{bytes_at, put, u32_at, u64_at, version};
+use super::fields::{bytes_at, check_length, invalid, put, u32_at, u64_at, version};
 use super::{ENTRY_BYTES, Entry, FORMAT_VERSION, Geometry, HEAD_BYTES, LayoutError, PAGE_BYTES};
 use super::{StoreId, pages_of};
 
@@ -72,14 +72,7 @@ pub fn decode_batch(
     bytes: &[u8],
     geometry: &Geometry,
 ) -> Result<(BatchHead, Vec<Entry>), LayoutError> {
-    let short = |needed| LayoutError::Short {
-        what: WHAT,
-        bytes: bytes.len(),
-        needed,
-    };
-    if bytes.len() < HEAD_BYTES {
-        return Err(short(HEAD_BYTES));
-    }
+    check_length(bytes, WHAT, HEAD_BYTES)?;
     if bytes[..4] != MAGIC {
         return Err(LayoutError::Magic { what: WHAT });
     }
@@ -94,16 +87,10 @@ pub fn decode_batch(
     };
     let count = head.entries as usize;
     if count == 0 || count > BATCH_ENTRIES_MAX {
-        return Err(LayoutError::Field {
-            what: WHAT,
-            field: "entries",
-            value: head.entries.into(),
-        });
+        return Err(invalid(WHAT, "entries", head.entries.into()));
     }
     let needed = HEAD_BYTES + count * ENTRY_BYTES;
-    if bytes.len() < needed {
-        return Err(short(needed));
-    }
+    check_length(bytes, WHAT, needed)?;
     if checksum(bytes, count) != u32_at(bytes, CRC_AT) {
         return Err(LayoutError::Checksum { what: WHAT });
     }
@@ -113,11 +100,7 @@ pub fn decode_batch(
         .map(|bytes| Entry::decode(bytes, geometry))
         .collect::<Result<Vec<_>, _>>()?;
     if head.pages < BatchHead::head_pages(count) || head.pages > geometry.segment_pages() {
-        return Err(LayoutError::Field {
-            what: WHAT,
-            field: "pages",
-            value: head.pages.into(),
-        });
+        return Err(invalid(WHAT, "pages", head.pages.into()));
     }
     Ok((head, entries))
 }

@@ -1,7 +1,7 @@
 use holdfast_cipher::TRAILER_BYTES;
 use holdfast_wire::Stamp;
 
-use super::fields::{bytes_at, put, u32_at};
+use super::fields::{bytes_at, check_length, invalid, put, u32_at};
 use super::{Geometry, LayoutError, pages_of};
 
 /// Size of an entry, bytes.
@@ -105,13 +105,7 @@ impl Entry {
     /// # Errors
     /// Too few bytes, or a payload that lies outside of the segment.
     pub fn decode(bytes: &[u8], geometry: &Geometry) -> Result<Self, LayoutError> {
-        if bytes.len() < ENTRY_BYTES {
-            return Err(LayoutError::Short {
-                what: WHAT,
-                bytes: bytes.len(),
-                needed: ENTRY_BYTES,
-            });
-        }
+        check_length(bytes, WHAT, ENTRY_BYTES)?;
         let entry = Self {
             id: bytes_at(bytes, 0),
             tenant: u32_at(bytes, 16),
@@ -132,13 +126,7 @@ impl Entry {
     }
 
     fn check(&self, geometry: &Geometry) -> Result<(), LayoutError> {
-        let wrong = |field, value: u32| {
-            Err(LayoutError::Field {
-                what: WHAT,
-                field,
-                value: value.into(),
-            })
-        };
+        let wrong = |field, value: u32| Err(invalid(WHAT, field, value.into()));
         if self.flags & !FLAGS_KNOWN != 0 {
             return wrong("flags", self.flags.into());
         }

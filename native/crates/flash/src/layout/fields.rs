@@ -34,13 +34,7 @@ pub(super) fn check(
     what: &'static str,
     crc_at: usize,
 ) -> Result<(), LayoutError> {
-    if bytes.len() < crc_at + 4 {
-        return Err(LayoutError::Short {
-            what,
-            bytes: bytes.len(),
-            needed: crc_at + 4,
-        });
-    }
+    check_length(bytes, what, crc_at + 4)?;
     if bytes[..4] != magic {
         return Err(LayoutError::Magic { what });
     }
@@ -61,4 +55,25 @@ pub(super) fn version(bytes: &[u8], what: &'static str) -> Result<(), LayoutErro
         });
     }
     Ok(())
+}
+
+/// Checks that `bytes` hold at least the `needed` bytes of a structure.
+pub(super) fn check_length(
+    bytes: &[u8],
+    what: &'static str,
+    needed: usize,
+) -> Result<(), LayoutError> {
+    let bytes = bytes.len();
+    if bytes < needed {
+        return Err(LayoutError::Short {
+            what,
+            bytes,
+            needed,
+        });
+    }
+    Ok(())
+}
+
+pub(super) fn invalid(what: &'static str, field: &'static str, value: u64) -> LayoutError {
+    LayoutError::Field { what, field, value }
 }

@@ -1,6 +1,6 @@
 use holdfast_checksum::crc32c;
 
-use super::fields::{bytes_at, check, put, u32_at, u64_at};
+use super::fields::{bytes_at, check, check_length, invalid, put, u32_at, u64_at};
 use super::{
     ENTRY_BYTES, Entry, FORMAT_VERSION, Geometry, HEAD_BYTES, LayoutError, PAGE_BYTES, SegmentKind,
     StoreId, pages_of,
@@ -54,11 +54,7 @@ impl FooterTail {
         let entries = u32_at(tail, 32);
         let capacity = geometry.segment_bytes() - PAGE_BYTES as u64;
         if u64::from(entries) * (ENTRY_BYTES as u64) + HEAD_BYTES as u64 > capacity {
-            return Err(LayoutError::Field {
-                what: WHAT,
-                field: "entries",
-                value: entries.into(),
-            });
+            return Err(invalid(WHAT, "entries", entries.into()));
         }
         Ok(Self {
             store: bytes_at(tail, 8),
@@ -112,13 +108,7 @@ pub fn decode_footer(
     geometry: &Geometry,
 ) -> Result<Vec<Entry>, LayoutError> {
     let needed = tail.entries as usize * ENTRY_BYTES + HEAD_BYTES;
-    if bytes.len() < needed {
-        return Err(LayoutError::Short {
-            what: WHAT,
-            bytes: bytes.len(),
-            needed,
-        });
-    }
+    check_length(bytes, WHAT, needed)?;
     let entries = &bytes[bytes.len() - needed..bytes.len() - HEAD_BYTES];
     if crc32c(entries) != tail.entries_crc {
         return Err(LayoutError::Checksum { what: WHAT });

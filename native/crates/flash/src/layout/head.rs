@@ -1,6 +1,6 @@
 use holdfast_checksum::crc32c;
 
-use super::fields::{bytes_at, check, put, u64_at};
+use super::fields::{bytes_at, check, invalid, put, u64_at};
 use super::{FORMAT_VERSION, HEAD_BYTES, LayoutError, PAGE_BYTES, StoreId};
 
 const MAGIC: [u8; 4] = *b"HFSG";
@@ -22,11 +22,7 @@ impl SegmentKind {
         match value {
             1 => Ok(Self::Cache),
             2 => Ok(Self::Durable),
-            _ => Err(LayoutError::Field {
-                what,
-                field: "kind",
-                value: value.into(),
-            }),
+            _ => Err(invalid(what, "kind", value.into())),
         }
     }
 }

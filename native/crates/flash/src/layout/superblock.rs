@@ -1,7 +1,7 @@
 use holdfast_checksum::crc32c;
 use holdfast_cipher::WrappedKey;
 
-use super::fields::{bytes_at, check, put, u32_at, u64_at};
+use super::fields::{bytes_at, check, invalid, put, u32_at, u64_at};
 use super::{FORMAT_VERSION, Geometry, LayoutError, PAGE_BYTES, StoreId};
 
 const MAGIC: [u8; 4] = *b"HFSB";
@@ -68,18 +68,14 @@ impl Superblock {
         };
         let page_bytes = u32_at(page, 56);
         if page_bytes as usize != PAGE_BYTES {
-            return Err(LayoutError::Field {
-                what: WHAT,
-                field: "page bytes",
-                value: page_bytes.into(),
-            });
+            return Err(invalid(WHAT, "page bytes", page_bytes.into()));
         }
         let (segment_bytes, segments) = (u64_at(page, 64), u32_at(page, 60));
-        let geometry = Geometry::new(segment_bytes, segments).ok_or(LayoutError::Field {
-            what: WHAT,
-            field: "segment bytes",
-            value: segment_bytes,
-        })?;
+        let geometry = Geometry::new(segment_bytes, segments).ok_or(invalid(
+            WHAT,
+            "segment bytes",
+            segment_bytes,
+        ))?;
         Ok(Self {
             cluster: bytes_at(page, 8),
             node: u64_at(page, 24),

@@ -6,7 +6,7 @@ use super::moving::Moving;
 use crate::PageMemory;
 use crate::disk::{Action, Span};
 use crate::layout::{Entry, FooterTail, PAGE_BYTES, SegmentKind, decode_footer};
-use crate::state::{GROUP_BYTES_MAX, Health, ReuseCounts, SegmentState, State, Target};
+use crate::state::{Fate, GROUP_BYTES_MAX, Health, SegmentState, State, Target};
 
 /// The number of pages that are read first for a footer, before its length is known.
 pub(crate) const FOOTER_READ_PAGES: u32 = 8;
@@ -253,12 +253,12 @@ impl Log {
             let pages = u64::from(entry.payload_pages());
             let may_move = self.moves_saved_pages >= pages;
             let slot = match state.fate(segment, &entry, may_move, has_older) {
-                ReuseCounts::Gone => {
+                Fate::Gone => {
                     reclaim.next += 1;
                     continue;
                 }
-                ReuseCounts::MoveTombstone => None,
-                ReuseCounts::Move(slot) => Some(slot),
+                Fate::MoveTombstone => None,
+                Fate::Move(slot) => Some(slot),
             };
             reclaim.next += 1;
             self.moves_saved_pages = self.moves_saved_pages.saturating_sub(pages);

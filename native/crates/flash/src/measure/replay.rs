@@ -10,7 +10,8 @@ use thiserror::Error;
 
 use crate::disk::CrashImage;
 use crate::layout::PAGE_BYTES;
-use crate::types::{Append, AppendDone, Durability, Location, ReadDone, ReadEnd, ReadInto};
+use crate::store::ends_to;
+use crate::types::{Append, AppendDone, Durability, Location, ReadEnd, ReadInto};
 use crate::{FlashConfig, FlashError, FlashStore, HeapBlock, Log, PageMemory, ReclaimConfig};
 
 /// Size of each block of a replay, bytes.
@@ -165,11 +166,7 @@ impl Replay {
     }
 
     fn read(&mut self, found: &[Option<Location>], request: &[u64]) {
-        let sender = self.sender.clone();
-        let done: ReadDone = Arc::new(move |end| {
-            // The receiver outlives every callback, so the send cannot fail.
-            let _ = sender.send(end);
-        });
+        let done = ends_to(self.sender.clone());
         let numbers: HashMap<BlockId, u64> = request
             .iter()
             .map(|&number| (request_id(number), number))

@@ -41,9 +41,7 @@ impl State {
         if entry.is_restamp() {
             return self.records.apply(entry);
         }
-        if let Some(space) = self.index.spaces().handle(entry.space)
-            && let Some(slot) = self.index.find(space, &entry.id)
-        {
+        if let Some(slot) = self.find(entry) {
             self.forget(slot);
         }
         if entry.is_tombstone() {

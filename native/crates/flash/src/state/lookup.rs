@@ -8,7 +8,6 @@ use super::{DeleteEnd, End, Pending, SegmentState, State, Target, of_kind};
 use crate::index::{AGE_UNIT_MS, SpaceHandle};
 use crate::layout::{Entry, FLAG_TOMBSTONE, SegmentKind};
 use crate::types::{DeleteDone, Location};
-use crate::verify::Owned;
 
 impl State {
     /// Replaces `out` with the location of each readable block. `touch` records a use of it.
@@ -92,9 +91,7 @@ impl State {
     /// Returns the current location of a block that reclaim may have moved, if it is still the same
     /// write.
     pub(crate) fn find_again(&self, location: &Location) -> Option<Location> {
-        let space = self.index.spaces().handle(location.spec.space)?;
-        let found = self.locate_slot(self.index.find(space, &location.id)?)?;
-        let moved = found.location;
+        let moved = self.locate_slot(self.slot_of(location.spec.space, &location.id)?)?;
         let same = moved.write_id == location.write_id && moved.crc == location.crc;
         (same && self.lies_at(&moved)).then_some(moved)
     }
@@ -112,10 +109,13 @@ impl State {
         });
     }
 
+    /// Returns the slot of a block that is stored or being written.
+    pub(crate) fn slot_of(&self, space: u32, id: &BlockId) -> Option<Slot> {
+        self.index.find(self.index.spaces().handle(space)?, id)
+    }
+
     pub(crate) fn holds(&self, space: u32, id: &BlockId, write_id: u32) -> bool {
-        let handle = self.index.spaces().handle(space);
-        let slot = handle.and_then(|handle| self.index.find(handle, id));
-        slot.is_some_and(|slot| {
+        self.slot_of(space, id).is_some_and(|slot| {
             let record = self.index.record(slot);
             let same = record.write_id == write_id && record.place.page().is_some();
             same && !self.is_over(record)
@@ -123,8 +123,7 @@ impl State {
     }
 
     pub(crate) fn holds_durably(&self, space: u32, id: &BlockId) -> bool {
-        let handle = self.index.spaces().handle(space);
-        let slot = handle.and_then(|handle| self.index.find(handle, id));
+        let slot = self.slot_of(space, id);
         let page = slot.and_then(|slot| self.index.record(slot).place.page());
         page.is_some_and(|page| {
             let (segment, _) = self.geometry.split(page);
@@ -234,7 +233,7 @@ impl State {
         true
     }
 
-    fn tombstone(&self, space: u32, id: &BlockId, write_id: u32) -> Entry {
+    pub(super) fn tombstone(&self, space: u32, id: &BlockId, write_id: u32) -> Entry {
         Entry {
             id: *id,
             space,
@@ -246,29 +245,25 @@ impl State {
     }
 
     /// The block in a slot, if there is one that can be read.
-    pub(crate) fn locate_slot(&self, slot: Slot) -> Option<Owned> {
+    pub(crate) fn locate_slot(&self, slot: Slot) -> Option<Location> {
         let record = self.index.record(slot);
         if record.place.space() == 0 || self.is_over(record) {
             return None;
         }
         let page = record.place.page()?;
         let space = self.index.space_of(record);
-        Some(Owned {
-            location: Location {
-                id: record.id,
-                spec: space.spec(),
-                age_ms: space.age_ms(record.place.birth(), self.now),
-                payload_bytes: space.block_bytes,
-                crc: record.crc,
-                write_id: record.write_id,
-                position: self.index.uses.rank(slot).position(),
-                idle_ms: self.index.uses.idle_ms(slot, self.now),
-                page,
-                sequence: self.segments.get(self.geometry.split(page).0).sequence,
-                slot,
-            },
-            tenant: space.tenant,
-            space: space.number,
+        Some(Location {
+            id: record.id,
+            spec: space.spec(),
+            age_ms: space.age_ms(record.place.birth(), self.now),
+            payload_bytes: space.block_bytes,
+            crc: record.crc,
+            write_id: record.write_id,
+            position: self.index.uses.rank(slot).position(),
+            idle_ms: self.index.uses.idle_ms(slot, self.now),
+            page,
+            sequence: self.segments.get(self.geometry.split(page).0).sequence,
+            slot,
         })
     }
 

@@ -39,7 +39,7 @@ use deletions::Deletions;
 pub(crate) use packing::GROUP_BYTES_MAX;
 use packing::Packing;
 pub(crate) use queue::{DeleteEnd, End, Payload, Pending, Queue, Target};
-pub(crate) use reclaim::ReuseCounts;
+pub(crate) use reclaim::Fate;
 use records::Records;
 pub(crate) use segments::{Cleaning, FlashSegments, SegmentState};
 pub(crate) use settle::Ended;
@@ -228,9 +228,7 @@ impl State {
 
     /// Drops an unreadable block if it is still at `page`, and notes a durable one for repair.
     pub(crate) fn forget_at(&mut self, slot: Slot, page: u64) -> bool {
-        let there = slot < self.index.slots_used()
-            && self.index.record(slot).place.space() != 0
-            && self.index.record(slot).place.page() == Some(page);
+        let there = slot < self.index.slots_used() && self.is_at(slot, page);
         if there {
             if let Some(key) = self.durable_key(self.index.record(slot)) {
                 self.records.note_damaged(key);

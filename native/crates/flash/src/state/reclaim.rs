@@ -12,7 +12,7 @@ const PRIORITY_RESIDENCE: f64 = 0.5;
 
 /// The fate of a record whose segment is reclaimed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ReuseCounts {
+pub(crate) enum Fate {
     /// The record is obsolete or evicted.
     Gone,
     /// The block of this slot is written again.
@@ -30,18 +30,18 @@ impl State {
         entry: &Entry,
         may_move: bool,
         has_older: bool,
-    ) -> ReuseCounts {
+    ) -> Fate {
         if entry.is_tombstone() {
             return self.fate_of_tombstone(segment, entry, has_older);
         }
         let Some(slot) = self.live_slot(segment, entry) else {
-            return ReuseCounts::Gone;
+            return Fate::Gone;
         };
         let record = *self.index.record(slot);
         if self.is_over(&record) {
             self.counters.expired += 1;
             self.forget(slot);
-            return ReuseCounts::Gone;
+            return Fate::Gone;
         }
         let durable = self.segments.get(segment).kind == SegmentKind::Durable;
         if entry.flags & FLAG_REINSERTED == 0 {
@@ -50,11 +50,11 @@ impl State {
             space.reuse.ended(deepest, record.place.touches() > 0);
         }
         if durable || (may_move && self.is_wanted(&record)) {
-            return ReuseCounts::Move(slot);
+            return Fate::Move(slot);
         }
         self.counters.evicted += 1;
         self.forget(slot);
-        ReuseCounts::Gone
+        Fate::Gone
     }
 
     /// Returns the block's slot if the index points at this entry, even in a dropped space.
@@ -84,29 +84,28 @@ impl State {
 
     /// The slot of the block that an entry names, written or being written.
     pub(crate) fn find(&self, entry: &Entry) -> Option<Slot> {
-        let space = self.index.spaces().handle(entry.space)?;
-        self.index.find(space, &entry.id)
+        self.slot_of(entry.space, &entry.id)
     }
 
     /// A tombstone is kept while it may hide an older record, or while it must report a delete to
     /// other nodes. It is dropped if the id was appended again, because a rewritten tombstone would
     /// hide the new record.
-    fn fate_of_tombstone(&mut self, segment: u32, entry: &Entry, has_older: bool) -> ReuseCounts {
+    fn fate_of_tombstone(&mut self, segment: u32, entry: &Entry, has_older: bool) -> Fate {
         let is_current = self.records.depends_on(entry);
         if entry.is_restamp() {
             return if is_current {
-                ReuseCounts::MoveTombstone
+                Fate::MoveTombstone
             } else {
-                ReuseCounts::Gone
+                Fate::Gone
             };
         }
         let is_told = entry.write_id != 0 && self.segments.pass_deletion(segment);
         if !is_told && !has_older && !is_current {
-            return ReuseCounts::Gone;
+            return Fate::Gone;
         }
         match self.find(entry) {
-            Some(slot) if self.index.record(slot).place.page().is_some() => ReuseCounts::Gone,
-            _ => ReuseCounts::MoveTombstone,
+            Some(slot) if self.index.record(slot).place.page().is_some() => Fate::Gone,
+            _ => Fate::MoveTombstone,
         }
     }
 

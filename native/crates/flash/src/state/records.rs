@@ -6,14 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_engine::BlockId;
-use holdfast_index::Slot;
 use holdfast_wire::{
     Content, ListedRecord, Record, RecordKey, RecordsRequest, Stamp, bitmap_get, group_of,
 };
 
 use super::{DeleteEnd, End, Health, Pending, State, Target, of_kind};
-use crate::layout::{Entry, FLAG_RESTAMP, FLAG_TOMBSTONE, PAGE_BYTES, SegmentKind};
+use crate::layout::{Entry, FLAG_RESTAMP, PAGE_BYTES, SegmentKind};
 use crate::types::{DeleteDone, RecordChange};
 
 /// The lower and upper bounds of the tombstone limit, which is otherwise one per durable page.
@@ -255,14 +253,8 @@ impl State {
         {
             return None;
         }
-        let mut entry = Entry {
-            id,
-            space,
-            stamp: to.stamp,
-            birth_s: (self.now / 1000) as u32,
-            flags: FLAG_TOMBSTONE,
-            ..Entry::default()
-        };
+        let mut entry = self.tombstone(space, &id, 0);
+        entry.stamp = to.stamp;
         if let Some(content) = to.content {
             entry.crc = content.crc;
             entry.flags |= FLAG_RESTAMP;
@@ -271,9 +263,5 @@ impl State {
         }
         self.records.apply(&entry);
         Some(entry)
-    }
-
-    fn slot_of(&self, space: u32, id: &BlockId) -> Option<Slot> {
-        self.index.find(self.index.spaces().handle(space)?, id)
     }
 }

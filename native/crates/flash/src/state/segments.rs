@@ -1,5 +1,6 @@
 use std::collections::BTreeMap;
 
+use super::of_kind;
 use super::packing::{Packing, RECORD_BYTES};
 use crate::layout::{ENTRY_BYTES, Entry, Geometry, PAGE_BYTES, SegmentKind};
 
@@ -104,13 +105,6 @@ pub(crate) struct FlashSegments {
     in_use: [u32; 2],
 }
 
-fn index(kind: SegmentKind) -> usize {
-    match kind {
-        SegmentKind::Cache => 0,
-        SegmentKind::Durable => 1,
-    }
-}
-
 impl FlashSegments {
     pub(crate) fn new(geometry: Geometry, packing: Packing) -> Self {
         let free = FlashSegment::empty(0, SegmentKind::Cache, SegmentState::Free);
@@ -152,11 +146,11 @@ impl FlashSegments {
 
     /// Returns the number of segments of a kind that are not free.
     pub(crate) fn in_use(&self, kind: SegmentKind) -> u32 {
-        self.in_use[index(kind)]
+        self.in_use[of_kind(kind)]
     }
 
     pub(crate) fn live_pages(&self, kind: SegmentKind) -> u64 {
-        self.live_pages[index(kind)]
+        self.live_pages[of_kind(kind)]
     }
 
     pub(super) fn packing(&self) -> &Packing {
@@ -169,7 +163,7 @@ impl FlashSegments {
 
     /// Tombstones in durable segments, obsolete ones included.
     pub(crate) fn durable_tombstones(&self) -> u64 {
-        self.tombstones[index(SegmentKind::Durable)]
+        self.tombstones[of_kind(SegmentKind::Durable)]
     }
 
     pub(crate) fn sequence_next(&self) -> u64 {
@@ -178,7 +172,7 @@ impl FlashSegments {
 
     /// Whether a segment of a kind is about to be free.
     pub(crate) fn is_wiping(&self, kind: SegmentKind) -> bool {
-        self.wiping[index(kind)] > 0
+        self.wiping[of_kind(kind)] > 0
     }
 
     /// Returns the number of segments that are about to be free.
@@ -195,7 +189,7 @@ impl FlashSegments {
         self.list[segment as usize] =
             FlashSegment::empty(self.sequence_next, kind, SegmentState::Open);
         self.sequence_next += 1;
-        self.in_use[index(kind)] += 1;
+        self.in_use[of_kind(kind)] += 1;
         Some(segment)
     }
 
@@ -207,7 +201,7 @@ impl FlashSegments {
 
     fn adopt(&mut self, segment: u32, kind: SegmentKind, sequence: u64) {
         self.list[segment as usize] = FlashSegment::empty(sequence, kind, SegmentState::Closed);
-        self.in_use[index(kind)] += 1;
+        self.in_use[of_kind(kind)] += 1;
         self.sequence_next = self.sequence_next.max(sequence + 1);
     }
 
@@ -229,7 +223,7 @@ impl FlashSegments {
 
     fn change_state(&mut self, segment: u32, state: SegmentState) {
         let changed = &mut self.list[segment as usize];
-        let wiping = &mut self.wiping[index(changed.kind)];
+        let wiping = &mut self.wiping[of_kind(changed.kind)];
         *wiping -= u32::from(changed.state == SegmentState::Wiping);
         *wiping += u32::from(state == SegmentState::Wiping);
         changed.state = state;
@@ -246,9 +240,9 @@ impl FlashSegments {
         self.change_state(segment, SegmentState::Free);
         let freed = &self.list[segment as usize];
         debug_assert_eq!((freed.live_pages, freed.readers), (0, 0));
-        self.tombstones[index(freed.kind)] -= u64::from(freed.tombstones);
-        self.deletions[index(freed.kind)] -= u64::from(freed.deletions);
-        self.in_use[index(freed.kind)] -= 1;
+        self.tombstones[of_kind(freed.kind)] -= u64::from(freed.tombstones);
+        self.deletions[of_kind(freed.kind)] -= u64::from(freed.deletions);
+        self.in_use[of_kind(freed.kind)] -= 1;
         self.free.insert(0, segment);
     }
 
@@ -257,7 +251,7 @@ impl FlashSegments {
         let (segment, _) = self.geometry.split(page);
         let found = &mut self.list[segment as usize];
         found.live_pages += pages;
-        self.live_pages[index(found.kind)] += u64::from(pages);
+        self.live_pages[of_kind(found.kind)] += u64::from(pages);
         if found.kind == SegmentKind::Durable {
             found.footprint_bytes += self.packing.footprint_bytes(pages);
             self.durable_charge_bytes += self.packing.charge_bytes(pages);
@@ -270,7 +264,7 @@ impl FlashSegments {
         let (segment, _) = self.geometry.split(page);
         let found = &mut self.list[segment as usize];
         found.live_pages -= pages;
-        self.live_pages[index(found.kind)] -= u64::from(pages);
+        self.live_pages[of_kind(found.kind)] -= u64::from(pages);
         if found.kind == SegmentKind::Durable {
             found.footprint_bytes -= self.packing.footprint_bytes(pages);
             self.durable_charge_bytes -= self.packing.charge_bytes(pages);
@@ -287,10 +281,10 @@ impl FlashSegments {
         let found = &mut self.list[segment as usize];
         for entry in entries.filter(|entry| entry.is_tombstone()) {
             found.tombstones += 1;
-            self.tombstones[index(found.kind)] += 1;
+            self.tombstones[of_kind(found.kind)] += 1;
             if entry.write_id != 0 {
                 found.deletions += 1;
-                self.deletions[index(found.kind)] += 1;
+                self.deletions[of_kind(found.kind)] += 1;
             }
         }
     }
@@ -300,7 +294,7 @@ impl FlashSegments {
     /// segment.
     pub(crate) fn pass_deletion(&mut self, segment: u32) -> bool {
         let passed = &mut self.list[segment as usize];
-        let left = &mut self.deletions[index(passed.kind)];
+        let left = &mut self.deletions[of_kind(passed.kind)];
         // The count is already zero if an earlier attempt to reclaim this segment was abandoned.
         if passed.deletions > 0 {
             passed.deletions -= 1;

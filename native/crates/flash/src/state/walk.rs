@@ -64,18 +64,17 @@ impl State {
             if out.len() >= full {
                 return slot;
             }
-            let Some(owned) = self.locate_slot(slot) else {
+            let Some(location) = self.locate_slot(slot) else {
                 continue;
             };
-            let location = owned.location;
             if !wanted(group_of(&location.id, group_count)) {
                 continue;
             }
             let ttl_ms = u64::from(location.spec.ttl_s) * 1000;
             out.push(ListedBlock {
                 id: location.id,
-                space: owned.space,
-                tenant: owned.tenant,
+                space: location.spec.space,
+                tenant: location.spec.tenant,
                 block_bytes: location.payload_bytes,
                 crc: location.crc,
                 write_id: location.write_id,
