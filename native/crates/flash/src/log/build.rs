@@ -8,7 +8,7 @@ use crate::state::{
     Cleaning, Pending, Queue, RESERVE_SEGMENTS, SegmentState, State, Target, of_kind,
 };
 
-/// The most durable batches in flight while another client's small writes would queue behind them.
+/// The most durable batches in flight while another tenant's small writes would queue behind them.
 const CONTENDED_WRITES_MAX: u32 = 4;
 
 impl Log {

@@ -16,7 +16,7 @@ use crate::types::{ReadEnd, ReadInto};
 /// The most bytes of reads at the disk and the workers. With more, all of a client's batches would
 /// finish together, and the disk would idle while they are sent.
 const BYTES_FLYING_MAX: u64 = 32 << 20;
-/// The most bytes of reads in flight while another client's small reads would queue behind them.
+/// The most bytes of reads in flight while another tenant's small reads would queue behind them.
 const CONTENDED_BYTES_MAX: u64 = 16 << 20;
 /// The smallest cost of a read in fair queueing, because a disk also limits operations per second.
 const READ_COST_BYTES_MIN: u64 = 16 << 10;

@@ -1,4 +1,4 @@
-//! Detects when one flow (a client's traffic) has small requests among another's large ones.
+//! Detects when one flow (a tenant's traffic) has small requests among another's large ones.
 //!
 //! A fast drive needs a deep queue, but the fair queue cannot reorder what the drive already has.
 //! Fewer bytes are therefore kept in flight while they would delay another flow's small requests.
