@@ -1,6 +1,6 @@
 use holdfast_checksum::Crc32c;
 
-use super::fields::{bytes_at, put, u32_at, u64_at, version};
+use super::fields::{bytes_at, check_length, invalid, put, u32_at, u64_at, version};
 use super::{ENTRY_BYTES, Entry, FORMAT_VERSION, Geometry, HEAD_BYTES, LayoutError, PAGE_BYTES};
 use super::{StoreId, pages_of};
 
@@ -16,15 +16,15 @@ pub const BATCH_ENTRIES_MAX: usize = 4 * PAGE_BYTES / ENTRY_BYTES - 1;
 /// boundary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchHead {
-    /// The store.
+    /// The id of the store that wrote the batch.
     pub store: StoreId,
-    /// Sequence of the segment.
+    /// The sequence number of the flash segment that holds the batch.
     pub sequence: u64,
-    /// Salt of the segment.
+    /// The salt of the flash segment that holds the batch.
     pub salt: u64,
     /// Number of the batch in its segment, from 0.
     pub number: u32,
-    /// Entries, 1 to [`BATCH_ENTRIES_MAX`].
+    /// The number of entries, from 1 to [`BATCH_ENTRIES_MAX`].
     pub entries: u32,
     /// Pages of head, entries and payloads together.
     pub pages: u32,
@@ -34,7 +34,7 @@ pub struct BatchHead {
 }
 
 impl BatchHead {
-    /// Pages that head and `entries` entries take.
+    /// Returns the number of pages that the head and `entries` entries occupy.
     #[must_use]
     pub fn head_pages(entries: usize) -> u32 {
         pages_of((HEAD_BYTES + entries * ENTRY_BYTES) as u64)
@@ -72,14 +72,7 @@ pub fn decode_batch(
     bytes: &[u8],
     geometry: &Geometry,
 ) -> Result<(BatchHead, Vec<Entry>), LayoutError> {
-    let short = |needed| LayoutError::Short {
-        what: WHAT,
-        bytes: bytes.len(),
-        needed,
-    };
-    if bytes.len() < HEAD_BYTES {
-        return Err(short(HEAD_BYTES));
-    }
+    check_length(bytes, WHAT, HEAD_BYTES)?;
     if bytes[..4] != MAGIC {
         return Err(LayoutError::Magic { what: WHAT });
     }
@@ -94,16 +87,10 @@ pub fn decode_batch(
     };
     let count = head.entries as usize;
     if count == 0 || count > BATCH_ENTRIES_MAX {
-        return Err(LayoutError::Field {
-            what: WHAT,
-            field: "entries",
-            value: head.entries.into(),
-        });
+        return Err(invalid(WHAT, "entries", head.entries.into()));
     }
     let needed = HEAD_BYTES + count * ENTRY_BYTES;
-    if bytes.len() < needed {
-        return Err(short(needed));
-    }
+    check_length(bytes, WHAT, needed)?;
     if checksum(bytes, count) != u32_at(bytes, CRC_AT) {
         return Err(LayoutError::Checksum { what: WHAT });
     }
@@ -113,16 +100,12 @@ pub fn decode_batch(
         .map(|bytes| Entry::decode(bytes, geometry))
         .collect::<Result<Vec<_>, _>>()?;
     if head.pages < BatchHead::head_pages(count) || head.pages > geometry.segment_pages() {
-        return Err(LayoutError::Field {
-            what: WHAT,
-            field: "pages",
-            value: head.pages.into(),
-        });
+        return Err(invalid(WHAT, "pages", head.pages.into()));
     }
     Ok((head, entries))
 }
 
-/// Checksum of the head, without the place of the checksum itself, and of the entries.
+/// Returns the checksum of the head, excluding its checksum field, and of the entries.
 fn checksum(bytes: &[u8], entries: usize) -> u32 {
     let mut checksum = Crc32c::new();
     checksum.update(&bytes[..CRC_AT]);

@@ -1,6 +1,6 @@
 use holdfast_checksum::crc32c;
 
-use super::fields::{bytes_at, check, put, u32_at, u64_at};
+use super::fields::{bytes_at, check, check_length, invalid, put, u32_at, u64_at};
 use super::{
     ENTRY_BYTES, Entry, FORMAT_VERSION, Geometry, HEAD_BYTES, LayoutError, PAGE_BYTES, SegmentKind,
     StoreId, pages_of,
@@ -14,15 +14,15 @@ const WHAT: &str = "footer";
 /// The last 64 bytes of a closed segment. The entries of all the segment's records precede them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FooterTail {
-    /// The store.
+    /// The id of the store that wrote the footer.
     pub store: StoreId,
-    /// Sequence of the segment.
+    /// The flash segment's sequence number, as in its head.
     pub sequence: u64,
-    /// Salt of the segment.
+    /// The flash segment's salt, as in its head.
     pub salt: u64,
-    /// What the segment is for.
+    /// Whether the segment holds cache or durable blocks.
     pub kind: SegmentKind,
-    /// Entries in all.
+    /// The number of entries in the footer.
     pub entries: u32,
     /// When the segment was closed, Unix seconds.
     pub closed_at: u64,
@@ -31,7 +31,7 @@ pub struct FooterTail {
 }
 
 impl FooterTail {
-    /// Pages of a footer of so many entries.
+    /// Returns the number of pages in a footer with `entries` entries.
     #[must_use]
     pub fn footer_pages(entries: usize) -> u32 {
         pages_of((entries * ENTRY_BYTES + HEAD_BYTES) as u64)
@@ -43,22 +43,18 @@ impl FooterTail {
         Self::footer_pages(self.entries as usize)
     }
 
-    /// Reads the tail from the last bytes of `bytes`.
+    /// Decodes the tail from the last bytes of `bytes`.
     ///
     /// # Errors
-    /// It is not a footer's, is damaged, of another version, or has more entries than a segment
-    /// has room for.
+    /// The bytes are not a footer, are damaged, have an unknown version, or count more entries than
+    /// fit into a segment.
     pub fn decode(bytes: &[u8], geometry: &Geometry) -> Result<Self, LayoutError> {
         let tail = &bytes[bytes.len().saturating_sub(HEAD_BYTES)..];
         check(tail, MAGIC, WHAT, CRC_AT)?;
         let entries = u32_at(tail, 32);
         let capacity = geometry.segment_bytes() - PAGE_BYTES as u64;
         if u64::from(entries) * (ENTRY_BYTES as u64) + HEAD_BYTES as u64 > capacity {
-            return Err(LayoutError::Field {
-                what: WHAT,
-                field: "entries",
-                value: entries.into(),
-            });
+            return Err(invalid(WHAT, "entries", entries.into()));
         }
         Ok(Self {
             store: bytes_at(tail, 8),
@@ -112,13 +108,7 @@ pub fn decode_footer(
     geometry: &Geometry,
 ) -> Result<Vec<Entry>, LayoutError> {
     let needed = tail.entries as usize * ENTRY_BYTES + HEAD_BYTES;
-    if bytes.len() < needed {
-        return Err(LayoutError::Short {
-            what: WHAT,
-            bytes: bytes.len(),
-            needed,
-        });
-    }
+    check_length(bytes, WHAT, needed)?;
     let entries = &bytes[bytes.len() - needed..bytes.len() - HEAD_BYTES];
     if crc32c(entries) != tail.entries_crc {
         return Err(LayoutError::Checksum { what: WHAT });

@@ -41,9 +41,7 @@ impl State {
         if entry.is_restamp() {
             return self.records.apply(entry);
         }
-        if let Some(space) = self.index.spaces().handle(entry.space)
-            && let Some(slot) = self.index.find(space, &entry.id)
-        {
+        if let Some(slot) = self.find(entry) {
             self.forget(slot);
         }
         if entry.is_tombstone() {
@@ -60,8 +58,8 @@ impl State {
             report.expired += 1;
             return;
         }
-        // Uses are not stored, so the order of the log stands for them. Reclaim rewrites a block that
-        // is in use with its old birth.
+        // Last uses are not stored, so the order of the log approximates them. The running maximum
+        // is needed because reclaim rewrites a block in use with its original creation time.
         if kind == SegmentKind::Cache {
             self.replayed_birth = self.replayed_birth.max(born.min(self.now));
         }

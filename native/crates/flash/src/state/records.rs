@@ -6,14 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_engine::BlockId;
-use holdfast_index::Slot;
 use holdfast_wire::{
     Content, ListedRecord, Record, RecordKey, RecordsRequest, Stamp, bitmap_get, group_of,
 };
 
 use super::{DeleteEnd, End, Health, Pending, State, Target, of_kind};
-use crate::layout::{Entry, FLAG_RESTAMP, FLAG_TOMBSTONE, PAGE_BYTES, SegmentKind};
+use crate::layout::{Entry, FLAG_RESTAMP, PAGE_BYTES, SegmentKind};
 use crate::types::{DeleteDone, RecordChange};
 
 /// The lower and upper bounds of the tombstone limit, which is otherwise one per durable page.
@@ -32,7 +30,7 @@ struct StampedBlock {
 #[derive(Debug, Clone, Copy)]
 struct Tombstone {
     stamp: Stamp,
-    /// Unix seconds.
+    /// When the tombstone was written, in Unix seconds.
     written_s: u32,
 }
 
@@ -69,9 +67,9 @@ impl Records {
         self.tombstones.len() as u64 - u64::from(self.tombstones.contains_key(&RecordKey::MARK))
     }
 
-    /// Notes that the block of a log entry can be read.
+    /// Records the stamp and content of a durable block that has become readable.
     pub(crate) fn add_block(&mut self, entry: &Entry) {
-        // Without a stamp the write id is a random number and no digest.
+        // In an entry without a stamp, the write id is a random number rather than a digest.
         let is_stamped = entry.stamp != Stamp::ZERO;
         let block = StampedBlock {
             stamp: entry.stamp,
@@ -140,15 +138,14 @@ impl Records {
         }
     }
 
-    /// Notes that a block was rewritten with this entry.
+    /// Clears a block's `is_restamped` if it was rewritten with its current stamp.
     pub(crate) fn note_rewritten(&mut self, entry: &Entry) {
         if let Some(block) = self.blocks.get_mut(&key_of(entry)) {
             block.is_restamped &= block.stamp != entry.stamp;
         }
     }
 
-    /// Forgets tombstones that still have the given stamps. Their log entries go with their
-    /// segments.
+    /// Forgets tombstones that still have the given stamps. Reclaim later drops their log entries.
     pub(crate) fn collect(&mut self, tombstones: &[(RecordKey, Stamp)]) {
         for (key, stamp) in tombstones {
             if self.get(key) == Record::tombstone(*stamp) {
@@ -256,14 +253,8 @@ impl State {
         {
             return None;
         }
-        let mut entry = Entry {
-            id,
-            space,
-            stamp: to.stamp,
-            birth_s: (self.now / 1000) as u32,
-            flags: FLAG_TOMBSTONE,
-            ..Entry::default()
-        };
+        let mut entry = self.tombstone(space, &id, 0);
+        entry.stamp = to.stamp;
         if let Some(content) = to.content {
             entry.crc = content.crc;
             entry.flags |= FLAG_RESTAMP;
@@ -272,9 +263,5 @@ impl State {
         }
         self.records.apply(&entry);
         Some(entry)
-    }
-
-    fn slot_of(&self, space: u32, id: &BlockId) -> Option<Slot> {
-        self.index.find(self.index.spaces().handle(space)?, id)
     }
 }

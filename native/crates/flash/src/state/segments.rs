@@ -1,5 +1,6 @@
 use std::collections::BTreeMap;
 
+use super::of_kind;
 use super::packing::{Packing, RECORD_BYTES};
 use crate::layout::{ENTRY_BYTES, Entry, Geometry, PAGE_BYTES, SegmentKind};
 
@@ -10,7 +11,7 @@ const GAIN_PERCENT_MIN: u64 = 30;
 /// Tombstones that are kept only to report a caller's delete may fill 1/N of a segment.
 const REMEMBERED_PART: u64 = 16;
 
-/// Which durable segments are worth cleaning. Each kind includes those before it.
+/// Which durable segments are worth cleaning (reclaiming). Each variant includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cleaning {
     /// Segments that are largely dead or unwritten, such as the one that each restart closes early.
@@ -26,15 +27,15 @@ pub(crate) enum Cleaning {
 pub(crate) enum SegmentState {
     /// The segment is empty, and its zeroed head is synced.
     Free,
-    /// Written to, or waiting for its footer.
+    /// The segment is being written to, or is waiting for its footer.
     Open,
     /// Complete, with a footer.
     Closed,
-    /// Read only and without a footer, since a write to it failed.
+    /// The segment is read-only and has no footer, because a write to it failed.
     Broken,
-    /// Its live blocks are moved out of it.
+    /// The segment's live blocks are being moved out.
     Reclaiming,
-    /// Empty; its head is being zeroed.
+    /// The segment is empty, and its head is being zeroed.
     Wiping,
     /// The segment is out of use until the store is reopened.
     Retired,
@@ -49,14 +50,14 @@ pub(crate) struct FlashSegment {
     pub(crate) state: SegmentState,
     /// The payload pages of the blocks that the index refers to.
     pub(crate) live_pages: u32,
-    /// What those blocks take when they are rewritten, bytes; 0 in a cache segment.
+    /// The bytes that the live blocks would take if they were rewritten, or 0 in a cache segment.
     footprint_bytes: u64,
     /// Pages of payloads that were written.
     pub(crate) payload_pages: u32,
     pub(crate) tombstones: u32,
-    /// The tombstones that name a caller's delete, less those that reclaim has already handled.
+    /// The number of tombstones with a write id, less those that reclaim has already handled.
     pub(crate) deletions: u32,
-    /// Reads under way.
+    /// The number of reads from the segment that are in flight.
     pub(crate) readers: u32,
 }
 
@@ -85,7 +86,7 @@ impl FlashSegment {
 pub(crate) struct FlashSegments {
     geometry: Geometry,
     packing: Packing,
-    /// What the live durable blocks are charged, bytes.
+    /// The capacity that the live durable blocks are charged, in bytes.
     durable_charge_bytes: u64,
     /// Tombstones in the segments of each kind.
     tombstones: [u64; 2],
@@ -98,17 +99,10 @@ pub(crate) struct FlashSegments {
     entries: BTreeMap<u32, Vec<Entry>>,
     /// Live pages of each kind.
     live_pages: [u64; 2],
-    /// Tombstones of each kind that name a caller's delete.
+    /// The number of tombstones with a write id in the segments of each kind.
     deletions: [u64; 2],
     /// Segments of each kind that are not free.
     in_use: [u32; 2],
-}
-
-fn index(kind: SegmentKind) -> usize {
-    match kind {
-        SegmentKind::Cache => 0,
-        SegmentKind::Durable => 1,
-    }
 }
 
 impl FlashSegments {
@@ -152,25 +146,24 @@ impl FlashSegments {
 
     /// Returns the number of segments of a kind that are not free.
     pub(crate) fn in_use(&self, kind: SegmentKind) -> u32 {
-        self.in_use[index(kind)]
+        self.in_use[of_kind(kind)]
     }
 
     pub(crate) fn live_pages(&self, kind: SegmentKind) -> u64 {
-        self.live_pages[index(kind)]
+        self.live_pages[of_kind(kind)]
     }
 
     pub(super) fn packing(&self) -> &Packing {
         &self.packing
     }
 
-    /// What the live durable blocks are charged, bytes.
     pub(super) fn durable_charge_bytes(&self) -> u64 {
         self.durable_charge_bytes
     }
 
     /// Tombstones in durable segments, obsolete ones included.
     pub(crate) fn durable_tombstones(&self) -> u64 {
-        self.tombstones[index(SegmentKind::Durable)]
+        self.tombstones[of_kind(SegmentKind::Durable)]
     }
 
     pub(crate) fn sequence_next(&self) -> u64 {
@@ -179,7 +172,7 @@ impl FlashSegments {
 
     /// Whether a segment of a kind is about to be free.
     pub(crate) fn is_wiping(&self, kind: SegmentKind) -> bool {
-        self.wiping[index(kind)] > 0
+        self.wiping[of_kind(kind)] > 0
     }
 
     /// Returns the number of segments that are about to be free.
@@ -196,7 +189,7 @@ impl FlashSegments {
         self.list[segment as usize] =
             FlashSegment::empty(self.sequence_next, kind, SegmentState::Open);
         self.sequence_next += 1;
-        self.in_use[index(kind)] += 1;
+        self.in_use[of_kind(kind)] += 1;
         Some(segment)
     }
 
@@ -208,7 +201,7 @@ impl FlashSegments {
 
     fn adopt(&mut self, segment: u32, kind: SegmentKind, sequence: u64) {
         self.list[segment as usize] = FlashSegment::empty(sequence, kind, SegmentState::Closed);
-        self.in_use[index(kind)] += 1;
+        self.in_use[of_kind(kind)] += 1;
         self.sequence_next = self.sequence_next.max(sequence + 1);
     }
 
@@ -230,7 +223,7 @@ impl FlashSegments {
 
     fn change_state(&mut self, segment: u32, state: SegmentState) {
         let changed = &mut self.list[segment as usize];
-        let wiping = &mut self.wiping[index(changed.kind)];
+        let wiping = &mut self.wiping[of_kind(changed.kind)];
         *wiping -= u32::from(changed.state == SegmentState::Wiping);
         *wiping += u32::from(state == SegmentState::Wiping);
         changed.state = state;
@@ -247,9 +240,9 @@ impl FlashSegments {
         self.change_state(segment, SegmentState::Free);
         let freed = &self.list[segment as usize];
         debug_assert_eq!((freed.live_pages, freed.readers), (0, 0));
-        self.tombstones[index(freed.kind)] -= u64::from(freed.tombstones);
-        self.deletions[index(freed.kind)] -= u64::from(freed.deletions);
-        self.in_use[index(freed.kind)] -= 1;
+        self.tombstones[of_kind(freed.kind)] -= u64::from(freed.tombstones);
+        self.deletions[of_kind(freed.kind)] -= u64::from(freed.deletions);
+        self.in_use[of_kind(freed.kind)] -= 1;
         self.free.insert(0, segment);
     }
 
@@ -258,7 +251,7 @@ impl FlashSegments {
         let (segment, _) = self.geometry.split(page);
         let found = &mut self.list[segment as usize];
         found.live_pages += pages;
-        self.live_pages[index(found.kind)] += u64::from(pages);
+        self.live_pages[of_kind(found.kind)] += u64::from(pages);
         if found.kind == SegmentKind::Durable {
             found.footprint_bytes += self.packing.footprint_bytes(pages);
             self.durable_charge_bytes += self.packing.charge_bytes(pages);
@@ -271,7 +264,7 @@ impl FlashSegments {
         let (segment, _) = self.geometry.split(page);
         let found = &mut self.list[segment as usize];
         found.live_pages -= pages;
-        self.live_pages[index(found.kind)] -= u64::from(pages);
+        self.live_pages[of_kind(found.kind)] -= u64::from(pages);
         if found.kind == SegmentKind::Durable {
             found.footprint_bytes -= self.packing.footprint_bytes(pages);
             self.durable_charge_bytes -= self.packing.charge_bytes(pages);
@@ -288,19 +281,20 @@ impl FlashSegments {
         let found = &mut self.list[segment as usize];
         for entry in entries.filter(|entry| entry.is_tombstone()) {
             found.tombstones += 1;
-            self.tombstones[index(found.kind)] += 1;
+            self.tombstones[of_kind(found.kind)] += 1;
             if entry.write_id != 0 {
                 found.deletions += 1;
-                self.deletions[index(found.kind)] += 1;
+                self.deletions[of_kind(found.kind)] += 1;
             }
         }
     }
 
-    /// Uncounts one delete of a reclaimed segment. Returns whether its tombstone must be rewritten,
-    /// which is the case while few other deletes are remembered.
+    /// Subtracts one tombstone with a write id from a reclaimed segment's count. Returns whether to
+    /// rewrite it, which is the case while all such tombstones fit in `1/REMEMBERED_PART` of a
+    /// segment.
     pub(crate) fn pass_deletion(&mut self, segment: u32) -> bool {
         let passed = &mut self.list[segment as usize];
-        let left = &mut self.deletions[index(passed.kind)];
+        let left = &mut self.deletions[of_kind(passed.kind)];
         // The count is already zero if an earlier attempt to reclaim this segment was abandoned.
         if passed.deletions > 0 {
             passed.deletions -= 1;
@@ -350,7 +344,7 @@ impl FlashSegments {
         })
     }
 
-    /// The oldest durable segment that may be cleaned, if its sequence is below this one.
+    /// Returns the oldest durable segment that may be cleaned, if it was opened before `sequence`.
     pub(crate) fn oldest_durable_before(&self, sequence: u64) -> Option<u32> {
         if sequence == 0 {
             return None;
@@ -369,7 +363,7 @@ impl FlashSegments {
             .map(|(number, _)| number)
     }
 
-    /// Whether cleaning a durable segment gains enough.
+    /// Returns whether cleaning a durable segment frees enough space for the given purpose.
     pub(crate) fn is_worth_cleaning(&self, segment: &FlashSegment, cleaning: Cleaning) -> bool {
         let usable_bytes = self.packing.usable_bytes;
         let gained_bytes = match segment.state {
@@ -383,7 +377,7 @@ impl FlashSegments {
             Cleaning::Sparse => is_sparse,
             Cleaning::Dead => is_sparse || has_dead,
             Cleaning::For { pages } => {
-                // The record may need a head of its own.
+                // Add a page, because the record may need a batch head of its own.
                 let needed_bytes = (u64::from(pages) + 1) * PAGE_BYTES as u64;
                 is_sparse || has_dead || gained_bytes >= needed_bytes
             }
