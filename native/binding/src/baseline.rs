@@ -1,4 +1,4 @@
-//! Raw limits of the machine for the benches.
+//! Measurements of the machine's raw limits, which the benchmarks use as baselines.
 use std::net::SocketAddr;
 
 use holdfast_baseline::{Peer, Probe, Waiting, copy_blocks};
@@ -6,7 +6,7 @@ use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
 
-/// The peer process of raw measurements.
+/// The server that a `RawProbe` measures against, in another process.
 #[pyclass(module = "holdfast_native", name = "RawPeer", frozen)]
 pub struct RawPeer {
     peer: Peer,
@@ -97,7 +97,7 @@ impl RawProbe {
     }
 }
 
-/// Seconds that plain copies of blocks take, see `copy_blocks` of crate `limits`.
+/// Copies blocks with `holdfast_limits::copy_blocks`, and returns the seconds that it took.
 #[pyfunction]
 pub fn raw_copy(
     py: Python<'_>,
@@ -144,6 +144,6 @@ fn bytes_mut(buffer: &PyBuffer<u8>) -> PyResult<&mut [u8]> {
             "the buffer is not writable and contiguous",
         ));
     }
-    // SAFETY: as above, and the bench hands each buffer to one call at a time.
+    // SAFETY: `buffer` holds these contiguous, writable bytes, and only one call uses it at a time.
     Ok(unsafe { std::slice::from_raw_parts_mut(buffer.buf_ptr().cast(), buffer.len_bytes()) })
 }

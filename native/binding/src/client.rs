@@ -26,10 +26,10 @@ use crate::owners::release_left_behind;
 use crate::segments::Segments;
 use crate::tls::trusting;
 
-/// (id, incarnation, tcp address, unix path or '', boot id, is up)
+/// A data node: (id, incarnation, TCP address, Unix socket path or '', boot id, whether it is up).
 type NodeTuple = (u64, u64, String, String, String, bool);
 
-/// Lanes to data nodes, routing by the cluster map, batches and deadlines.
+/// The client of the data nodes. It routes batched calls by the cluster map, under deadlines.
 #[pyclass(frozen, module = "holdfast_native")]
 pub struct Client {
     native: NativeClient,
@@ -85,7 +85,7 @@ impl Client {
                 )));
             }
         };
-        // Keys of the standard hasher are random for each process and each use.
+        // The standard hasher has random keys, so every client gets a different seed.
         let seed = RandomState::new().build_hasher().finish();
         let config = ClientConfig {
             cluster: exactly("cluster", cluster)?,
@@ -215,7 +215,7 @@ impl Client {
             .map_err(raised)
     }
 
-    /// Starts a call, waits for its end and answers what became of it.
+    /// Starts a call, waits until it completes, and returns its outcome.
     #[allow(clippy::too_many_arguments)]
     fn run<'py>(
         &self,
@@ -241,7 +241,7 @@ impl Client {
         operation.finish(py, deadline_ms)
     }
 
-    /// Deletes blocks of a durable space by their ids: as `Keys::Seen` with stamps, and otherwise as
+    /// Deletes durable blocks by id: as `Keys::Seen` if `stamps` is given, or else as
     /// `Keys::Garbage`.
     fn delete_blocks<'py>(
         &self,
@@ -263,9 +263,9 @@ impl Client {
         Operation::of(operation.map_err(raised)?).finish(py, deadline_ms)
     }
 
-    /// A get with arguments of the plainest form, waited for. None, and nothing was done, for any
-    /// other form, and when it cannot be started: `run` says why. Where all keys are hits, their
-    /// number stands for the outcome.
+    /// The fast path of a blocking get. Returns the number of keys if all are hits, or else the
+    /// outcome. Returns `None` without doing anything if `HeldKeys::plain` rejects the keys or the
+    /// call cannot start; the caller then uses `run`, which reports the error.
     fn get_plain<'py>(
         &self,
         py: Python<'py>,
@@ -358,13 +358,12 @@ impl Client {
 }
 
 impl Client {
-    /// The crate's client.
     pub fn native(&self) -> &NativeClient {
         &self.native
     }
 }
 
-/// What differs between the calls on keys.
+/// The arguments of a batched call, apart from its keys.
 struct Call {
     kind: OperationKind,
     space: u32,

@@ -11,7 +11,7 @@ use pyo3::types::PyMapping;
 use crate::errors::{exactly, node_error};
 use crate::node::{Node, surveyed_spaces};
 
-/// What one pass looks at, and how far it has come.
+/// The parameters and the progress of one survey pass.
 #[pyclass(module = "holdfast_native")]
 pub struct DurableSurvey {
     node: Py<Node>,
@@ -90,7 +90,7 @@ pub(crate) fn use_ticket(request: &mut SurveyRequest, ticket: &[u8]) -> PyResult
     Ok(())
 }
 
-/// A pass from the first group on, without tickets. `nodes` has ids, addresses and who is up.
+/// Builds a request that starts at group 0 and has no tickets yet. Each node is (id, address, up).
 pub(crate) fn survey_request(
     nodes: Vec<(u64, String, bool)>,
     width: u32,
@@ -119,7 +119,7 @@ pub(crate) fn survey_request(
     }
 }
 
-/// The durable ones among the spaces that Python describes.
+/// Converts the durable spaces among `spaces`, and sets their write quorums.
 pub(crate) fn durable_spaces(
     spaces: &Bound<'_, PyMapping>,
     data_chunks: &HashMap<u32, u8>,

@@ -1,4 +1,4 @@
-//! The chunk engine alone, for benches: what data nodes run, without sockets.
+//! The data node's in-memory store without the network, for benchmarks.
 
 use holdfast_engine::measure::{fill_engine, lookup_engine, replay_engine};
 use holdfast_engine::reference::{belady_hits, lru_hits, s3fifo_hits};
@@ -12,7 +12,7 @@ use crate::errors::value_error;
 /// The space that benches fill.
 const SPACE: u32 = 1;
 
-/// A chunk engine of one space.
+/// An in-memory block store that holds one space.
 #[pyclass(module = "holdfast_native", frozen)]
 pub struct Engine {
     engine: holdfast_engine::Engine,
@@ -51,7 +51,7 @@ impl Engine {
         Ok(Self { engine, spec })
     }
 
-    /// Puts blocks without touching their payload: seconds, and the largest index seen.
+    /// Puts blocks without writing their payload. Returns the seconds and the peak index bytes.
     fn fill(&self, py: Python<'_>, first: u64, count: u64) -> PyResult<(f64, u64)> {
         let filled = py
             .detach(|| fill_engine(&self.engine, &self.spec, first, count))
@@ -59,13 +59,13 @@ impl Engine {
         Ok((filled.elapsed.as_secs_f64(), filled.index_bytes_max))
     }
 
-    /// Looks up batches of 256 random ids, half absent: keys per second.
+    /// Looks up batches of 256 random ids, half of them absent, and returns the keys per second.
     fn lookup_rate(&self, py: Python<'_>, stored: u64, batches: u64) -> f64 {
         let looked = py.detach(|| lookup_engine(&self.engine, SPACE, stored, batches));
         looked.keys as f64 / looked.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
     }
 
-    /// Blocks stored now.
+    /// The number of stored blocks.
     #[getter]
     fn blocks(&self, py: Python<'_>) -> u64 {
         py.detach(|| self.engine.stats().blocks)
@@ -100,30 +100,30 @@ impl Trace {
         Ok(Self { blocks, ends })
     }
 
-    /// Block references in all.
+    /// The total number of block references in the trace.
     #[getter]
     fn references(&self) -> usize {
         self.blocks.len()
     }
 
-    /// Hits of the engine with room for so many blocks.
+    /// Replays the trace on the engine with the given capacity, and returns the number of hits.
     fn engine_hits(&self, py: Python<'_>, capacity_blocks: u64) -> PyResult<u64> {
         py.detach(|| replay_engine(self.requests(), capacity_blocks, EvictionConfig::default()))
             .map(|result| result.hits)
             .map_err(|error| PyOSError::new_err(error.to_string()))
     }
 
-    /// Hits of the least-recently-used policy.
+    /// Returns the number of hits under LRU eviction.
     fn lru_hits(&self, py: Python<'_>, capacity_blocks: u64) -> u64 {
         py.detach(|| lru_hits(self.requests(), capacity_blocks))
     }
 
-    /// Hits of S3-FIFO.
+    /// Returns the number of hits under S3-FIFO eviction.
     fn s3fifo_hits(&self, py: Python<'_>, capacity_blocks: u64) -> u64 {
         py.detach(|| s3fifo_hits(self.requests(), capacity_blocks))
     }
 
-    /// Hits of Belady's policy, which knows the future.
+    /// Returns the number of hits under Belady's optimal eviction policy.
     fn belady_hits(&self, py: Python<'_>, capacity_blocks: u64) -> u64 {
         let requests: Vec<&[u64]> = self.requests().collect();
         py.detach(|| belady_hits(&requests, capacity_blocks))

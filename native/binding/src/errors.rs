@@ -50,7 +50,7 @@ exceptions! {
     RaftLogClosedError(RaftLogError): "The log was closed.";
 }
 
-/// The Python exception of a client's error.
+/// Converts a client error into the matching Python exception.
 pub fn raised(error: NativeClientError) -> PyErr {
     let text = error.to_string();
     match error {

@@ -1,4 +1,4 @@
-//! Keys as Python gives them, block ids and checksums.
+//! Conversion of keys from Python, and functions that compute block ids and checksums.
 
 use holdfast_client::Keys;
 use holdfast_wire::SpaceKey;
@@ -10,10 +10,10 @@ use pyo3::types::{PyBytes, PyList, PyTuple};
 
 use crate::errors::exactly;
 
-/// Bytes of the longest hash that counts as plain.
+/// The length of the longest key that `HeldKeys::plain` accepts.
 const PLAIN_KEY_BYTES_MAX: usize = 64;
 
-/// Bytes that stay where they are while the Python object is held.
+/// A view of bytes that stay valid as long as the Python object that owns them is held.
 #[derive(Clone, Copy)]
 struct Span {
     address: *const u8,
@@ -22,7 +22,7 @@ struct Span {
 
 // SAFETY: the span is only read, while the object that owns the memory is held.
 unsafe impl Send for Span {}
-// SAFETY: as above.
+// SAFETY: the span is only read, so threads can share it.
 unsafe impl Sync for Span {}
 
 impl Span {
@@ -32,21 +32,19 @@ impl Span {
         if self.bytes == 0 {
             return &[];
         }
-        // SAFETY: the caller holds the owner; readers only, as this function's contract says.
+        // SAFETY: the caller holds the object that owns the memory, and the bytes are only read.
         unsafe { std::slice::from_raw_parts(self.address, self.bytes) }
     }
 }
 
-/// Keys of a call, with whatever holds their memory.
+/// The keys of a call, together with the Python objects that own their memory.
 pub enum HeldKeys<'py> {
-    /// `uint8[n, key_bytes]`.
+    /// Keys of equal length in one `uint8[n, key_bytes]` array.
     Packed {
-        /// Holds the memory.
         buffer: PyUntypedBuffer,
-        /// Bytes of one key.
         key_bytes: usize,
     },
-    /// Python's own bytes objects.
+    /// One Python `bytes` object per key.
     List(Vec<Bound<'py, PyBytes>>),
 }
 
@@ -123,7 +121,7 @@ impl<'py> HeldKeys<'py> {
         Ok(Self::List(list))
     }
 
-    /// Runs `work` on the keys without the interpreter.
+    /// Runs `work` on the keys with the GIL released.
     pub fn detached<T: Send>(&self, py: Python<'py>, work: impl FnOnce(Keys<'_>) -> T + Send) -> T {
         match self {
             Self::Packed { buffer, key_bytes } => {
@@ -140,7 +138,8 @@ impl<'py> HeldKeys<'py> {
                 })
             }
             Self::List(keys) => {
-                // Immutable bytes of objects that `self` holds.
+                // The slices stay valid without the GIL: `bytes` are immutable and `self` holds
+                // them.
                 let list: Vec<&[u8]> = keys.iter().map(|key| key.as_bytes()).collect();
                 py.detach(|| work(Keys::List(&list)))
             }
@@ -148,7 +147,7 @@ impl<'py> HeldKeys<'py> {
     }
 }
 
-/// 16 bytes of id a key, concatenated.
+/// Returns the 16-byte block ids of the keys, concatenated.
 #[pyfunction]
 pub fn block_ids<'py>(
     py: Python<'py>,

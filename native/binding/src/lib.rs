@@ -1,4 +1,4 @@
-//! PyO3 face of the native crates: converts, releases the GIL, calls one crate.
+//! The PyO3 bindings. Each function converts its arguments, releases the GIL and calls one crate.
 use pyo3::prelude::*;
 
 mod baseline;
@@ -100,7 +100,7 @@ mod _native {
     #[pymodule_export]
     use crate::tls::NodeCertificate;
 
-    /// The package says what is public; the stub of this module has no such list.
+    /// Removes the generated `__all__`, because the package defines the public names.
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
         module.delattr("__all__")

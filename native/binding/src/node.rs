@@ -22,10 +22,11 @@ use crate::node_config::{engine_config, rdma_settings};
 use crate::node_stats::{DenialTuple, denial_tuple, stats_dict};
 use crate::tls::{NodeCertificate, trusting};
 
-/// A space as background work is told of it: tenant, block_bytes, ttl_s, priority, owners, durable.
+/// A space, for background work: (tenant, block_bytes, ttl_s, priority, owners, durable).
 type SpaceTuple = (u32, u32, u32, u8, u8, bool);
 
-/// Chunks still planned, chunks made, their bytes, bytes read, chunks failed, chunks without room.
+/// (chunks still planned, chunks rebuilt, bytes rebuilt, bytes read, chunks failed, chunks refused
+/// for lack of space)
 type RebuiltTuple = (u64, u64, u64, u64, u64, u64);
 
 /// A data node's native half. Every call that may wait releases the GIL.
@@ -427,8 +428,8 @@ fn rebuilt_tuple(done: Rebuilt) -> RebuiltTuple {
     )
 }
 
-/// The durable spaces, or the cache spaces. `data_chunks`: of those whose blocks are cut, how many
-/// chunks give a block back.
+/// Converts either the durable spaces or the cache spaces among `spaces`. `data_chunks` maps each
+/// erasure-coded space to its number of data shards.
 pub(crate) fn surveyed_spaces(
     spaces: &Bound<'_, PyMapping>,
     data_chunks: &HashMap<u32, u8>,

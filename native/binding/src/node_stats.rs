@@ -1,4 +1,4 @@
-//! What a data node has counted, as a dictionary.
+//! Converts a data node's statistics into a Python dictionary.
 
 use std::collections::BTreeMap;
 

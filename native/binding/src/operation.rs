@@ -11,22 +11,21 @@ use pyo3::types::{PyBytes, PyDict, PyTuple};
 use crate::errors::raised;
 use crate::owners::release_left_behind;
 
-/// Signals are looked at this often while waiting.
+/// The interval at which a waiting call checks for Python signals.
 pub const SIGNAL_PERIOD: Duration = Duration::from_millis(100);
-/// How long a wait outlasts its call's deadline, at which the call ends by itself.
+/// How long `finish` keeps waiting after the deadline, at which the call should time out by itself.
 const GRACE_MS: u64 = 1000;
 
 /// (node, crc, write_id, position_class, touches, pinned, age_ms)
 type StatTuple = (u64, u32, u32, u8, u8, bool, u64);
 
-/// One batched call under way or done.
+/// A batched call that is in flight or has completed.
 #[pyclass(frozen, module = "holdfast_native")]
 pub struct Operation {
     native: NativeOperation,
 }
 
 impl Operation {
-    /// Of the crate's.
     pub fn of(native: NativeOperation) -> Self {
         Self { native }
     }
@@ -47,7 +46,7 @@ impl Operation {
         py.detach(|| self.native.done()).map_err(raised)
     }
 
-    /// Drives the I/O until it is done or the time is over. Answers signals (SIGINT raises).
+    /// Drives the I/O until the call completes or the timeout expires. Python signals interrupt it.
     fn wait(&self, py: Python<'_>, timeout_ms: u64) -> PyResult<bool> {
         let until = Instant::now() + Duration::from_millis(timeout_ms.min(1 << 40));
         loop {
@@ -61,8 +60,8 @@ impl Operation {
         }
     }
 
-    /// Waits for its end, a moment longer than its deadline, and answers what became of it. One
-    /// that is not done then, or when a signal raises, is cancelled.
+    /// Waits for the call until `GRACE_MS` after its deadline, and returns its outcome. Cancels the
+    /// call if it is still in flight by then, or if a signal handler raises.
     pub fn finish<'py>(&self, py: Python<'py>, deadline_ms: u64) -> PyResult<Bound<'py, PyTuple>> {
         if self.native.result().is_err() {
             let waited = self.wait(py, deadline_ms.saturating_add(GRACE_MS));
@@ -74,18 +73,18 @@ impl Operation {
         self.outcome(py)
     }
 
-    /// Ends it now; once this returns nothing touches its segments.
+    /// Cancels the call. Once this returns, nothing accesses the call's memory.
     fn cancel(&self, py: Python<'_>) -> PyResult<()> {
         py.detach(|| self.native.cancel()).map_err(raised)
     }
 
-    /// Has its end told through the event descriptor from now on; False when it has ended.
+    /// Requests a completion event on the event descriptor. Returns false if already complete.
     fn notify(&self, py: Python<'_>) -> PyResult<bool> {
         py.detach(|| self.native.notify()).map_err(raised)
     }
 
-    /// One `KeyStatus` a key; why keys were not served, counted; of a stat the facts of each key
-    /// besides (node 0: absent).
+    /// Returns one `KeyStatus` per key, and a count of the unserved keys by reason. A stat call
+    /// also returns a `StatTuple` per key, whose node is 0 if the block is absent.
     fn outcome<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
         let result = self.native.result().map_err(raised)?;
         let statuses = PyBytes::new_with(py, result.statuses.len(), |bytes| {
@@ -150,7 +149,7 @@ impl OperationKind {
     const STAT: u8 = 5;
 }
 
-/// What a small integer means.
+/// Converts an `OperationKind` constant into the native enum.
 pub fn operation_kind(kind: u8) -> PyResult<NativeKind> {
     KINDS.get(usize::from(kind)).copied().ok_or_else(|| {
         PyValueError::new_err(format!(

@@ -1,5 +1,5 @@
-//! Python objects that keep a region's memory alive. The last use of a region may end on a thread
-//! that does not hold the interpreter: then its owner waits here for one that does.
+//! Python objects that keep a region's memory alive. A region may be dropped on a thread without
+//! the GIL, so its Python object is queued here until a thread with the GIL releases it.
 
 use std::mem;
 use std::ptr;
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicPtr, Ordering};
 use pyo3::ffi;
 use pyo3::prelude::*;
 
-/// What dropped owners kept, newest first. Without a lock, which a fork could catch held.
+/// The queued objects, newest first. The list is lock-free, because a fork could copy a held lock.
 static LEFT_BEHIND: AtomicPtr<Left> = AtomicPtr::new(ptr::null_mut());
 
 struct Left {
@@ -16,19 +16,19 @@ struct Left {
     next: *mut Left,
 }
 
-// The "C" ABI, by which `pyo3::ffi` declares it, has no place for what `let_go` guards against.
+// `pyo3::ffi` declares this function with the "C" ABI, which forbids unwinding (see `let_go`).
 unsafe extern "C-unwind" {
     fn Py_DecRef(object: *mut ffi::PyObject);
 }
 
-/// Keeps memory alive until it is dropped, and then leaves what keeps it to a thread that holds
-/// the interpreter (`release_left_behind`).
+/// Keeps memory alive by holding a Python object. Dropping an `Owner` queues the object for
+/// `release_left_behind`.
 pub struct Owner {
     kept: Option<Py<PyAny>>,
 }
 
 impl Owner {
-    /// An owner of memory that lives as long as `kept`.
+    /// Creates an owner of memory that stays valid as long as `kept` lives.
     pub fn new(kept: Py<PyAny>) -> Self {
         Self { kept: Some(kept) }
     }
@@ -43,7 +43,7 @@ impl Drop for Owner {
         let left = Box::into_raw(Box::new(Left { kept, next }));
         let mut head = LEFT_BEHIND.load(Ordering::Relaxed);
         loop {
-            // SAFETY: until it is the head, no other thread knows of `left`.
+            // SAFETY: no other thread can reach `left` until it becomes the head of the list.
             unsafe { (*left).next = head };
             match LEFT_BEHIND.compare_exchange_weak(
                 head,
@@ -58,27 +58,27 @@ impl Drop for Owner {
     }
 }
 
-/// Lets go of what dropped owners kept. No lock of this library may be held: other threads of
-/// the program may run meanwhile, and so may code of the objects that are let go of.
+/// Releases the objects of dropped owners. The caller must hold no lock of this library, because
+/// the objects' finalizers and other Python threads may run during the call.
 pub fn release_left_behind(py: Python<'_>) {
     if LEFT_BEHIND.load(Ordering::Relaxed).is_null() {
         return;
     }
     let mut head = oldest_first(LEFT_BEHIND.swap(ptr::null_mut(), Ordering::Acquire));
     while !head.is_null() {
-        // SAFETY: the swap made the whole list this thread's, each of it out of a box.
+        // SAFETY: the swap gave this thread the whole list, and each element came from a `Box`.
         let left = unsafe { Box::from_raw(head) };
         head = left.next;
         let_go(py, left.kept);
     }
 }
 
-/// Turns the list round: what was dropped first may need what was dropped later, as a registration
-/// with a device needs its memory.
+/// Reverses the list. Objects must be released in the order in which they were dropped, because an
+/// earlier one may depend on a later one, as an RDMA registration depends on its memory.
 fn oldest_first(mut newest: *mut Left) -> *mut Left {
     let mut head = ptr::null_mut();
     while !newest.is_null() {
-        // SAFETY: the whole list is this thread's.
+        // SAFETY: this thread owns the whole list.
         let next = unsafe { std::mem::replace(&mut (*newest).next, head) };
         head = newest;
         newest = next;
@@ -86,18 +86,19 @@ fn oldest_first(mut newest: *mut Left) -> *mut Left {
     head
 }
 
-/// Memory may be unmapped by this, for which CPython releases the interpreter. One that ends
-/// meanwhile does not come back: before CPython 3.14 the thread then leaves by `pthread_exit`,
-/// which unwinds its stack, and an unwinding that runs into Rust's `catch_unwind` aborts the
-/// process. So the thread waits here for the end of the process, as threads do in CPython 3.14.
+/// Drops a reference, and survives a concurrent shutdown of the interpreter.
+///
+/// CPython releases the GIL to unmap memory. If it shuts down meanwhile, versions before 3.14 call
+/// `pthread_exit`, whose unwinding aborts the process at Rust's `catch_unwind`. The guard prevents
+/// that by parking the thread forever, as CPython 3.14 does.
 fn let_go(_py: Python<'_>, kept: Py<PyAny>) {
     let guard = WaitsForTheEnd;
-    // SAFETY: the reference is given away here, and the interpreter is held.
+    // SAFETY: this thread holds the GIL, and gives up its own reference.
     unsafe { Py_DecRef(kept.into_ptr()) };
     mem::forget(guard);
 }
 
-/// Is dropped only when the stack is unwound.
+/// A guard that parks the thread forever if it is dropped, which happens only during unwinding.
 struct WaitsForTheEnd;
 
 impl Drop for WaitsForTheEnd {

@@ -1,4 +1,4 @@
-//! RDMA: where the thread that drives a client's devices meets it.
+//! The interface between a client and the Python thread that drives its RDMA devices.
 
 use std::os::fd::RawFd;
 
@@ -20,7 +20,7 @@ type EndpointTuple = (u32, u32, [u8; 16], u16, u8, u8, u32, u32, u8, u8, u8);
 /// The fields of [`Route`], in order.
 type RouteTuple = (String, String, bool);
 
-/// Commands of a client to the thread that drives its RDMA devices, and what came of them.
+/// Passes a client's commands to its RDMA thread, and reports their results back.
 #[pyclass(frozen, module = "holdfast_native")]
 pub struct RdmaLink {
     client: Py<Client>,

@@ -1,4 +1,4 @@
-//! Pins and unpins memory without the interpreter's lock, which pyverbs would hold.
+//! Registers and deregisters RDMA memory with the GIL released, which pyverbs does not do.
 
 use std::io;
 use std::os::fd::RawFd;
@@ -11,7 +11,7 @@ use pyo3::prelude::*;
 
 use crate::owners::Owner;
 
-/// A protection domain of pyverbs'.
+/// An RDMA protection domain that is borrowed from pyverbs.
 #[pyclass(frozen, module = "holdfast_native")]
 pub struct RdmaDomain(Arc<BorrowedDomain>);
 
@@ -19,7 +19,7 @@ pub struct RdmaDomain(Arc<BorrowedDomain>);
 impl RdmaDomain {
     #[new]
     fn new(address: usize, owner: Py<PyAny>) -> PyResult<Self> {
-        // SAFETY: that is this function's contract in Python.
+        // SAFETY: the Python caller guarantees that `owner` keeps the domain at `address` alive.
         let domain = unsafe { BorrowedDomain::new(address, Box::new(Owner::new(owner))) };
         Ok(Self(domain?))
     }
@@ -32,7 +32,7 @@ impl RdmaDomain {
         readonly: bool,
     ) -> PyResult<RdmaRegistration> {
         let access = access(readonly);
-        // SAFETY: as above; the kernel refuses what is no memory.
+        // SAFETY: the caller keeps the memory alive, and the kernel rejects an unmapped range.
         RdmaRegistration::of(py.detach(|| unsafe { self.0.register(address, nbytes, access) }))
     }
 
@@ -52,7 +52,7 @@ impl RdmaDomain {
             address,
         };
         let access = access(readonly);
-        // SAFETY: as above; the kernel refuses what is no dma-buf.
+        // SAFETY: the caller keeps the memory alive, and the kernel rejects an invalid dma-buf.
         RdmaRegistration::of(py.detach(|| unsafe { self.0.register_dma_buf(range, access) }))
     }
 
@@ -68,7 +68,7 @@ fn access(readonly: bool) -> Access {
     }
 }
 
-/// Memory that data nodes can reach.
+/// Memory that is registered with an RDMA device, so that data nodes can access it.
 #[pyclass(frozen, module = "holdfast_native")]
 pub struct RdmaRegistration {
     native: Arc<Registration>,
@@ -89,7 +89,7 @@ impl RdmaRegistration {
 
 impl RdmaRegistration {
     fn of(registration: io::Result<Registration>) -> PyResult<Self> {
-        // Not by `?`, which makes a MemoryError of the limit on locked memory.
+        // `?` would turn ENOMEM, which here means the locked-memory limit, into a MemoryError.
         let registration = registration
             .map_err(|error| PyOSError::new_err((error.raw_os_error(), error.to_string())))?;
         Ok(Self {
@@ -98,8 +98,8 @@ impl RdmaRegistration {
         })
     }
 
-    /// What a region keeps. One that is never closed may end under the client's lock, and leaves
-    /// the work to whoever lets go of its memory.
+    /// Returns the callback with which a region deregisters its memory. An unclosed region may drop
+    /// it uncalled under the client's lock; `release_left_behind` then deregisters later.
     pub(crate) fn into_deregister(this: Py<Self>) -> Deregister {
         let native = Arc::downgrade(&this.get().native);
         let owner = Owner::new(this.into_any());
@@ -117,7 +117,7 @@ impl Drop for RdmaRegistration {
         if self.process == std::process::id() {
             Python::attach(|py| self.close(py));
         } else {
-            // It is the parent's, and so are the threads that may hold its locks.
+            // In a forked child, leak the parent's registration: its locks may be held forever.
             std::mem::forget(Arc::clone(&self.native));
         }
     }

@@ -1,4 +1,4 @@
-//! This machine's RDMA ports, and the ways from them to others.
+//! Lists this machine's RDMA ports, and resolves routes from them to remote ports.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use pyo3::prelude::*;
 /// (device, port, index of the gid, gid)
 type PortTuple = (String, u8, u8, [u8; 16]);
 
-/// Finds next hops for one device without the interpreter's lock, which pyverbs would hold.
+/// Resolves next hops for one RDMA device with the GIL released, which pyverbs does not do.
 #[pyclass(frozen, module = "holdfast_native")]
 pub struct RdmaResolver(Arc<Domain>);
 
@@ -28,7 +28,7 @@ impl RdmaResolver {
     }
 }
 
-/// The RDMA ports for streams that have this local address; without one, for any stream.
+/// Returns the RDMA ports for connections from a local `address`, or all candidates without one.
 #[pyfunction]
 #[pyo3(signature = (choice = "", address = None))]
 pub fn rdma_ports(
@@ -51,7 +51,7 @@ pub fn rdma_subnets(py: Python<'_>, port: PortTuple) -> Vec<(IpAddr, u8)> {
     py.detach(|| Ports::default().subnets(&port_of(port)))
 }
 
-/// The devices that a choice names; without one, those of this machine.
+/// Returns the RDMA devices that `choice` names, or all local devices if it is empty.
 #[pyfunction]
 #[pyo3(signature = (choice = ""))]
 pub fn rdma_devices(choice: &str) -> PyResult<Vec<String>> {

@@ -1,4 +1,4 @@
-//! Records as columns.
+//! Converts record batches into columns.
 
 use holdfast_records::{self as records, Column, Kind};
 use pyo3::buffer::PyBuffer;
@@ -8,7 +8,8 @@ use pyo3::types::{PyBytes, PyTuple};
 
 use crate::records::{bytes_of, raised};
 
-/// Offsets within a column have 32 bits, and invalid text in headers triples in size.
+/// The most input that one set of columns takes. Column offsets have 32 bits, and invalid UTF-8 in
+/// headers triples in size when it is replaced.
 const BYTES_MAX: usize = 256 << 20;
 
 /// A column's name, type, precision, scale, whether it is required, and its children.

@@ -8,7 +8,7 @@ use pyo3::types::PyBytes;
 
 use crate::errors::{RecordsError, RecordsTooLargeError};
 
-/// Shorter work keeps the GIL, because taking it back can cost more than the work.
+/// Work on fewer bytes than this keeps the GIL, because reacquiring it can cost more than the work.
 const DETACH_BYTES: usize = 64 << 10;
 
 pub(crate) fn raised(error: Error) -> PyErr {
@@ -66,7 +66,7 @@ pub fn inspect_batch(
     Ok((found.timestamp_min, found.timestamp_max, found.lacks_key))
 }
 
-/// Gives the batches of a segment their offsets and their time.
+/// Assigns offsets and the append time to the batches of a topic segment, in place.
 #[pyfunction]
 pub fn place_batches(
     data: PyBuffer<u8>,

@@ -1,4 +1,4 @@
-//! Memory of this process, as the client takes it.
+//! Regions: the memory of this process that gets and puts use.
 
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
 use std::sync::Arc;
@@ -47,8 +47,8 @@ impl Region {
             open => Some((duplicate(open)?, descriptor_offset)),
         };
         let owner = Owner::new(view.into_any().unbind());
-        // SAFETY: the view keeps the buffer exported, and its memory where it is, until the owner
-        // is dropped.
+        // SAFETY: the memoryview keeps the buffer exported, so its memory cannot move or be freed
+        // until `owner` is dropped.
         let native = unsafe { NativeRegion::new(address, nbytes, readonly, Box::new(owner), file) };
         Ok(Self::of(native))
     }
@@ -85,7 +85,7 @@ impl Region {
     ) -> Self {
         release_left_behind(py);
         let owner = Box::new(Owner::new(owner));
-        // SAFETY: as in `from_address`; a card refuses to register what is no memory.
+        // SAFETY: the caller guarantees that `owner` keeps the memory alive.
         Self::of(unsafe { NativeRegion::on_device(address, nbytes, readonly, owner) })
     }
 
@@ -140,7 +140,7 @@ impl Region {
         }
     }
 
-    /// The crate's region. It is there until this object is deallocated.
+    /// Returns the native region, which exists until this object is deallocated.
     pub fn native(&self) -> &Arc<NativeRegion> {
         match &self.native {
             Some(native) => native,
@@ -152,7 +152,7 @@ impl Region {
 impl Drop for Region {
     fn drop(&mut self) {
         self.native = None;
-        // Deallocation happens with the interpreter held, so that the memory goes at once.
+        // Deallocation holds the GIL, so the region's memory can be released right away.
         Python::attach(release_left_behind);
     }
 }
@@ -163,8 +163,7 @@ fn duplicate(descriptor: RawFd) -> PyResult<OwnedFd> {
             "descriptor is {descriptor}; it must be an open file, or -1 for none"
         )));
     }
-    // SAFETY: the caller's descriptor is only looked at during this call; if it is not open the
-    // kernel says so.
+    // SAFETY: the descriptor is borrowed only to duplicate it, which fails if it is not open.
     let borrowed = unsafe { BorrowedFd::borrow_raw(descriptor) };
     borrowed
         .try_clone_to_owned()

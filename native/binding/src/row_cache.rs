@@ -10,10 +10,10 @@ use pyo3::types::{PyBytes, PyDict};
 
 type Bytes = Py<PyBytes>;
 type Row<'py> = (Bound<'py, PyBytes>, Bound<'py, PyBytes>);
-/// Stored rows that change, each with its old and new value; then the keys and values of new rows.
+/// The changes to write: (key, old value, new value) of stored rows, then new keys and new values.
 type Unstored = (Vec<(Bytes, Bytes, Option<Bytes>)>, Vec<Bytes>, Vec<Bytes>);
 
-/// Keys that agree in this many bytes, such as those of a volume's inodes, often count upwards.
+/// One gap is cached per key prefix of this length. Such keys, like inodes, often count upwards.
 const GAP_PREFIX_BYTES: usize = 10;
 const KEY_BYTES_MAX: usize = 511;
 
@@ -25,13 +25,14 @@ enum Found {
 
 /// The open transaction.
 struct Source {
-    /// Absent if values are encrypted.
+    /// The store's cursor, or `None` if values are encrypted.
     cursor: Option<Py<PyAny>>,
     find: Py<PyAny>,
 }
 
 impl Source {
-    /// `find` decides whatever is in doubt, so it alone reports damage.
+    /// Looks a key up with the cursor, or else with the Python callback, which alone reports
+    /// damage.
     fn find(&self, key: &Bound<'_, PyBytes>) -> PyResult<Found> {
         let py = key.py();
         let cursor = self.cursor.as_ref();
@@ -75,13 +76,13 @@ fn seek(cursor: &Bound<'_, PyAny>, key: &Bound<'_, PyBytes>) -> Option<Found> {
 #[derive(Default)]
 pub struct RowCache {
     source: Option<Source>,
-    /// `None` for a key that is known to be absent.
+    /// The cached rows. The value is `None` for a key that is known to be absent.
     rows: HashMap<Box<[u8]>, Option<Bytes>>,
-    /// By prefix. They hold until the store is written to.
+    /// Key ranges without rows, by key prefix. They are valid until the store is written to.
     gaps: HashMap<Box<[u8]>, (Bytes, Bytes)>,
     /// The key of each change, and the value that it had before.
     journal: Vec<(Bytes, Option<Bytes>)>,
-    /// How many of those changes the store has.
+    /// The number of journal entries that have been written to the store.
     stored: usize,
     value_bytes: usize,
 }
@@ -177,7 +178,7 @@ impl RowCache {
         if unstored.is_empty() {
             return Ok(None);
         }
-        // In reverse, so that each key is left with the value before its first change.
+        // Iterate in reverse, so that each key ends up with its value before the first change.
         let mut firsts = BTreeMap::new();
         for change in unstored.iter().rev() {
             firsts.insert(change.0.as_bytes(py), change);

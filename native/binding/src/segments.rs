@@ -1,4 +1,4 @@
-//! Segment lists, as the client takes them.
+//! `Segments`, which describe where the bytes of each block are in the client's memory.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -123,7 +123,7 @@ impl Segments {
 }
 
 impl Segments {
-    /// The crate's segments. They are there until this object is deallocated.
+    /// Returns the native segments, which exist until this object is deallocated.
     pub fn native(&self) -> &Arc<NativeSegments> {
         match &self.native {
             Some(native) => native,
@@ -150,7 +150,7 @@ fn plain_indices(indices: &Bound<'_, PyAny>) -> Option<Vec<i64>> {
         return items.map(|index| plain_integer(&index.ok()?)).collect();
     }
     let buffer = PyBuffer::<i64>::get(indices).ok()?;
-    // A format with a byte order mark is left to numpy.
+    // A buffer whose format names a byte order takes the general path, through numpy.
     let is_plain = buffer.dimensions() == 1 && buffer.format().to_bytes().len() == 1;
     is_plain.then(|| buffer.to_vec(indices.py()).ok())?
 }
@@ -158,7 +158,7 @@ fn plain_indices(indices: &Bound<'_, PyAny>) -> Option<Vec<i64>> {
 impl Drop for Segments {
     fn drop(&mut self) {
         self.native = None;
-        // Deallocation happens with the interpreter held, so that the memory goes at once.
+        // Deallocation holds the GIL, so the regions' memory can be released right away.
         Python::attach(release_left_behind);
     }
 }

@@ -5,7 +5,7 @@ use pyo3::prelude::*;
 
 use crate::errors::value_error;
 
-/// A data node's certificate and key, which its callers would accept.
+/// A data node's certificate and key, verified against the CAs and the node's address.
 #[pyclass(module = "holdfast_native", frozen)]
 pub struct NodeCertificate(pub(crate) TlsServer);
 

@@ -20,11 +20,11 @@ use super::request::{FuseRequest, Reply};
 
 pub struct Forwarder {
     pub dispatch: Py<PyAny>,
-    /// Requested where the kernel offers them.
+    /// The capabilities to enable, if the kernel offers them.
     pub capabilities: InitFlags,
     pub write_bytes_max: u32,
     pub background_requests_max: u16,
-    /// Gets the minor version and the flags that the kernel offers.
+    /// Set during `init` to the kernel's minor protocol version and capability flags.
     pub offer: Arc<OnceLock<(u32, u64)>>,
 }
 
@@ -49,7 +49,7 @@ impl Forwarder {
     }
 }
 
-/// Keeps the Python thread state of this thread, which would be rebuilt for every request.
+/// Keeps this thread's Python thread state alive, so that it is not rebuilt for every request.
 fn keep_thread_state() {
     thread_local!(static IS_KEPT: Cell<bool> = const { Cell::new(false) });
     if !IS_KEPT.replace(true) {

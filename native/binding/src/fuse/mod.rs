@@ -23,13 +23,13 @@ use forwarder::Forwarder;
 
 /// `FUSE_NOTIFY_PRUNE`, of Linux 6.18.
 const NOTIFY_PRUNE: u32 = 9;
-/// Of `fuse_out_header` and `fuse_notify_prune_out` together.
+/// The combined size of `fuse_out_header` and `fuse_notify_prune_out`.
 const PRUNE_HEADER_BYTES: u32 = 32;
 
 /// Where a session gets its requests.
 #[derive(FromPyObject)]
 enum Target {
-    /// The descriptor to read, and that of the device of an existing mount.
+    /// The descriptor to read requests from, and the FUSE device descriptor of an existing mount.
     Descriptors(RawFd, RawFd),
     MountPoint(PathBuf),
 }
@@ -47,7 +47,7 @@ impl Target {
                 Ok((session, device))
             }
             Self::Descriptors(channel, device) => {
-                // SAFETY: the caller gives both descriptors up.
+                // SAFETY: the caller transfers the ownership of both descriptors.
                 let (channel, device) =
                     unsafe { (OwnedFd::from_raw_fd(channel), File::from_raw_fd(device)) };
                 let session = Session::from_fd(forwarder, channel, config.acl, config)?;
@@ -63,7 +63,7 @@ pub struct FuseSession {
     session: Mutex<Option<Session<Forwarder>>>,
     unmounter: Mutex<SessionUnmounter>,
     notifier: Notifier,
-    /// For the notification that `fuser` lacks, and for a successor.
+    /// The FUSE device, used to send `FUSE_NOTIFY_PRUNE` and to hand the mount to a new process.
     device: File,
     offer: Arc<OnceLock<(u32, u64)>>,
 }

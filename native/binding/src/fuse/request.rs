@@ -19,10 +19,10 @@ use super::locked;
 
 /// What `stat` reports as the best size for reads and writes.
 const PREFERRED_IO_BYTES: u32 = 128 << 10;
-/// An inode that returns gets another number, so one generation is enough.
+/// The generation of every inode. It can be constant because inode numbers are not reused.
 const GENERATION: Generation = Generation(0);
 
-/// The reply that a request is owed. Dropping it sends `EIO`.
+/// The pending reply to a request. Dropping it sends `EIO`.
 pub enum Reply {
     Empty(ReplyEmpty),
     Entry(ReplyEntry),
@@ -56,7 +56,7 @@ impl FuseRequest {
     pub fn new(request: &fuser::Request, reply: Reply) -> Self {
         Self {
             id: request.request_id().0,
-            // Only ID-mapped mounts omit these, and the session does not allow such mounts.
+            // Only ID-mapped mounts omit the uid and gid, and the session does not allow those.
             uid: request.uid().unwrap_or(u32::MAX),
             gid: request.gid().unwrap_or(u32::MAX),
             pid: request.pid(),

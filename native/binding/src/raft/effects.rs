@@ -1,4 +1,4 @@
-//! Values that come out of the Raft core, frozen.
+//! Immutable Python classes for the outputs of the Raft core.
 
 use std::sync::Arc;
 
@@ -91,14 +91,14 @@ pub struct RaftSnapshot {
     data: Vec<u8>,
 }
 
-/// Role and leader.
+/// A member's role, and the leader that it knows of.
 #[pyclass(module = "holdfast_native", frozen, get_all)]
 pub struct RaftSoftState {
     role: &'static str,
     leader: Option<u64>,
 }
 
-/// Everything the host must do now.
+/// One batch of work for the caller: state to persist, messages to send and entries to apply.
 #[pyclass(module = "holdfast_native", frozen)]
 pub struct RaftEffects(pub(super) Arc<Effects>);
 

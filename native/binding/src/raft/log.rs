@@ -1,4 +1,4 @@
-//! The durable log and its in-memory twin.
+//! The Raft log on disk, and an in-memory log with the same interface.
 
 use std::path::PathBuf;
 
@@ -16,11 +16,11 @@ use crate::cipher::EncryptionKey;
 #[pyclass(module = "holdfast_native", frozen)]
 pub struct RaftLog(EngineLog);
 
-/// `RaftLog`'s in-memory twin.
+/// An in-memory log with the interface of `RaftLog`.
 #[pyclass(module = "holdfast_native", frozen)]
 pub struct RaftMemoryLog(MemoryLog);
 
-/// The calls that both classes share, made of the seam they share.
+/// Defines the Python methods that both log classes share.
 macro_rules! log_methods {
     ($class:ident, { $($own:tt)* }) => {
         #[pymethods]

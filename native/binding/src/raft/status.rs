@@ -1,11 +1,11 @@
-//! What a member looks like from outside.
+//! The status of a Raft member.
 
 use holdfast_consensus::{Compaction, Progress, Status};
 use pyo3::prelude::*;
 
 use super::values::RaftConfiguration;
 
-/// How far one member is, as its leader sees it.
+/// A member's replication progress, as its leader sees it.
 #[pyclass(module = "holdfast_native", frozen, get_all)]
 #[derive(Clone)]
 pub struct RaftProgress {
@@ -28,7 +28,7 @@ impl From<Progress> for RaftProgress {
     }
 }
 
-/// One look at a member.
+/// The status of a member at one moment.
 #[pyclass(module = "holdfast_native", frozen, get_all)]
 pub struct RaftStatus {
     member_id: u64,
@@ -62,7 +62,7 @@ impl From<Status> for RaftStatus {
     }
 }
 
-/// Where the log now begins.
+/// The position at which the log starts after a compaction.
 #[pyclass(module = "holdfast_native", frozen)]
 pub struct RaftCompaction(pub(super) Compaction);
 

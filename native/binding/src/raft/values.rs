@@ -1,4 +1,4 @@
-//! Values that go into the Raft core, frozen.
+//! Immutable Python classes for the inputs of the Raft core.
 
 use holdfast_consensus::{
     Compaction, Configuration, CoreConfig, EntryRecord, HardStateRecord, Recovered,
@@ -8,10 +8,10 @@ use pyo3::pybacked::PyBackedBytes;
 
 use super::errors::core_error;
 
-/// (index, term, protobuf entry) as it crosses the border.
+/// A log entry as Python sees it: (index, term, encoded protobuf entry).
 pub(super) type StoredEntry = (u64, u64, Vec<u8>);
 
-/// Entries given by the host, decoded and compared with the positions given beside them.
+/// Decodes entries from Python, and checks each against the index and term in its tuple.
 pub(super) fn entry_records(entries: &[(u64, u64, PyBackedBytes)]) -> PyResult<Vec<EntryRecord>> {
     entries
         .iter()
@@ -29,7 +29,7 @@ pub(super) fn entry_records(entries: &[(u64, u64, PyBackedBytes)]) -> PyResult<V
         .collect()
 }
 
-/// An empty hard state is that of a member that knows nothing.
+/// Decodes a hard state. Empty bytes give the state of a new member.
 pub(super) fn hard_state_record(bytes: &[u8]) -> PyResult<HardStateRecord> {
     HardStateRecord::decode(bytes).map_err(core_error)
 }
@@ -78,7 +78,7 @@ impl RaftConfig {
     }
 }
 
-/// Who votes.
+/// The membership of a Raft group: its voters and learners.
 #[pyclass(module = "holdfast_native", frozen, eq, hash)]
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct RaftConfiguration(pub(super) Configuration);

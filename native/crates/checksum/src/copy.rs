@@ -4,11 +4,10 @@ use super::Crc32c;
 #[cfg(target_arch = "x86_64")]
 use super::fused;
 
-/// Copies that are part of so many bytes go past the caches, which they would only empty: more
-/// than a core has for itself.
+/// Batches of at least this size use non-temporal stores. They exceed a core's own caches, so
+/// ordinary stores would only evict useful data.
 const STREAMED_BYTES_MIN: usize = 4 << 20;
-/// Where the processor cannot do both at once: copied and then summed while it is in the
-/// first-level caches, bytes.
+/// Without a fused kernel, data is copied and then checksummed in cache-sized pieces of this size.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// CRC-32C of bytes while they are copied, in one pass where the processor has carry-less
@@ -23,7 +22,7 @@ pub struct ChecksumCopy {
 }
 
 impl ChecksumCopy {
-    /// Nothing is copied yet. `batch_bytes`: what will be copied together, by this and others.
+    /// Creates a copier. `batch_bytes` is the size of the whole batch that the copy belongs to.
     #[must_use]
     pub fn new(batch_bytes: usize) -> Self {
         Self {
@@ -36,18 +35,18 @@ impl ChecksumCopy {
     /// Copies the next `bytes` bytes.
     ///
     /// # Safety
-    /// Both places have that many bytes, and they do not overlap. Nobody else writes to the
-    /// destination before [`Self::value`]; others may write to the source.
+    /// `from` and `to` must be valid for `bytes` bytes and must not overlap. Nothing else may write
+    /// to the destination before [`Self::value`] is called. The source may be written concurrently.
     pub unsafe fn copy(&mut self, from: *const u8, to: *mut u8, bytes: usize) {
         if let Some(copy) = self.fused {
-            // SAFETY: as the caller promises.
+            // SAFETY: the caller guarantees that both ranges are valid and do not overlap.
             self.register = unsafe { copy(from, to, bytes, self.register, self.streamed) };
             return;
         }
         let mut at = 0;
         while at < bytes {
             let piece = PIECE_BYTES.min(bytes - at);
-            // SAFETY: as the caller promises.
+            // SAFETY: the piece lies within the caller's ranges, which are valid and disjoint.
             unsafe {
                 std::ptr::copy_nonoverlapping(from.add(at), to.add(at), piece);
                 self.update(std::slice::from_raw_parts(to.add(at), piece));
@@ -56,14 +55,14 @@ impl ChecksumCopy {
         }
     }
 
-    /// Adds bytes that came to the destination in another way.
+    /// Adds bytes to the checksum without copying them.
     pub fn update(&mut self, bytes: &[u8]) {
         let mut digest = Crc32c::after(!self.register);
         digest.update(bytes);
         self.register = !digest.value();
     }
 
-    /// The checksum of all bytes so far, which every thread can see in their place from now on.
+    /// Returns the checksum so far, and makes the copied bytes visible to other threads.
     #[must_use]
     pub fn value(&self) -> u32 {
         if self.fused.is_some() && self.streamed {
@@ -72,13 +71,13 @@ impl ChecksumCopy {
         !self.register
     }
 
-    /// Starts over.
+    /// Resets the checksum to that of no bytes.
     pub fn reset(&mut self) {
         self.register = !0;
     }
 }
 
-/// Elsewhere nothing copies and sums at once.
+/// Other architectures have no kernel that copies and checksums in one pass.
 #[cfg(not(target_arch = "x86_64"))]
 mod fused {
     pub(super) type Copy = unsafe fn(*const u8, *mut u8, usize, u32, bool) -> u32;
@@ -110,7 +109,7 @@ mod tests {
         let mut room = vec![GUARD; shift + source.len() + GUARD_BYTES];
         let mut at = 0;
         for end in cuts.iter().copied().chain([source.len()]) {
-            // SAFETY: both have the bytes, and the destination is this function's.
+            // SAFETY: both ranges are in bounds, and this function owns the destination.
             unsafe {
                 sum.copy(
                     source[at..end].as_ptr(),
@@ -174,7 +173,7 @@ mod tests {
         let mut room = vec![0; 9_000];
         for mut sum in each_way(STREAMED_BYTES_MIN) {
             for _ in 0..2 {
-                // SAFETY: both have the bytes, and the destination is this function's.
+                // SAFETY: both buffers have 9,000 bytes, and this test owns the destination.
                 unsafe { sum.copy(source.as_ptr(), room.as_mut_ptr(), 5_000) };
                 sum.update(&source[5_000..8_999]);
                 sum.update(&source[8_999..]);

@@ -7,14 +7,14 @@ use std::arch::x86_64::{__m128i, __m256i, __m512i, _mm_crc32_u8, _mm_crc32_u64, 
 
 use super::lane::{LANE_BYTES, Lane, ahead, sum_of};
 
-/// Copies, and returns the sum's register after these bytes; `streamed`: past the caches.
+/// A kernel that copies and returns the new CRC register. `streamed` selects non-temporal stores.
 ///
 /// # Safety
-/// Both places have `bytes` bytes and do not overlap.
+/// `from` and `to` must be valid for `bytes` bytes and must not overlap.
 pub(super) type Copy =
     unsafe fn(from: *const u8, to: *mut u8, bytes: usize, register: u32, streamed: bool) -> u32;
 
-/// The ways that this processor can take, the best first.
+/// Returns the kernels that this processor supports, fastest first.
 pub(super) fn copies() -> impl Iterator<Item = Copy> {
     let has_sums = is_x86_feature_detected!("sse4.2");
     let is_wide = has_sums && is_x86_feature_detected!("vpclmulqdq");
@@ -28,33 +28,33 @@ pub(super) fn copies() -> impl Iterator<Item = Copy> {
         .filter_map(|(is_possible, copy)| is_possible.then_some(copy))
 }
 
-/// Makes streamed stores visible before whatever is stored next.
+/// Makes earlier non-temporal stores visible before any later store.
 pub(super) fn settle() {
-    // SAFETY: a fence of SSE, which is part of x86-64.
+    // SAFETY: the fence needs only SSE, which every x86-64 processor has.
     unsafe { _mm_sfence() };
 }
 
 #[target_feature(enable = "avx512f,vpclmulqdq,sse4.2")]
 unsafe fn copy_512(from: *const u8, to: *mut u8, bytes: usize, sum: u32, streamed: bool) -> u32 {
-    // SAFETY: as the caller promises; the instructions are enabled here.
+    // SAFETY: the caller passes valid, disjoint ranges, and this function enables AVX-512.
     unsafe { copy_with::<__m512i, 4>(from, to, bytes, sum, streamed) }
 }
 
 #[target_feature(enable = "avx2,vpclmulqdq,sse4.2")]
 unsafe fn copy_256(from: *const u8, to: *mut u8, bytes: usize, sum: u32, streamed: bool) -> u32 {
-    // SAFETY: as the caller promises; the instructions are enabled here.
+    // SAFETY: the caller passes valid, disjoint ranges, and this function enables AVX2.
     unsafe { copy_with::<[__m256i; 2], 4>(from, to, bytes, sum, streamed) }
 }
 
-/// Two lanes: eight of sixteen registers.
+/// The 128-bit kernel. It folds only two lanes, which take eight of the sixteen registers.
 #[target_feature(enable = "avx,pclmulqdq,sse4.2")]
 unsafe fn copy_128(from: *const u8, to: *mut u8, bytes: usize, sum: u32, streamed: bool) -> u32 {
-    // SAFETY: as the caller promises; the instructions are enabled here.
+    // SAFETY: the caller passes valid, disjoint ranges, and this function enables PCLMULQDQ.
     unsafe { copy_with::<[__m128i; 4], 2>(from, to, bytes, sum, streamed) }
 }
 
 /// # Safety
-/// As [`Copy`] and [`Lane`].
+/// The requirements of both [`Copy`] and [`Lane`] apply.
 #[inline(always)]
 unsafe fn copy_with<L: Lane, const LANES: usize>(
     from: *const u8,
@@ -63,11 +63,11 @@ unsafe fn copy_with<L: Lane, const LANES: usize>(
     register: u32,
     streamed: bool,
 ) -> u32 {
-    // Stores are aligned: one that crosses two cache lines costs twice.
+    // Align the stores, because a store that crosses a cache line costs twice as much.
     let head = to.align_offset(LANE_BYTES).min(bytes);
     let strides = (bytes - head) / (LANES * LANE_BYTES);
     let tail = head + strides * LANES * LANE_BYTES;
-    // SAFETY: the three parts make up what the caller promises.
+    // SAFETY: the head, the strides and the tail exactly cover the caller's ranges.
     unsafe {
         let mut register = copy_edge(from, to, head, register);
         if strides > 0 {
@@ -83,7 +83,7 @@ unsafe fn copy_with<L: Lane, const LANES: usize>(
 }
 
 /// # Safety
-/// As [`copy_with`]; `to` is aligned to a lane, `strides` is not 0.
+/// The requirements of [`copy_with`] apply. `to` must be aligned to a lane, and `strides` above 0.
 #[inline(always)]
 unsafe fn copy_strides<L: Lane, const LANES: usize, const STREAMED: bool>(
     from: *const u8,
@@ -92,7 +92,7 @@ unsafe fn copy_strides<L: Lane, const LANES: usize, const STREAMED: bool>(
     register: u32,
 ) -> u32 {
     let next_stride = const { ahead(LANES * LANE_BYTES) };
-    // SAFETY: as the caller promises; all lanes are inside of the strides.
+    // SAFETY: every lane lies within the strides, for which the caller's pointers are valid.
     unsafe {
         let mut folded = [copy_lane::<L, STREAMED>(from, to, 0); LANES];
         for (lane, sum) in folded.iter_mut().enumerate().skip(1) {
@@ -109,13 +109,13 @@ unsafe fn copy_strides<L: Lane, const LANES: usize, const STREAMED: bool>(
     }
 }
 
-/// Loads once and stores: what is summed is what was stored.
+/// Copies lane `at` and returns it. One load ensures that the checksum matches the stored bytes.
 ///
 /// # Safety
-/// As [`copy_strides`], with this lane inside of the strides.
+/// The requirements of [`copy_strides`] apply, and the lane must lie within the strides.
 #[inline(always)]
 unsafe fn copy_lane<L: Lane, const STREAMED: bool>(from: *const u8, to: *mut u8, at: usize) -> L {
-    // SAFETY: as the caller promises.
+    // SAFETY: the caller guarantees that the lane is in bounds and that `to` is aligned.
     unsafe {
         let lane = L::load(from.add(at * LANE_BYTES));
         let to = to.add(at * LANE_BYTES);
@@ -128,17 +128,17 @@ unsafe fn copy_lane<L: Lane, const STREAMED: bool>(from: *const u8, to: *mut u8,
     }
 }
 
-/// Few bytes, eight at a time.
+/// Copies and checksums the unaligned head or the tail, eight bytes at a time.
 ///
 /// # Safety
-/// As [`copy_with`].
+/// The requirements of [`copy_with`] apply.
 #[inline]
 #[target_feature(enable = "sse4.2")]
 unsafe fn copy_edge(from: *const u8, to: *mut u8, bytes: usize, register: u32) -> u32 {
     let mut register = register;
     let words = bytes / 8;
     for word in 0..words {
-        // SAFETY: inside of both; neither need be aligned.
+        // SAFETY: the word lies within both ranges, and unaligned accesses are used.
         unsafe {
             let loaded = from.cast::<u64>().add(word).read_unaligned();
             to.cast::<u64>().add(word).write_unaligned(loaded);
@@ -146,7 +146,7 @@ unsafe fn copy_edge(from: *const u8, to: *mut u8, bytes: usize, register: u32) -
         }
     }
     for at in 8 * words..bytes {
-        // SAFETY: inside of both.
+        // SAFETY: the byte lies within both ranges.
         unsafe {
             let loaded = from.add(at).read();
             to.add(at).write(loaded);

@@ -10,15 +10,15 @@ use std::arch::x86_64::{
 
 use super::lane::{LANE_BYTES, Lane, ahead, factor, sum_of};
 
-/// What is summed together, bytes.
+/// The size of the blocks in which the input is processed.
 pub(super) const BLOCK_BYTES: usize = 8 << 10;
 const LANES: usize = 2;
-/// What is folded in one round, bytes.
+/// The number of bytes that are folded in one round.
 const STRIDE_BYTES: usize = LANES * LANE_BYTES;
-/// Places that the checksum instruction reads on from: it answers after three cycles, and takes the
-/// next one after one.
+/// The number of independent CRC streams. Several are needed to keep the CRC unit busy, because the
+/// instruction has a latency of three cycles but can start every cycle.
 const STREAMS: usize = 4;
-/// What each of them gives in one round, bytes.
+/// The number of bytes that each stream consumes in one round.
 const WORDS_BYTES: usize = 32;
 const ROUND_BYTES: usize = STRIDE_BYTES + STREAMS * WORDS_BYTES;
 const ROUNDS: usize = BLOCK_BYTES / ROUND_BYTES;
@@ -26,7 +26,8 @@ const FOLDED_BYTES: usize = ROUNDS * STRIDE_BYTES;
 const STREAM_BYTES: usize = ROUNDS * WORDS_BYTES;
 
 const NEXT_STRIDE: [i64; 2] = ahead(STRIDE_BYTES);
-/// What moves a sum to the block's end: that of the folded part, and of each stream but the last.
+/// The factors that shift the CRCs of the folded part and all but the last stream to the block's
+/// end.
 const TO_THE_END: [i64; STREAMS] = {
     let mut factors = [0; STREAMS];
     let mut part = 0;
@@ -44,22 +45,22 @@ pub(super) fn is_possible() -> bool {
         && is_x86_feature_detected!("sse4.2")
 }
 
-/// The sum's register after `bytes`, whole blocks.
+/// Returns the CRC register after `bytes`, whose length is a multiple of [`BLOCK_BYTES`].
 ///
 /// # Safety
-/// [`is_possible`].
+/// [`is_possible`] must return true.
 #[target_feature(enable = "avx2,vpclmulqdq,pclmulqdq,sse4.2")]
 pub(super) unsafe fn sum(bytes: &[u8], register: u32) -> u32 {
     let mut register = register;
     for block in bytes.as_chunks::<BLOCK_BYTES>().0 {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller has checked that the processor has the instructions.
         register = unsafe { sum_block(block, register) };
     }
     register
 }
 
 /// # Safety
-/// [`is_possible`].
+/// [`is_possible`] must return true.
 #[inline]
 #[target_feature(enable = "avx2,vpclmulqdq,pclmulqdq,sse4.2")]
 unsafe fn sum_block(block: &[u8; BLOCK_BYTES], register: u32) -> u32 {
@@ -68,7 +69,7 @@ unsafe fn sum_block(block: &[u8; BLOCK_BYTES], register: u32) -> u32 {
     let mut sums = [0u64; STREAMS];
     for round in 0..ROUNDS {
         for line in (0..ROUND_BYTES).step_by(LANE_BYTES) {
-            // What comes next: so many short streams go unnoticed by what fetches ahead by itself.
+            // Prefetch the next block: the hardware prefetcher misses so many short streams.
             let next = folded.wrapping_add(BLOCK_BYTES + round * ROUND_BYTES + line);
             _mm_prefetch::<_MM_HINT_T0>(next.cast());
         }

@@ -11,48 +11,47 @@ use std::arch::x86_64::{
 
 pub(super) const LANE_BYTES: usize = 64;
 
-/// x to the given power, times x because the product of two such numbers comes out one bit short.
+/// Returns x^exponent, shifted by one bit to make up for the bit that a carry-less product loses.
 pub(super) const fn factor(exponent: u64) -> i64 {
     (super::power_of_x(exponent) as i64) << 1
 }
 
-/// What the two halves of 16 bytes are multiplied with to stand so many bytes further on.
+/// Returns the factors that fold the two halves of a 16-byte value forward by `bytes` bytes.
 pub(super) const fn ahead(bytes: usize) -> [i64; 2] {
     let bits = 8 * bytes as u64;
     [factor(bits + 32), factor(bits - 32)]
 }
 
-/// A cache line that is being summed: what was folded into it has the same remainder as all the
-/// bytes that went there.
+/// A 64-byte CRC accumulator in SIMD registers. It has the same remainder modulo the polynomial as
+/// all the bytes that were folded into it.
 ///
 /// # Safety
-/// For all functions: the processor has the instructions, and they are called out of a function
-/// that enables them, into which they are compiled. (So no closures, as `map` takes them: what
-/// calls those is a function of its own.)
+/// The processor must support the instructions, and each method must be inlined into a function
+/// that enables them. Do not call them from closures, such as those of `map`, which may be compiled
+/// into a separate function.
 pub(super) trait Lane: Copy {
-    /// 64 bytes from anywhere.
+    /// Loads 64 bytes from an address of any alignment.
     unsafe fn load(from: *const u8) -> Self;
-    /// 64 bytes to the beginning of a cache line.
+    /// Stores 64 bytes at an address that is aligned to a cache line.
     unsafe fn store(self, to: *mut u8);
-    /// The same past the caches.
+    /// Stores 64 aligned bytes with non-temporal stores, which bypass the caches.
     unsafe fn stream(self, to: *mut u8);
-    /// With the register of what came before added to the first bytes.
+    /// XORs the CRC register of the preceding input into the first four bytes.
     unsafe fn after(self, register: u32) -> Self;
-    /// Moved on by what `ahead` stands for (factors of the two halves of 16 bytes), and the next
-    /// bytes added.
+    /// Folds the lane forward by the factors that [`ahead`] returned, and XORs `next` into it.
     unsafe fn fold(self, ahead: [i64; 2], next: Self) -> Self;
 }
 
-/// The sum's register after all that went into `lanes`, one behind the other.
+/// Reduces consecutive lanes to the CRC register of all the bytes that were folded into them.
 ///
 /// # Safety
-/// As [`Lane`].
+/// The requirements of [`Lane`] apply.
 #[inline(always)]
 pub(super) unsafe fn sum_of<L: Lane>(lanes: &[L]) -> u32 {
     let mut sum = 0;
     for lane in lanes {
         let mut line = Line([0; LANE_BYTES / 8]);
-        // SAFETY: as the caller promises; a whole, aligned line.
+        // SAFETY: the caller enables the instructions, and `line` has 64 aligned bytes.
         unsafe {
             lane.store(line.0.as_mut_ptr().cast());
             sum = line
@@ -71,25 +70,25 @@ struct Line([u64; LANE_BYTES / 8]);
 impl Lane for __m512i {
     #[inline(always)]
     unsafe fn load(from: *const u8) -> Self {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX-512 and passes 64 readable bytes.
         unsafe { _mm512_loadu_si512(from.cast()) }
     }
 
     #[inline(always)]
     unsafe fn store(self, to: *mut u8) {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX-512 and passes 64 aligned, writable bytes.
         unsafe { _mm512_store_si512(to.cast(), self) }
     }
 
     #[inline(always)]
     unsafe fn stream(self, to: *mut u8) {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX-512 and passes 64 aligned, writable bytes.
         unsafe { _mm512_stream_si512(to.cast(), self) }
     }
 
     #[inline(always)]
     unsafe fn after(self, register: u32) -> Self {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX-512.
         unsafe {
             let register = _mm512_zextsi128_si512(_mm_cvtsi32_si128(register as i32));
             _mm512_xor_si512(self, register)
@@ -99,7 +98,7 @@ impl Lane for __m512i {
     #[inline(always)]
     unsafe fn fold(self, [low, high]: [i64; 2], next: Self) -> Self {
         const ADD_ALL_THREE: i32 = 0x96;
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX-512 and VPCLMULQDQ.
         unsafe {
             let ahead = _mm512_set4_epi64(high, low, high, low);
             let low = _mm512_clmulepi64_epi128::<0x00>(self, ahead);
@@ -112,7 +111,7 @@ impl Lane for __m512i {
 impl Lane for [__m256i; 2] {
     #[inline(always)]
     unsafe fn load(from: *const u8) -> Self {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX2 and passes 64 readable bytes.
         unsafe {
             let from: *const __m256i = from.cast();
             [_mm256_loadu_si256(from), _mm256_loadu_si256(from.add(1))]
@@ -122,7 +121,7 @@ impl Lane for [__m256i; 2] {
     #[inline(always)]
     unsafe fn store(self, to: *mut u8) {
         for (part, value) in self.into_iter().enumerate() {
-            // SAFETY: as the caller promises.
+            // SAFETY: the caller enables AVX2 and passes 64 aligned, writable bytes.
             unsafe { _mm256_store_si256(to.add(32 * part).cast(), value) }
         }
     }
@@ -130,7 +129,7 @@ impl Lane for [__m256i; 2] {
     #[inline(always)]
     unsafe fn stream(self, to: *mut u8) {
         for (part, value) in self.into_iter().enumerate() {
-            // SAFETY: as the caller promises.
+            // SAFETY: the caller enables AVX2 and passes 64 aligned, writable bytes.
             unsafe { _mm256_stream_si256(to.add(32 * part).cast(), value) }
         }
     }
@@ -138,7 +137,7 @@ impl Lane for [__m256i; 2] {
     #[inline(always)]
     unsafe fn after(self, register: u32) -> Self {
         let [first, second] = self;
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX2.
         unsafe {
             let register = _mm256_zextsi128_si256(_mm_cvtsi32_si128(register as i32));
             [_mm256_xor_si256(first, register), second]
@@ -149,7 +148,7 @@ impl Lane for [__m256i; 2] {
     unsafe fn fold(self, [low, high]: [i64; 2], next: Self) -> Self {
         let mut sums = self;
         for (sum, next) in sums.iter_mut().zip(next) {
-            // SAFETY: as the caller promises.
+            // SAFETY: the caller enables AVX2 and VPCLMULQDQ.
             *sum = unsafe {
                 let ahead = _mm256_set_epi64x(high, low, high, low);
                 let low = _mm256_clmulepi64_epi128::<0x00>(*sum, ahead);
@@ -164,7 +163,7 @@ impl Lane for [__m256i; 2] {
 impl Lane for [__m128i; 4] {
     #[inline(always)]
     unsafe fn load(from: *const u8) -> Self {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller passes 64 readable bytes.
         unsafe {
             let from: *const __m128i = from.cast();
             [
@@ -179,7 +178,7 @@ impl Lane for [__m128i; 4] {
     #[inline(always)]
     unsafe fn store(self, to: *mut u8) {
         for (part, value) in self.into_iter().enumerate() {
-            // SAFETY: as the caller promises.
+            // SAFETY: the caller passes 64 aligned, writable bytes.
             unsafe { _mm_store_si128(to.add(16 * part).cast(), value) }
         }
     }
@@ -187,7 +186,7 @@ impl Lane for [__m128i; 4] {
     #[inline(always)]
     unsafe fn stream(self, to: *mut u8) {
         for (part, value) in self.into_iter().enumerate() {
-            // SAFETY: as the caller promises.
+            // SAFETY: the caller passes 64 aligned, writable bytes.
             unsafe { _mm_stream_si128(to.add(16 * part).cast(), value) }
         }
     }
@@ -195,7 +194,7 @@ impl Lane for [__m128i; 4] {
     #[inline(always)]
     unsafe fn after(self, register: u32) -> Self {
         let [first, rest @ ..] = self;
-        // SAFETY: as the caller promises.
+        // SAFETY: these instructions need only SSE2, which every x86-64 processor has.
         let first = unsafe { _mm_xor_si128(first, _mm_cvtsi32_si128(register as i32)) };
         [first, rest[0], rest[1], rest[2]]
     }
@@ -204,7 +203,7 @@ impl Lane for [__m128i; 4] {
     unsafe fn fold(self, [low, high]: [i64; 2], next: Self) -> Self {
         let mut sums = self;
         for (sum, next) in sums.iter_mut().zip(next) {
-            // SAFETY: as the caller promises.
+            // SAFETY: the caller enables PCLMULQDQ.
             *sum = unsafe {
                 let ahead = _mm_set_epi64x(high, low);
                 let low = _mm_clmulepi64_si128::<0x00>(*sum, ahead);

@@ -37,13 +37,13 @@ pub struct Crc32c {
 }
 
 impl Crc32c {
-    /// The checksum of nothing yet.
+    /// Starts a checksum over no bytes.
     #[must_use]
     pub fn new() -> Self {
         Self { register: !0 }
     }
 
-    /// Goes on from the checksum of what came before.
+    /// Resumes from `value`, the checksum of the preceding bytes.
     #[must_use]
     pub fn after(value: u32) -> Self {
         Self { register: !value }
@@ -76,14 +76,14 @@ impl Crc32c {
             self.register = unsafe { interleaved::sum(long, self.register) };
         }
         if rest.len() <= short::BYTES_MAX && short::is_possible() {
-            // SAFETY: the processor was just asked.
+            // SAFETY: `is_possible` has confirmed that the processor has the instruction.
             self.register = unsafe { short::sum(rest, self.register) };
             return &[];
         }
         rest
     }
 
-    /// Elsewhere there is one way.
+    /// Other architectures have no kernels here, so `crc-fast` handles all bytes.
     #[cfg(not(target_arch = "x86_64"))]
     fn update_quickly<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
         bytes
@@ -95,7 +95,7 @@ impl Crc32c {
         !self.register
     }
 
-    /// Starts over.
+    /// Resets the checksum to that of no bytes.
     pub fn reset(&mut self) {
         self.register = !0;
     }
@@ -155,7 +155,7 @@ mod tests {
         if interleaved::is_possible() {
             for blocks in 1..=3 {
                 let bytes = &bytes[5..5 + blocks * interleaved::BLOCK_BYTES];
-                // SAFETY: the processor was just asked.
+                // SAFETY: `is_possible` has confirmed that the processor has the instructions.
                 let register = unsafe { interleaved::sum(bytes, !0) };
                 assert_eq!(!register, expected(bytes));
             }

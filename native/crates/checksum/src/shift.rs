@@ -2,15 +2,14 @@
 
 use super::POLYNOMIAL;
 
-/// The power of x that is 1 again: the polynomial of CRC-32C is x + 1 times a primitive one of
-/// degree 31.
+/// The multiplicative order of x modulo the CRC-32C polynomial, which is x + 1 times a primitive
+/// polynomial of degree 31.
 pub const ORDER_OF_X: u64 = (1 << 31) - 1;
 
-/// What so many bytes that follow do to a CRC-32C: sums of parts become the sum of the whole, and
-/// the other way, without the bytes.
+/// Combines the CRC-32Cs of two adjacent ranges, or splits them again, without reading the bytes.
 ///
-/// The sum of A, B is the sum of A times x to the number of B's bits, plus the sum of B; and x has
-/// an inverse, so that a part can be taken off again.
+/// The CRC of A followed by B is `crc(A) * x^(bits of B) + crc(B)`. Because x has an inverse,
+/// `crc(A)` can also be recovered from the other two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shift {
     ahead: u32,
@@ -18,7 +17,7 @@ pub struct Shift {
 }
 
 impl Shift {
-    /// The shift over `bytes` bytes.
+    /// Creates the shift for a second range of `bytes` bytes.
     #[must_use]
     pub const fn over(bytes: u64) -> Self {
         let exponent = 8 * (bytes % ORDER_OF_X) % ORDER_OF_X;
@@ -28,23 +27,23 @@ impl Shift {
         }
     }
 
-    /// The sum of two parts one after the other; the second has as many bytes as the shift.
+    /// Returns the checksum of both ranges together, given the checksum of each.
     #[must_use]
     pub fn join(&self, first: u32, second: u32) -> u32 {
         product(self.ahead, first) ^ second
     }
 
-    /// The sum of the first part, from that of the whole and of the second part.
+    /// Returns the checksum of the first range, given those of the whole and of the second range.
     #[must_use]
     pub fn split(&self, whole: u32, second: u32) -> u32 {
         product(self.back, whole ^ second)
     }
 }
 
-/// x, its square, the square of that and so on: a power takes a product for each bit that is set,
-/// few where sizes are round.
+/// The powers x, x^2, x^4 and so on. Raising x to a power takes one product per set bit of the
+/// exponent, so round sizes are cheap.
 const SQUARES: [u32; EXPONENT_BITS] = squares(1 << 30);
-/// The same of what gives 1 with x.
+/// The repeated squares of the inverse of x.
 const INVERSE_SQUARES: [u32; EXPONENT_BITS] = squares(power(&SQUARES, ORDER_OF_X - 1));
 const EXPONENT_BITS: usize = 31;
 
@@ -58,8 +57,7 @@ const fn squares(first: u32) -> [u32; EXPONENT_BITS] {
     squares
 }
 
-/// x to the given power modulo the polynomial of CRC-32C, lowest bit first: what folding
-/// multiplies with.
+/// Returns x^exponent modulo the CRC-32C polynomial, lowest bit first, for use as a folding factor.
 #[must_use]
 pub const fn power_of_x(exponent: u64) -> u32 {
     power(&SQUARES, exponent % ORDER_OF_X)

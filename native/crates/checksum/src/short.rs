@@ -2,7 +2,7 @@
 
 use std::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u64};
 
-/// Up to here this is the quickest way, bytes.
+/// The longest input for which this kernel is the fastest.
 pub(super) const BYTES_MAX: usize = 256;
 
 /// Whether this processor has the instruction.
@@ -10,10 +10,10 @@ pub(super) fn is_possible() -> bool {
     is_x86_feature_detected!("sse4.2")
 }
 
-/// The sum's register after `bytes`.
+/// Returns the CRC register after `bytes`.
 ///
 /// # Safety
-/// [`is_possible`].
+/// [`is_possible`] must return true.
 #[target_feature(enable = "sse4.2")]
 pub(super) unsafe fn sum(bytes: &[u8], register: u32) -> u32 {
     let (words, rest) = bytes.as_chunks::<8>();

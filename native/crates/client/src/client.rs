@@ -16,10 +16,10 @@ use crate::runtime::state::State;
 use crate::stripe::{Buffers, stripe_bytes};
 use crate::{ClientConfig, ClientError, ClusterMap, Keys, Segments, SegmentsError, SpaceOwners};
 
-/// Keys that one call takes at most.
+/// The maximum number of keys in one call.
 pub const KEYS_PER_CALL_MAX: usize = 16 * KEYS_PER_REQUEST_MAX as usize;
 
-/// Connections to data nodes, routing by the cluster map, batches and deadlines.
+/// The client of the data nodes. It routes batched calls by the cluster map, under deadlines.
 ///
 /// A thread that waits for an operation drives the I/O, and one background thread drives the rest.
 /// A client can be shared between threads. In a forked child, every method fails with
@@ -29,28 +29,28 @@ pub struct Client {
     shared: Arc<Shared>,
 }
 
-/// The scheme of a striped space, and the bytes of one of its blocks.
+/// The erasure code of a striped space, and its block size in bytes.
 type Cut = (Scheme, usize);
 
-/// A call on keys of a space.
+/// A batched call on keys of one space.
 pub struct Request<'a> {
-    /// What to do.
+    /// The operation to perform on each key.
     pub kind: OperationKind,
-    /// The space, bound before.
+    /// The space, which must have been opened with [`Client::bind_space`].
     pub space: u32,
     /// The keys. A put takes write keys instead if the space's ticket needs them.
     pub keys: Keys<'a>,
-    /// Get and put: where the blocks lie, one for each key.
+    /// For a get or put, the memory of the blocks, with one block per key.
     pub segments: Option<Arc<Segments>>,
-    /// Put: block i has position `first_position + i` in its prefix.
+    /// For a put, the position of the first block in its prefix. Later blocks count up from it.
     pub first_position: u32,
-    /// Pin: how long, milliseconds, 0 to unpin. Exists: 0 or an `EXISTS_` constant of the protocol.
+    /// For a pin, its milliseconds (0 unpins). For an exists call, 0 or an `EXISTS_` constant.
     pub argument: u32,
-    /// Pin: who retains or releases the blocks; 0 for a plain pin.
+    /// For a pin, the KV lease that retains or releases the blocks, or 0 for a plain pin.
     pub holder: u32,
-    /// Time for everything, milliseconds.
+    /// The time limit of the whole call, in milliseconds.
     pub deadline_ms: u64,
-    /// Whether its end is told through the event descriptor.
+    /// Whether the call's completion is signalled through [`Client::event_fd`].
     pub notify: bool,
 }
 
@@ -65,10 +65,10 @@ impl Client {
         Ok(Self { shared })
     }
 
-    /// The ticket that opens connections, or its renewal.
+    /// Sets or renews the tenant's ticket, which authenticates connections.
     ///
     /// # Errors
-    /// Wrong length, closed, or forked.
+    /// The ticket has the wrong length, the client is closed, or the process was forked.
     pub fn set_tenant_ticket(&self, ticket: &[u8]) -> Result<(), ClientError> {
         let ticket = ticket_of(ticket)?;
         self.lock()?.pool.set_tenant_ticket(ticket);
@@ -78,7 +78,7 @@ impl Client {
     /// Replaces the CAs with which new connections verify data nodes that require TLS.
     ///
     /// # Errors
-    /// Closed, or forked.
+    /// The client is closed, or the process was forked.
     pub fn set_node_ca(&self, tls: TlsClient) -> Result<(), ClientError> {
         self.lock()?.pool.set_node_ca(tls);
         Ok(())
@@ -87,7 +87,7 @@ impl Client {
     /// Makes a space usable on all present and later connections, or renews its ticket.
     ///
     /// # Errors
-    /// A ticket of the wrong length, closed, or forked.
+    /// The ticket has the wrong length, the client is closed, or the process was forked.
     pub fn bind_space(
         &self,
         tenant: u32,
@@ -102,9 +102,9 @@ impl Client {
         Ok(())
     }
 
-    /// Installs a map unless it is older than the present one. The present one, given again, is
-    /// known to be up to date from then on. Where it names hosts that are new, their addresses are
-    /// waited for first, for the connect timeout at most: calls go on meanwhile.
+    /// Installs a cluster map, unless it is older than the current one. Passing the current map
+    /// again confirms that it is up to date. New host names are resolved first, for at most the
+    /// connect timeout, and other calls proceed meanwhile.
     pub fn set_map(&self, map: ClusterMap) -> Result<(), ClientError> {
         let state = self.lock()?;
         if state.cluster.epoch() > map.epoch {
@@ -120,7 +120,7 @@ impl Client {
         Ok(())
     }
 
-    /// Epoch of the map in use, 0 without one.
+    /// Returns the epoch of the cluster map in use, or 0 without a map.
     pub fn epoch(&self) -> Result<u64, ClientError> {
         Ok(self.lock_even_closed()?.cluster.epoch())
     }
@@ -181,7 +181,7 @@ impl Client {
             deadline,
             notify: request.notify,
         })?;
-        // Where every call fails at once, somebody must still try the nodes again.
+        // Even if the call ended at once, a thread must drive the reconnects to failed nodes.
         if !shared.done() || state.pool.has_failed_nodes() {
             self.shared.after_start(&mut state, request.notify);
         }
@@ -191,8 +191,8 @@ impl Client {
         })
     }
 
-    /// Looks the space up and checks the segments against it. Returns its key, whether it
-    /// needs write keys, how its blocks are cut if they are, and its rules if it is durable.
+    /// Checks a request against its space. Returns the space's key, whether it needs write keys,
+    /// its erasure code if it is striped, and its quorum rules if it is durable.
     fn check_call(
         &self,
         request: &Request<'_>,
@@ -220,7 +220,7 @@ impl Client {
         }
         let cut = space.scheme.map(|scheme| (scheme, space.block_bytes));
         if let (Some((scheme, block_bytes)), Some(_)) = (cut, &request.segments) {
-            // Before anything is computed or lent for it.
+            // Check the in-flight limit before any parity is computed or buffer is borrowed.
             let blocks = request.keys.len() as u64;
             state
                 .operations
@@ -229,8 +229,8 @@ impl Client {
         Ok((space.key.clone(), space.needs_write_keys, cut, space.rules))
     }
 
-    /// Checksums for a durable put, and for one whose memory a node could read itself, over shared
-    /// memory or by RDMA; none otherwise, then they are made while the payload is sent.
+    /// Computes a put's checksums up front if it is durable, or if a node may read its memory
+    /// directly (shared memory or RDMA). Otherwise returns none, and the sender computes them.
     fn checksums(
         &self,
         segments: &Arc<Segments>,
@@ -255,14 +255,14 @@ impl Client {
         Ok(self.lock_even_closed()?.operations.completed_fd())
     }
 
-    /// Tokens of such operations that ended since the last call; the descriptor is unreadable
-    /// afterwards.
+    /// Returns the tokens of the `notify` operations that have ended since the last call, and
+    /// resets the event descriptor.
     pub fn completed(&self) -> Result<Vec<u64>, ClientError> {
         Ok(self.lock_even_closed()?.operations.take_completed())
     }
 
-    /// Cancels what is under way, closes every connection and ends the background thread; waits for
-    /// that until the deadline. Closing twice is fine.
+    /// Cancels all operations, closes every connection, and waits until `deadline` for the
+    /// background thread to exit. It is safe to call this more than once.
     pub fn close(&self, deadline: Instant) -> Result<(), ClientError> {
         let mut state = self.lock_even_closed()?;
         if !state.pool.is_closed() {
@@ -307,8 +307,8 @@ impl Drop for Client {
             std::mem::forget(Arc::clone(&self.shared));
             return;
         }
-        // The background thread ends by itself; nobody waits for it here. Closing fails only in
-        // a forked child.
+        // This does not wait for the background thread, which exits by itself. The result can be
+        // ignored, because closing fails only in a forked child.
         let _ = self.close(Instant::now());
     }
 }

@@ -16,33 +16,33 @@ pub enum TransportChoice {
     Rdma,
 }
 
-/// Settings of one client. Fixed for its life.
+/// The settings of a client. They cannot change after it is created.
 #[derive(Debug, Clone)]
 pub struct ClientConfig {
     /// Cluster that the nodes must belong to.
     pub cluster: [u8; 16],
-    /// Random number of this process, for the nodes' logs.
+    /// A random id of this process, which appears in the nodes' logs.
     pub client: [u8; 16],
-    /// Connections to each node, 1 to 16.
+    /// The number of connections to each node, from 1 to 16.
     pub connections_per_node: usize,
     /// How long a waiting thread polls before it blocks, microseconds, at most 1,000,000.
     /// `None` polls briefly, and only while small calls are answered quickly.
     pub spin_us: Option<u32>,
-    /// Operations that may be under way, at least 1.
+    /// The maximum number of operations in flight, at least 1.
     pub operations_max: usize,
-    /// Payload bytes of the operations under way, at least 1.
+    /// The maximum payload of all operations in flight, in bytes, at least 1.
     pub bytes_in_flight_max: u64,
-    /// Bytes that RDMA devices may be writing into this process at a time, at least 1: many nodes
-    /// that answer at once would overrun the switch before it. A larger get goes alone.
+    /// The most bytes that RDMA gets may have outstanding, at least 1. The limit keeps simultaneous
+    /// responses of many nodes from overrunning the switch. A larger get is sent alone.
     pub rdma_window_bytes: u64,
-    /// Chunks beyond those that it takes to read a block which must be stored before its put
-    /// counts, at most 8: of blocks that are cut into shards and may be evicted.
+    /// How many chunks, beyond those needed to read a block, a put to an erasure-coded cache space
+    /// must store to succeed. At most 8.
     pub spare_chunks: usize,
-    /// A connection that has no handshake by then is given up, milliseconds, 1 to 60,000.
+    /// The time for a connection to complete its handshake, in milliseconds, from 1 to 60,000.
     pub connect_timeout_ms: u32,
-    /// First pause before a failed node is tried again, milliseconds, at least 1.
+    /// The initial backoff before a failed node is tried again, in milliseconds, at least 1.
     pub retry_backoff_ms_min: u32,
-    /// Longest such pause, milliseconds, not below the first.
+    /// The longest backoff for a failed node, in milliseconds, at least `retry_backoff_ms_min`.
     pub retry_backoff_ms_max: u32,
     /// This host's boot id; empty when it cannot share memory with any node.
     pub boot_id: String,
@@ -50,14 +50,14 @@ pub struct ClientConfig {
     pub transport: TransportChoice,
     /// Whether a thread of the program drives RDMA devices for this client.
     pub rdma: bool,
-    /// Of a node with several addresses, those in the nearest subnets carry the payload.
+    /// The local subnets by distance. A node's addresses in the nearest ones carry the payload.
     pub near_subnets: NearSubnets,
-    /// Seed of write ids and of the jitter in pauses.
+    /// The seed for write ids and backoff jitter.
     pub seed: u64,
 }
 
 impl ClientConfig {
-    /// The defaults, for a cluster and a process.
+    /// Returns the default settings for the given cluster and client id.
     #[must_use]
     pub fn new(cluster: [u8; 16], client: [u8; 16], seed: u64) -> Self {
         Self {
@@ -121,15 +121,15 @@ impl ClientConfig {
     }
 }
 
-/// Who holds the blocks of a space.
+/// The redundancy of a space: how many nodes hold each block, and in what form.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SpaceOwners {
-    /// Nodes with a whole copy of each block, where it is not cut.
+    /// The number of full replicas of each block. It is ignored if `scheme` is set.
     pub copies: u8,
-    /// How blocks are cut into as many chunks as there are owners.
+    /// The erasure code, if blocks are striped with one chunk per owner.
     pub scheme: Option<Scheme>,
-    /// Of a durable space: owners that have a block on stable storage before its put counts as
-    /// stored. 0 for a cache space.
+    /// The number of owners that must sync a block before a durable put succeeds, or 0 for a cache
+    /// space.
     pub write_quorum: u8,
 }
 
@@ -143,7 +143,7 @@ impl SpaceOwners {
         })
     }
 
-    /// Owners of each block.
+    /// Returns the number of owners of each block.
     pub(crate) fn count(&self) -> usize {
         let copies = usize::from(self.copies.max(1));
         self.scheme.map_or(copies, Scheme::shards)

@@ -1,24 +1,24 @@
 use std::io;
 
-/// Why a call was refused. What becomes of single keys is never an error but a status.
+/// The reason why a call was rejected. A failure of a single key is a status, never an error.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// A setting is out of its range.
     #[error("{field} is {value}; it must be from {least} to {most}")]
     Config {
-        /// The setting.
+        /// The name of the setting.
         field: &'static str,
-        /// Its value.
+        /// The value that was given.
         value: u64,
-        /// Smallest allowed.
+        /// The smallest allowed value.
         least: u64,
-        /// Largest allowed.
+        /// The largest allowed value.
         most: u64,
     },
-    /// The client or the region was closed before.
+    /// The client or the region has been closed.
     #[error("the {what} is closed; create a new one")]
     Closed {
-        /// What is closed.
+        /// The kind of object that is closed: "client" or "region".
         what: &'static str,
     },
     /// The process was forked from the one that made the client.
@@ -27,91 +27,91 @@ pub enum ClientError {
          connect again after a fork"
     )]
     Forked {
-        /// The process that made it.
+        /// The id of the process that created the client.
         parent: u32,
-        /// This process.
+        /// The id of the calling process.
         child: u32,
     },
     /// The segments do not fit their regions or the call.
     #[error(transparent)]
     Segments(#[from] SegmentsError),
-    /// Too much is under way already.
+    /// The call would exceed the limit on operations or bytes in flight.
     #[error(
         "cannot start the call: it needs {asked} more {what}, but {in_flight} of at most {limit} \
          are in flight; wait for earlier calls or use smaller batches"
     )]
     InFlight {
-        /// What is counted.
+        /// The resource whose limit would be exceeded.
         what: &'static str,
-        /// How many the call asks for.
+        /// The amount that the call needs.
         asked: u64,
-        /// How many are under way.
+        /// The amount that is already in flight.
         in_flight: u64,
-        /// How many may be.
+        /// The most that may be in flight.
         limit: u64,
     },
     /// The space was never bound on this client.
     #[error("space {0} is not open on this client; open the space first")]
     UnknownSpace(u32),
-    /// More keys than one call takes.
+    /// The call has more keys than the limit.
     #[error("the call has {keys} keys, but the limit is {limit}; split the batch")]
     TooManyKeys {
-        /// Keys given.
+        /// The number of keys in the call.
         keys: usize,
-        /// Largest number.
+        /// The maximum number of keys.
         limit: usize,
     },
-    /// A key of a put is not a write key, and the space's ticket needs them.
+    /// The space's ticket requires write keys for puts, but a key has the wrong length for one.
     #[error("a put into this space takes write keys of 16 bytes, but a key has {found}")]
     WriteKey {
-        /// Bytes of the key.
+        /// The length of the key in bytes.
         found: usize,
     },
-    /// A cluster map that contradicts itself.
+    /// The cluster map is inconsistent.
     #[error("the cluster map of epoch {epoch} is invalid: {what} is {found}, expected {expected}")]
     Map {
-        /// Its epoch.
+        /// The epoch of the map.
         epoch: u64,
-        /// The part that does not fit.
+        /// The part of the map that is invalid.
         what: &'static str,
-        /// What was found.
+        /// The value that the map has.
         found: i64,
-        /// What would fit.
+        /// The expected value, or its limit.
         expected: i64,
     },
     /// A ticket of the wrong length.
     #[error("the ticket is invalid: it has {found} bytes, expected {expected}")]
     Ticket {
-        /// Bytes found.
+        /// The length of the given ticket in bytes.
         found: usize,
-        /// Bytes of a ticket.
+        /// The length of a valid ticket in bytes.
         expected: usize,
     },
     /// The operation has not ended.
     #[error("the operation has no result yet; wait for it to finish")]
     NotDone,
-    /// The kernel refused.
+    /// A system call failed.
     #[error("the system call {call} failed: {source}")]
     System {
-        /// The call.
+        /// The name of the system call.
         call: &'static str,
-        /// The kernel's word.
+        /// The error that the system call returned.
         source: io::Error,
     },
 }
 
-/// How segments do not fit.
+/// The reason why [`crate::Segments`] are invalid, or unsuitable for a call.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SegmentsError {
-    /// No plane, or none with bytes.
+    /// There are no planes, or a plane has no bytes.
     #[error("the segments are empty; pass at least one plane with at least one byte per block")]
     Empty,
     /// A block would be larger than the protocol allows.
     #[error("the segments describe blocks of {bytes} bytes, but the limit is {limit} bytes")]
     BlockTooLarge {
-        /// Bytes of a block.
+        /// The size of one block in bytes.
         bytes: u64,
-        /// Largest block.
+        /// The maximum block size in bytes.
         limit: u64,
     },
     /// A run lies outside its region.
@@ -120,42 +120,42 @@ pub enum SegmentsError {
          of {nbytes} bytes"
     )]
     OutOfBounds {
-        /// Which plane.
+        /// The index of the plane.
         plane: usize,
-        /// Which block index, as given.
+        /// The block index that is out of bounds.
         index: i64,
-        /// First byte reached.
+        /// The offset of the first byte that the block would access.
         begin: i128,
-        /// One behind the last byte reached.
+        /// The offset just past the last byte that the block would access.
         end: i128,
         /// The region's size.
         nbytes: usize,
     },
-    /// More blocks or fewer than keys.
+    /// The number of blocks differs from the number of keys.
     #[error("the call has {keys} keys but segments of {blocks} blocks; pass one block per key")]
     BlockCount {
-        /// Keys of the call.
+        /// The number of keys in the call.
         keys: usize,
-        /// Blocks of the segments.
+        /// The number of blocks in the segments.
         blocks: usize,
     },
-    /// The blocks have another size than the space's.
+    /// The block size of the segments differs from that of the space.
     #[error("space {space} has blocks of {expected} bytes, but the segments describe {found}")]
     BlockBytes {
-        /// The space.
+        /// The number of the space.
         space: u32,
-        /// Its block size, bytes.
+        /// The block size of the space in bytes.
         expected: u64,
-        /// The segments' block size, bytes.
+        /// The block size of the segments in bytes.
         found: u64,
     },
-    /// Erasure coding is this processor's work.
+    /// The blocks are in GPU memory, which the CPU cannot read for erasure coding.
     #[error("blocks in device memory cannot be erasure-coded; copy them through host memory")]
     StripedOnDevice,
-    /// A get into memory that must not be written.
+    /// A get would write into read-only memory.
     #[error("a get cannot write to plane {plane}, which is read-only; pass a writable buffer")]
     ReadOnly {
-        /// Which plane.
+        /// The index of the read-only plane.
         plane: usize,
     },
 }

@@ -40,6 +40,6 @@ pub use ops::operation::{OperationKind, OperationResult};
 pub use rdma::{RdmaCommand, Route};
 pub use stats::NodeStats;
 
-/// A map whose keys no other process can choose, so that a fast hash is safe. It is used several
-/// times for each key of a call.
+/// A hash map with a fast hash function, for lookups that happen several times per key of a call.
+/// The fast hash is safe because no other process can choose the map's keys.
 pub(crate) type Numbered<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;

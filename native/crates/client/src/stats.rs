@@ -3,49 +3,49 @@ use holdfast_wire::TransportKind;
 use crate::cluster::peer::Health;
 use crate::{Client, ClientError};
 
-/// One node as this client sees it.
+/// A client's statistics for one data node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeStats {
-    /// Its id.
+    /// The node's id.
     pub node: u64,
-    /// Incarnation in its last handshake; 0 when it never did.
+    /// The incarnation in the node's last handshake, or 0 if there has been none.
     pub incarnation: u64,
-    /// Where it listens.
+    /// The node's address in the cluster map.
     pub tcp_address: String,
-    /// How payload moves: "tcp" or "shm"; empty when the configuration leaves no way.
+    /// The transport: "tcp", "shm", or empty if the configuration allows none.
     pub transport: &'static str,
-    /// "good", "failed", "trying" or "down" (by the map).
+    /// The node's health: "good", "failed", "trying", or "down" if the cluster map says so.
     pub state: &'static str,
-    /// Connections open now.
+    /// The number of open connections.
     pub open_connections: u64,
-    /// Requests without an answer now.
+    /// The number of requests that are queued or await a response.
     pub requests_in_flight: u64,
-    /// Payload that they move, bytes.
+    /// The payload bytes of the requests in flight.
     pub bytes_in_flight: u64,
-    /// Views of its memory mapped now.
+    /// The number of the node's shared memory views that are mapped.
     pub views: u64,
-    /// Bytes received on the connections open now.
+    /// The bytes received on the connections that are still open.
     pub bytes_received: u64,
-    /// Requests so far.
+    /// The total number of requests submitted.
     pub requests: u64,
-    /// Keys that they asked for.
+    /// The total number of keys in all requests.
     pub keys: u64,
-    /// Keys of reads that it had.
+    /// The total number of keys that gets and exists calls found on the node.
     pub hits: u64,
-    /// Connections begun so far.
+    /// The total number of connections opened.
     pub connections: u64,
-    /// Connections that failed.
+    /// The total number of connections that failed.
     pub failures: u64,
-    /// Deadlines that it was silent until.
+    /// How often the node was marked as failed for not responding.
     pub timeouts: u64,
-    /// Blocks of its that did not match their checksum.
+    /// The number of the node's blocks that failed their checksum.
     pub corrupt: u64,
-    /// What went wrong last; empty when nothing did.
+    /// The last error with this node, or empty if there has been none.
     pub last_error: String,
 }
 
 impl Client {
-    /// Counters since the client was made, and gauges.
+    /// Returns the client's counters and gauges by name.
     pub fn stats(&self) -> Result<Vec<(&'static str, u64)>, ClientError> {
         let state = self.lock_even_closed()?;
         let mut stats = vec![("reroutes", state.cluster.reroutes())];
@@ -56,7 +56,7 @@ impl Client {
         Ok(stats)
     }
 
-    /// Every node of the map.
+    /// Returns the statistics of every node in the cluster map, ordered by id.
     pub fn node_stats(&self) -> Result<Vec<NodeStats>, ClientError> {
         let state = self.lock_even_closed()?;
         let mut nodes: Vec<NodeStats> = state

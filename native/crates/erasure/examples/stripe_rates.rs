@@ -1,9 +1,10 @@
-//! Speed of stripes on one thread: `cargo run --release --example stripe_rates -- [ROUNDS]`.
+//! Single-threaded erasure coding benchmark: `cargo run --release --example stripe_rates --
+//! [ROUNDS]`.
 //!
-//! Every measure is taken once a round, one after the other, so that ratios of one round survive a
-//! machine that drifts. `cached` works on one block over and over, and shows the arithmetic;
-//! `memory` works on more than the caches hold. Prints the kernel, then a line for each measure:
-//! its name, and GB of block bytes a second, round by round.
+//! Each round runs every measurement once, so ratios within a round hold even if the machine's
+//! speed drifts. `cached` repeats one block and shows the cost of the arithmetic; `memory` exceeds
+//! the caches. It prints the kernel, then each measurement's name and GB/s of block bytes per
+//! round.
 
 use std::env;
 use std::error::Error;
@@ -17,20 +18,20 @@ use holdfast_erasure::{
 use reed_solomon_simd::ReedSolomonEncoder;
 
 const SHARD_BYTES: usize = 256 << 10;
-/// Runs of a paged KV cache: one layer of a small page.
+/// The run length of a paged KV cache: one layer of a small page.
 const SHORT_RUN_BYTES: usize = 4 << 10;
-/// Blocks that do not fit into caches together.
+/// The number of blocks in the `memory` measurements, which together exceed the CPU caches.
 const MEMORY_BLOCKS: usize = 96;
-/// What one sample takes at least.
+/// The minimum duration of one sample.
 const SAMPLE: Duration = Duration::from_millis(50);
-/// The same of those that make the figure against the other code.
+/// The minimum duration of the samples that compare this crate with `reed-solomon-simd`.
 const COMPARED_SAMPLE: Duration = Duration::from_secs(1);
 const COMPARED: [&str; 2] = ["cached_encode_4+2", "cached_reed_solomon_simd_4+2"];
 
-/// Does it to one block.
+/// Processes the block with the given index.
 type Step = Box<dyn FnMut(usize)>;
 
-/// Something that is done to one block after the other.
+/// One measurement, which applies `step` to each block in turn.
 struct Measure {
     name: String,
     blocks: usize,
@@ -38,7 +39,7 @@ struct Measure {
     step: Step,
 }
 
-/// Blocks and room for their parity.
+/// The test data: blocks, and buffers for their parity.
 struct Bed {
     scheme: Scheme,
     blocks: Vec<Vec<u8>>,
@@ -90,7 +91,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 impl Measure {
-    /// GB of block bytes a second.
+    /// Runs one sample, and returns the rate in GB of block bytes per second.
     fn sample(&mut self) -> f64 {
         let time = match COMPARED.contains(&self.name.as_str()) {
             true => COMPARED_SAMPLE,
@@ -131,7 +132,7 @@ impl Bed {
         let mut parity = places(&mut self.parity[block]);
         let runs = runs(&mut self.blocks[block], run_bytes);
         let encoder = Encoder::of(self.scheme);
-        // SAFETY: block and parity are the bed's.
+        // SAFETY: `self` owns the block and the parity, which do not overlap.
         let sums = unsafe { encoder.encode_block(&mut self.workspace, runs, &mut parity) };
         sums.expect("sizes that fit")
     }
@@ -159,7 +160,7 @@ fn encode_without_checksums(mut bed: Bed) -> Step {
         let mut parity = places(&mut bed.parity[block]);
         let runs = runs(&mut bed.blocks[block], usize::MAX);
         let encoder = Encoder::of(bed.scheme);
-        // SAFETY: block and parity are the bed's.
+        // SAFETY: `bed` owns the block and the parity, which do not overlap.
         let made = unsafe {
             measure::encode_without_checksums(encoder, &mut bed.workspace, runs, &mut parity)
         };
@@ -167,7 +168,7 @@ fn encode_without_checksums(mut bed: Bed) -> Step {
     })
 }
 
-/// Its parity stays in memory of its own, so that it writes less than the others.
+/// Encodes with `reed-solomon-simd`, which reuses one parity buffer and so touches less memory.
 fn their_encode(bed: Bed) -> Result<Step, Box<dyn Error>> {
     let (data, parity) = (bed.scheme.data(), bed.scheme.parity());
     let mut encoder = ReedSolomonEncoder::new(data, parity, SHARD_BYTES)?;
@@ -182,7 +183,7 @@ fn their_encode(bed: Bed) -> Result<Step, Box<dyn Error>> {
     }))
 }
 
-/// What cannot be done without: data shards are read, parity shards are written.
+/// The lower bound for any encoder: it only reads the data shards and writes the parity shards.
 fn floor(mut bed: Bed) -> Step {
     Box::new(move |block| {
         let words = bed.blocks[block].as_chunks::<8>().0.iter();
@@ -194,7 +195,7 @@ fn floor(mut bed: Bed) -> Step {
     })
 }
 
-/// The first `lost` data shards come from parity, the others are in their places.
+/// Rebuilds the first `lost` data shards from parity, with the other data shards in place.
 fn rebuild(mut bed: Bed, lost: usize) -> Step {
     let scheme = bed.scheme;
     let sums: Vec<StripeChecksums> = (0..bed.blocks.len())
@@ -219,7 +220,7 @@ fn rebuild(mut bed: Bed, lost: usize) -> Step {
             .collect();
         let runs = runs(&mut bed.blocks[block], usize::MAX);
         let decoder = Decoder::of(scheme);
-        // SAFETY: block and parity are the bed's.
+        // SAFETY: `bed` owns the block and the parity, which do not overlap.
         let rebuilt =
             unsafe { decoder.rebuild_block(&mut bed.workspace, &version, runs, &present) };
         black_box(rebuilt.expect("as it was written"));

@@ -10,16 +10,16 @@ use crate::{SHARD_TAIL_BYTES, Scheme, ShardTail};
 pub struct StripeChecksums {
     /// CRC-32C of the block, padding not included.
     pub block: u32,
-    /// CRC-32C of each shard, data shards first, padding included, tail not.
+    /// The CRC-32C of each shard, data shards first. It covers the padding but not the tail.
     pub shards: Vec<u32>,
 }
 
 impl Scheme {
-    /// CRC-32C of a block of `block_bytes` bytes, from those of its data shards, padding included.
-    /// The end-to-end check of a block that was read, without another pass over it.
+    /// Combines the CRC-32Cs of the padded data shards into that of the block. This verifies a
+    /// block end to end without another pass over its bytes.
     ///
     /// # Panics
-    /// If there is not a sum for each data shard.
+    /// If there is not exactly one checksum per data shard.
     #[must_use]
     pub fn block_checksum(self, block_bytes: usize, data_checksums: &[u32]) -> u32 {
         assert_eq!(
@@ -41,14 +41,14 @@ impl Scheme {
         sum
     }
 
-    /// CRC-32C of the block's bytes in data shard `index`, from that of the shard.
+    /// Converts the CRC-32C of data shard `index` into that of the shard without its padding.
     #[must_use]
     pub fn used_checksum(self, block_bytes: usize, index: usize, shard_checksum: u32) -> u32 {
         let padding = self.shard_bytes(block_bytes) - self.used_bytes(block_bytes, index);
         Shift::over(padding as u64).split(shard_checksum, sum_of_zeros(padding))
     }
 
-    /// CRC-32C of data shard `index`, from that of the block's bytes in it: what padding adds.
+    /// Converts the CRC-32C of data shard `index` without padding into that of the padded shard.
     #[must_use]
     pub fn shard_checksum(self, block_bytes: usize, index: usize, used_checksum: u32) -> u32 {
         let padding = self.shard_bytes(block_bytes) - self.used_bytes(block_bytes, index);
@@ -57,23 +57,23 @@ impl Scheme {
 }
 
 impl ShardTail {
-    /// CRC-32C of the chunk, as a data node knows it, from that of the shard: what the tail adds.
+    /// Converts a shard's CRC-32C into that of its chunk, which is the shard followed by this tail.
     #[must_use]
     pub fn chunk_checksum(&self, shard_checksum: u32) -> u32 {
         TAIL.join(shard_checksum, crc32c(&self.encode()))
     }
 
-    /// CRC-32C of the shard, from that of its chunk.
+    /// Converts a chunk's CRC-32C into that of its shard, without the tail.
     #[must_use]
     pub fn shard_checksum(&self, chunk_checksum: u32) -> u32 {
         TAIL.split(chunk_checksum, crc32c(&self.encode()))
     }
 }
 
-/// What a tail behind a shard does to its sum.
+/// The shift that appends a tail to a shard's checksum, or removes it.
 const TAIL: Shift = Shift::over(SHARD_TAIL_BYTES as u64);
 
-/// CRC-32C of so many zeros: the register alone moves on.
+/// Returns the CRC-32C of `bytes` zero bytes, which only shift the CRC register.
 fn sum_of_zeros(bytes: usize) -> u32 {
     !Shift::over(bytes as u64).join(!0, 0)
 }

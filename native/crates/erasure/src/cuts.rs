@@ -1,24 +1,24 @@
 /// Contiguous bytes of a block in the caller's memory. A block is its runs, one after the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Run {
-    /// Where they are.
+    /// The address of the first byte.
     pub address: *mut u8,
-    /// How many.
+    /// The length in bytes.
     pub bytes: usize,
 }
 
-/// The rest of one data shard inside of a block's runs; behind its bytes it is zeros without end.
+/// A cursor over one data shard within a block's runs. Past the block's bytes it reads as zeros.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Cut {
     run: usize,
     offset: usize,
-    /// Bytes of the block that are still to come.
+    /// The bytes of the block that remain in this shard.
     used: usize,
 }
 
 impl Cut {
-    /// The shard whose first byte is byte `begin` of the block. `from` is a cut that begins before
-    /// it, or a new one.
+    /// Returns a cursor for the shard of `used` bytes that starts at byte `begin` of the block.
+    /// `from` is an earlier cursor with its position, from which the search can start.
     pub(crate) fn at(runs: &[Run], from: Option<(Self, usize)>, begin: usize, used: usize) -> Self {
         let (mut cut, before) = from.unwrap_or((Self::start(), 0));
         cut.used = usize::MAX;
@@ -36,7 +36,7 @@ impl Cut {
         }
     }
 
-    /// Where the next bytes are, and how many of them lie there in one piece; none in the padding.
+    /// Returns the address and length of the next contiguous range. The length is 0 in the padding.
     pub(crate) fn next(&self, runs: &[Run]) -> (*mut u8, usize) {
         if self.used == 0 {
             return (std::ptr::null_mut(), 0);
@@ -46,37 +46,37 @@ impl Cut {
         (address, (run.bytes - self.offset).min(self.used))
     }
 
-    /// Goes on by so many bytes.
+    /// Advances the cursor by `bytes` bytes.
     pub(crate) fn skip(&mut self, runs: &[Run], bytes: usize) {
         self.walk(runs, bytes, |_, _, _| ());
     }
 
-    /// Copies the next bytes out, padding included.
+    /// Copies the shard's next bytes to `to`, with zeros for the padding.
     ///
     /// # Safety
-    /// The runs can be read, and `to` has room for `bytes` bytes.
+    /// The runs must be readable, and `to` must have room for `bytes` bytes.
     pub(crate) unsafe fn read(&mut self, runs: &[Run], to: *mut u8, bytes: usize) {
         let copied = self.walk(runs, bytes, |from, at, piece| {
-            // SAFETY: inside of a run and of `to`, which is apart from the runs.
+            // SAFETY: the piece lies within a run and within `to`, which do not overlap.
             unsafe { std::ptr::copy_nonoverlapping(from, to.add(at), piece) }
         });
-        // SAFETY: what of `to` is behind the copied bytes.
+        // SAFETY: this is the rest of the `bytes` bytes at `to`.
         unsafe { std::ptr::write_bytes(to.add(copied), 0, bytes - copied) };
     }
 
-    /// Copies the next bytes in; padding goes nowhere.
+    /// Copies bytes from `from` into the shard, and discards those that fall in the padding.
     ///
     /// # Safety
-    /// The runs can be written, and `from` has `bytes` bytes.
+    /// The runs must be writable, and `from` must have `bytes` bytes.
     pub(crate) unsafe fn write(&mut self, runs: &[Run], from: *const u8, bytes: usize) {
         self.walk(runs, bytes, |to, at, piece| {
-            // SAFETY: inside of a run and of `from`, which is apart from the runs.
+            // SAFETY: the piece lies within a run and within `from`, which do not overlap.
             unsafe { std::ptr::copy_nonoverlapping(from.add(at), to, piece) }
         });
     }
 
-    /// Visits (address, offset from here, bytes) of each run that the next bytes lie in, and goes
-    /// on behind them. Returns how many there were before the padding.
+    /// Advances by `bytes`, and calls `visit(address, offset from the start, length)` for each
+    /// contiguous range on the way. Returns the number of bytes that were not padding.
     fn walk(
         &mut self,
         runs: &[Run],

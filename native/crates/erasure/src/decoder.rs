@@ -7,27 +7,27 @@ use crate::plans::{Plans, ShardSet};
 use crate::workspace::Shard;
 use crate::{DATA_SHARDS_MAX, ErasureError, Scheme, ShardTail, StripeVersion, Workspace};
 
-/// Where the bytes of a shard that is present are.
+/// The location of an available shard's bytes.
 #[derive(Debug, Clone, Copy)]
 pub enum Place<'a> {
     /// A data shard that was read into its place in the block already.
     InBlock,
-    /// In memory of its own, padding included.
+    /// A shard in a separate buffer, including its padding.
     At(&'a [u8]),
 }
 
-/// A shard that was read, and found whole.
+/// A shard that was read and passed its checksum.
 #[derive(Debug, Clone, Copy)]
 pub struct PresentShard<'a> {
-    /// What it is.
+    /// The tail, which identifies the shard.
     pub tail: ShardTail,
-    /// CRC-32C of its bytes as they were read, padding included, tail not.
+    /// The CRC-32C of the shard as it was read, including the padding but not the tail.
     pub sum: u32,
-    /// Where it is.
+    /// The location of the shard's bytes.
     pub place: Place<'a>,
 }
 
-/// Rebuilds shards from others. One for each scheme, shared by all threads.
+/// Rebuilds missing shards. There is one decoder per scheme, which all threads share.
 pub struct Decoder {
     scheme: Scheme,
     plans: Plans,
@@ -52,17 +52,17 @@ impl Decoder {
         self.scheme
     }
 
-    /// Makes a block whole: what of it is not in its place is rebuilt there. Then checks it from
-    /// end to end, without another pass: the sums of all data shards must add up to the writer's
-    /// sum of the block. Returns the data shards' sums.
+    /// Rebuilds a block's missing data shards in place, and returns the checksums of all its data
+    /// shards. They must combine to the writer's checksum of the block, which verifies the block
+    /// end to end without another pass.
     ///
     /// # Errors
-    /// [`ErasureError`] when shards are too few, of unlike versions or sizes, or when the block is
-    /// not the one that was written; in that case its memory has been written to.
+    /// [`ErasureError`] if there are too few shards, their versions or sizes differ, or the result
+    /// fails the block's checksum. In the last case, the block's memory has been modified.
     ///
     /// # Safety
-    /// The runs can be read and written, nobody else does meanwhile, and they overlap neither each
-    /// other nor a shard.
+    /// The runs must be readable and writable, must not be accessed concurrently, and must overlap
+    /// neither each other nor a shard.
     pub unsafe fn rebuild_block(
         &self,
         workspace: &mut Workspace,
@@ -100,7 +100,7 @@ impl Decoder {
             workspace.outputs.extend(outputs);
             let mut sums = [0; DATA_SHARDS_MAX as usize];
             let sums = &mut sums[..made.len()];
-            // SAFETY: runs as the caller promises; shards are borrowed and were measured.
+            // SAFETY: the caller guarantees the runs, and `check` has verified the shards' sizes.
             unsafe { self.pass(workspace, from, made, version.shard_bytes(), sums) };
             for (index, sum) in made.each().zip(sums) {
                 data_checksums[index] = *sum;
@@ -116,11 +116,11 @@ impl Decoder {
         Ok(data_checksums)
     }
 
-    /// Rebuilds one shard, data or parity, padding included, from any k others that lie in memory
-    /// of their own. Returns its sum; [`ShardTail::chunk_checksum`] adds the tail.
+    /// Rebuilds one padded data or parity shard from any k others in separate buffers. Returns its
+    /// checksum, to which [`ShardTail::chunk_checksum`] adds the tail.
     ///
     /// # Errors
-    /// [`ErasureError`] when shards are too few, or of unlike versions or sizes.
+    /// [`ErasureError`] if there are too few shards, or their versions or sizes differ.
     pub fn rebuild_shard(
         &self,
         workspace: &mut Workspace,
@@ -160,13 +160,13 @@ impl Decoder {
         }
         workspace.outputs.push(Shard::Flat(shard.as_mut_ptr()));
         let mut sum = [0];
-        // SAFETY: all shards are borrowed and were measured.
+        // SAFETY: all shards are borrowed slices whose sizes were checked above.
         unsafe { self.pass(workspace, from, made, expected, &mut sum) };
         Ok(sum[0])
     }
 
     /// # Safety
-    /// As [`Workspace::pass`].
+    /// The requirements of [`Workspace::pass`] apply.
     unsafe fn pass(
         &self,
         workspace: &mut Workspace,
@@ -180,7 +180,7 @@ impl Decoder {
             inputs: None,
             outputs: Some(sums),
         };
-        // SAFETY: as the caller promises.
+        // SAFETY: this function has the same requirements as `Workspace::pass`.
         unsafe { workspace.pass(&factors, shard_bytes, sums) };
     }
 
@@ -227,7 +227,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// k of the shards that are present, those first that need no arithmetic.
+    /// Chooses k of the available shards, preferring those that are already in the block.
     fn choose(&self, present: &[PresentShard<'_>]) -> Result<ShardSet, ErasureError> {
         let needed = self.scheme.data();
         let mut chosen = ShardSet::EMPTY;
@@ -256,7 +256,7 @@ impl PresentShard<'_> {
     }
 }
 
-/// Where shard `index` is read; `cut` says where it lies in the block.
+/// Returns shard `index` as an input of a pass. `cut` locates a shard that lies in the block.
 fn input(present: &[PresentShard<'_>], index: usize, cut: impl Fn(usize) -> Shard) -> Shard {
     let shard = present
         .iter()
@@ -264,7 +264,7 @@ fn input(present: &[PresentShard<'_>], index: usize, cut: impl Fn(usize) -> Shar
         .expect("chosen among those present");
     match shard.place {
         Place::InBlock => cut(index),
-        // It is only read: inputs of a pass are not written.
+        // The cast is harmless, because a pass never writes to its inputs.
         Place::At(bytes) => Shard::Flat(bytes.as_ptr().cast_mut()),
     }
 }

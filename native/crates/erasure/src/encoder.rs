@@ -7,7 +7,7 @@ use crate::matrix::Matrix;
 use crate::workspace::Shard;
 use crate::{DATA_SHARDS_MAX, ErasureError, PARITY_SHARDS_MAX, Scheme, StripeChecksums, Workspace};
 
-/// Makes the parity shards of blocks. One for each scheme, shared by all threads.
+/// Computes parity shards. There is one encoder per scheme, which all threads share.
 pub struct Encoder {
     scheme: Scheme,
     factors: Factors,
@@ -33,14 +33,15 @@ impl Encoder {
         self.scheme
     }
 
-    /// Fills the parity shards of one block, and sums block and shards in the same pass.
+    /// Computes a block's parity shards, and the checksums of the block and its shards, in one
+    /// pass.
     ///
     /// # Errors
-    /// [`ErasureError`] when the block or the memory for parity has another size than it must.
+    /// [`ErasureError`] if the block or the parity buffers have an invalid size.
     ///
     /// # Safety
-    /// The runs can be read, and do not overlap parity. If others write to them meanwhile, parity
-    /// and sums do not match what is stored, which its readers notice.
+    /// The runs must be readable and must not overlap `parity`. If they are written concurrently,
+    /// parity and checksums will not match the stored data, which readers detect.
     pub unsafe fn encode_block(
         &self,
         workspace: &mut Workspace,
@@ -54,7 +55,7 @@ impl Encoder {
             inputs: Some(data_checksums),
             outputs: Some(parity_sums),
         };
-        // SAFETY: the runs as the caller promises; parity was measured.
+        // SAFETY: the caller guarantees the runs, and `prepare` has checked the parity sizes.
         unsafe { self.make(workspace, shard_bytes, sums) };
         let block = self
             .scheme
@@ -62,13 +63,13 @@ impl Encoder {
         Ok(StripeChecksums { block, shards })
     }
 
-    /// [`Self::encode_block`] for each of a batch, (runs, parity) in order.
+    /// Calls [`Self::encode_block`] for each (runs, parity) pair of a batch, in order.
     ///
     /// # Errors
-    /// That of the first block that has one; blocks before it are encoded.
+    /// The first block's error that occurs. The blocks before it have been encoded.
     ///
     /// # Safety
-    /// As [`Self::encode_block`], for each block.
+    /// The requirements of [`Self::encode_block`] apply to each block.
     pub unsafe fn encode_batch<'a, B: IntoIterator<Item = Run>>(
         &self,
         workspace: &mut Workspace,
@@ -76,12 +77,12 @@ impl Encoder {
     ) -> Result<Vec<StripeChecksums>, ErasureError> {
         blocks
             .into_iter()
-            // SAFETY: as the caller promises.
+            // SAFETY: the caller meets the requirements of `encode_block` for every block.
             .map(|(block, parity)| unsafe { self.encode_block(workspace, block, parity) })
             .collect()
     }
 
-    /// Lays out block and parity; returns the bytes of the block and of a shard.
+    /// Sets up the workspace to encode a block. Returns the block size and the shard size.
     pub(crate) fn prepare(
         &self,
         workspace: &mut Workspace,
@@ -108,17 +109,18 @@ impl Encoder {
         Ok((block_bytes, shard_bytes))
     }
 
-    /// Makes the parity of what was prepared.
+    /// Computes the parity of the block that [`Self::prepare`] has set up.
     ///
     /// # Safety
-    /// As [`Self::encode_block`], and parity is still the caller's.
+    /// The requirements of [`Self::encode_block`] apply, and the parity buffers must still be
+    /// valid.
     pub(crate) unsafe fn make(
         &self,
         workspace: &mut Workspace,
         shard_bytes: usize,
         sums: Sums<'_>,
     ) {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller guarantees that the prepared runs and parity buffers are valid.
         unsafe { workspace.pass(&self.factors, shard_bytes, sums) };
     }
 
@@ -142,10 +144,10 @@ impl Encoder {
     }
 }
 
-/// Schemes that there are.
+/// The number of possible schemes.
 pub(crate) const SCHEMES: usize = DATA_SHARDS_MAX as usize * PARITY_SHARDS_MAX as usize;
 
-/// A scheme's place among all.
+/// Returns a scheme's index, which is below [`SCHEMES`].
 pub(crate) fn number(scheme: Scheme) -> usize {
     (scheme.data() - 1) * usize::from(PARITY_SHARDS_MAX) + scheme.parity() - 1
 }

@@ -2,48 +2,48 @@ use thiserror::Error;
 
 use crate::{DATA_SHARDS_MAX, PARITY_SHARDS_MAX, SHARD_TAIL_BYTES, Scheme};
 
-/// Why two numbers are no scheme.
+/// The reason why numbers of data and parity shards do not form a valid scheme.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum SchemeError {
     /// Too few or too many data shards.
     #[error("a stripe has 1 to {DATA_SHARDS_MAX} data shards, not {found}")]
     Data {
-        /// What was asked for.
+        /// The requested number of data shards.
         found: u8,
     },
     /// Too few or too many parity shards.
     #[error("a stripe has 1 to {PARITY_SHARDS_MAX} parity shards, not {found}")]
     Parity {
-        /// What was asked for.
+        /// The requested number of parity shards.
         found: u8,
     },
 }
 
-/// Why bytes are no shard's tail. The chunk is damaged, or of a newer version: drop it, and repair
-/// the shard from others.
+/// The reason why a shard's tail could not be decoded. The chunk is damaged or has a newer format,
+/// so it should be dropped and rebuilt from other shards.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum TailError {
-    /// Of another length.
+    /// The tail has the wrong length.
     #[error("a shard trailer has {SHARD_TAIL_BYTES} bytes, not {found}")]
     Length {
-        /// Bytes given.
+        /// The length in bytes.
         found: usize,
     },
-    /// Does not begin with the magic.
+    /// The tail does not start with the magic bytes.
     #[error("invalid shard trailer: it begins with {found:02x?}")]
     BadMagic {
-        /// What it begins with.
+        /// The first four bytes of the tail.
         found: [u8; 4],
     },
-    /// Its own checksum does not match.
+    /// The tail fails its own checksum.
     #[error("corrupt shard trailer: stored checksum {found:#010x}, computed {computed:#010x}")]
     Damaged {
         /// The checksum in the tail.
         found: u32,
-        /// That of its bytes.
+        /// The checksum that was computed from the tail's bytes.
         computed: u32,
     },
-    /// Written by a newer program.
+    /// The tail was written by a newer release.
     #[error(
         "shard trailer has version {found}, but this release reads versions 1 and 2; upgrade it"
     )]
@@ -51,23 +51,23 @@ pub enum TailError {
         /// The version in the tail.
         found: u8,
     },
-    /// The scheme is none.
+    /// The tail names an invalid scheme.
     #[error("shard trailer names an invalid scheme: {0}")]
     Scheme(#[from] SchemeError),
-    /// The shard's number is not one of its scheme.
+    /// The shard index is out of range for the scheme.
     #[error("shard trailer names shard {found}, but {scheme} has {} shards", scheme.shards())]
     Index {
-        /// The number in the tail.
+        /// The shard index in the tail.
         found: u8,
         /// The scheme in the tail.
         scheme: Scheme,
     },
-    /// The block has no bytes or too many.
+    /// The block size is zero or too large.
     #[error("shard trailer names a block of {found} bytes; blocks have 1 to {limit}")]
     BlockBytes {
-        /// What the tail says.
+        /// The block size in the tail.
         found: u32,
-        /// The limit, bytes.
+        /// The maximum block size in bytes.
         limit: u32,
     },
 }
@@ -75,85 +75,85 @@ pub enum TailError {
 /// Why a stripe was not encoded or rebuilt.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ErasureError {
-    /// The block has no bytes, too many, or not as many as its version says.
+    /// The block is empty, too large, or not of the size that its version states.
     #[error("the block's segments have {found} bytes, expected {expected}")]
     BlockBytes {
-        /// Bytes of the runs.
+        /// The total length of the runs in bytes.
         found: u64,
-        /// What is possible.
+        /// The allowed size or range of sizes, as text.
         expected: String,
     },
-    /// Memory for another number of shards.
+    /// The number of parity buffers does not match the scheme.
     #[error("memory was given for {found} parity shards, but {scheme} has {}", scheme.parity())]
     ParityShards {
-        /// Shards that there is memory for.
+        /// The number of buffers that were given.
         found: usize,
         /// The scheme.
         scheme: Scheme,
     },
-    /// Memory of another size.
+    /// A shard's buffer has the wrong size.
     #[error("memory of shard {index} has {found} bytes, a shard of this block has {expected}")]
     ShardBytes {
-        /// The shard.
+        /// The index of the shard.
         index: u8,
-        /// Bytes given.
+        /// The size of the buffer in bytes.
         found: usize,
-        /// Bytes of a shard.
+        /// The size of a shard in bytes.
         expected: usize,
     },
-    /// Not enough to go on with: the block is lost, or more shards must be asked for.
+    /// There are too few shards to decode. The block is lost unless more can be read.
     #[error("{found} shards are present, {scheme} needs {}; read more shards", scheme.data())]
     TooFewShards {
-        /// Unlike shards that are present.
+        /// The number of distinct shards that are available.
         found: usize,
         /// The scheme.
         scheme: Scheme,
     },
-    /// A shard of another write of the block. Shards of unlike versions are never mixed.
+    /// A shard belongs to another write of the block. Different versions are never mixed.
     #[error("shard {index} belongs to another version of the block: get one of the same version")]
     UnlikeVersion {
-        /// The shard.
+        /// The index of the shard.
         index: u8,
     },
-    /// A shard of another scheme than the decoder's.
+    /// The block's scheme differs from the decoder's.
     #[error("the block is stored as {found}, the decoder is for {expected}")]
     UnlikeScheme {
-        /// The block's.
+        /// The block's scheme.
         found: Scheme,
-        /// The decoder's.
+        /// The decoder's scheme.
         expected: Scheme,
     },
-    /// A shard that was named twice.
+    /// The same shard was given twice.
     #[error("shard {index} was given twice")]
     Twice {
-        /// The shard.
+        /// The index of the shard.
         index: u8,
     },
-    /// A parity shard is no part of the block's memory.
+    /// A parity shard was given as [`crate::Place::InBlock`], where only data shards can be.
     #[error("shard {index} of {scheme} is parity and cannot lie in the block")]
     ParityInBlock {
-        /// The shard.
+        /// The index of the shard.
         index: u8,
         /// The scheme.
         scheme: Scheme,
     },
-    /// A number that the scheme does not have.
+    /// A shard index is out of range for the scheme.
     #[error("there is no shard {index} in {scheme}")]
     NoSuchShard {
-        /// The shard.
+        /// The index of the shard.
         index: u8,
         /// The scheme.
         scheme: Scheme,
     },
-    /// The block that came out is not the one that was written: a miss.
+    /// The decoded block does not match the checksum that it was written with.
     #[error(
         "the decoded block has checksum {found:#010x}, expected {expected:#010x}: a shard is \
          corrupt"
     )]
     WrongBlock {
-        /// The checksum of what came out.
+        /// The checksum of the decoded block.
         found: u32,
-        /// The writer's.
+        /// The checksum that the writer recorded.
         expected: u32,
     },
 }

@@ -1,4 +1,4 @@
-//! GF(2^8) with the polynomial x^8 + x^4 + x^3 + x^2 + 1 (0x11D), the codec's.
+//! Arithmetic in GF(2^8) modulo x^8 + x^4 + x^3 + x^2 + 1 (0x11D), as in `rustfs_erasure_codec`.
 
 const POLYNOMIAL: u8 = 0x1D;
 
@@ -26,10 +26,10 @@ pub(crate) const fn power(element: u8, exponent: u32) -> u8 {
     result
 }
 
-/// What gives 1 with the element; there is none for 0.
+/// Returns the multiplicative inverse of a nonzero element.
 pub(crate) const fn inverse(element: u8) -> u8 {
     assert!(element != 0, "0 has no inverse");
-    // The group of all but 0 has 255 elements.
+    // The multiplicative group has 255 elements, so x^254 * x = 1.
     power(element, 254)
 }
 

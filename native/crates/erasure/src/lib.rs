@@ -1,12 +1,12 @@
-//! Stripes in, shards out: Reed-Solomon over GF(2^8), with the checksums made on the way. No I/O.
+//! Reed-Solomon coding over GF(2^8), with checksums computed in the same pass. It does no I/O.
 //!
-//! A block of a space `ec:k+m` is cut into k data shards; m parity shards are made from them, and
-//! any k of the k + m give the block back. What a shard is, byte by byte, is drawn in
-//! `docs/reference/formats.md`; [`ShardTail`] is the only encoder and decoder of its tail.
+//! A block of an `ec:k+m` space is split into k data shards, from which m parity shards are
+//! computed. Any k of the k + m shards restore the block. `docs/reference/formats.md` shows a
+//! shard's bytes, and [`ShardTail`] is the only encoder and decoder of its tail.
 //!
-//! [`Encoder`] makes parity, [`Decoder`] rebuilds what is missing. Both read blocks where they lie
-//! in the caller's memory, as [`Run`]s, and make the CRC-32C of every shard and of the block in
-//! the same pass over the bytes.
+//! [`Encoder`] computes parity, and [`Decoder`] rebuilds missing shards. Both access blocks in
+//! place in the caller's memory, as [`Run`]s, and compute the CRC-32C of every shard and of the
+//! block in the same pass.
 
 mod checksums;
 mod cuts;

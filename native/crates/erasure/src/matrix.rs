@@ -1,7 +1,7 @@
 use crate::Scheme;
 use crate::field::{inverse, power, product};
 
-/// Rows of factors: row r says how output r is made, one factor an input.
+/// A matrix over GF(2^8). Row r holds the factor of each input in output r.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Matrix {
     columns: usize,
@@ -9,9 +9,9 @@ pub(crate) struct Matrix {
 }
 
 impl Matrix {
-    /// How all shards of a stripe are made from its data shards: data shards are themselves, and
-    /// any k rows can be inverted. The matrix of the codec's default, a Vandermonde matrix times
-    /// the inverse of its first k rows, so that other programs can read what is stored.
+    /// Returns the generator matrix: its first k rows are the identity, and any k rows are
+    /// invertible. It is a Vandermonde matrix times the inverse of its first k rows. That is the
+    /// default of `rustfs_erasure_codec`, so other programs can decode the stored shards.
     pub(crate) fn of_scheme(scheme: Scheme) -> Self {
         let columns = scheme.data();
         let powers = Self {
@@ -47,7 +47,7 @@ impl Matrix {
         }
     }
 
-    /// First the other matrix, then this one.
+    /// Returns the product `self * first`, which applies `first` and then `self`.
     pub(crate) fn times(&self, first: &Self) -> Self {
         let mut factors = Vec::with_capacity(self.factors.len() / self.columns * first.columns);
         for row in self.each_row() {
@@ -65,7 +65,7 @@ impl Matrix {
         }
     }
 
-    /// What undoes this square matrix; `None` when nothing does. Gauss and Jordan's way.
+    /// Inverts a square matrix by Gauss-Jordan elimination. Returns `None` if it is singular.
     pub(crate) fn inverted(&self) -> Option<Self> {
         let size = self.columns;
         let mut left = self.clone();
@@ -150,7 +150,7 @@ mod tests {
             let size = scheme.data();
             let codec = rustfs_erasure_codec::galois_8::ReedSolomon::new(size, scheme.parity())
                 .expect("a codec");
-            // Of data shards that are unit vectors, parity shards are the rows.
+            // Encoding unit vectors as data shards yields the matrix's rows as parity shards.
             let units: Vec<Vec<u8>> = (0..size)
                 .map(|own| (0..size).map(|at| u8::from(at == own)).collect())
                 .collect();

@@ -1,4 +1,4 @@
-//! Measures of the code itself, for benches.
+//! Entry points that only benchmarks use.
 
 use crate::encoder::Encoder;
 use crate::kernel::Sums;
@@ -22,7 +22,7 @@ pub unsafe fn encode_without_checksums(
         inputs: None,
         outputs: None,
     };
-    // SAFETY: as the caller promises; `prepare` has measured parity.
+    // SAFETY: the caller guarantees the runs, and `prepare` has checked the parity sizes.
     unsafe { encoder.make(workspace, shard_bytes, sums) };
     Ok(())
 }

@@ -5,10 +5,10 @@ use crate::Scheme;
 use crate::kernel::Factors;
 use crate::matrix::Matrix;
 
-/// Plans that are kept; a cluster with a few nodes down needs a handful.
+/// The most decoding matrices that are cached. A cluster with a few nodes down needs a handful.
 const PLANS_MAX: usize = 256;
 
-/// Sets of shards, a bit each.
+/// A set of shard indices, as a bitmap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct ShardSet(u64);
 
@@ -33,10 +33,10 @@ impl ShardSet {
     }
 }
 
-/// How shards are made from others, worked out once for each set of them.
+/// A cache of the decoding matrices of one scheme.
 pub(crate) struct Plans {
     all: Matrix,
-    /// Never waited for, because a forked child can inherit it locked.
+    /// The matrices by (inputs, outputs). The lock is only tried, as a fork may copy it locked.
     known: RwLock<HashMap<(ShardSet, ShardSet), Arc<Factors>>>,
 }
 
@@ -48,7 +48,7 @@ impl Plans {
         }
     }
 
-    /// How shards `made` come from shards `from`, as many as the scheme has data shards.
+    /// Returns the matrix that computes the shards in `made` from the k shards in `from`.
     pub(crate) fn plan(&self, from: ShardSet, made: ShardSet) -> Arc<Factors> {
         if let Ok(known) = self.known.try_read()
             && let Some(plan) = known.get(&(from, made))
@@ -60,7 +60,7 @@ impl Plans {
             return plan;
         };
         if known.len() >= PLANS_MAX {
-            // What is still in use is worked out again, in microseconds.
+            // Clearing everything is fine, because a matrix takes microseconds to recompute.
             known.clear();
         }
         known.insert((from, made), Arc::clone(&plan));
@@ -84,7 +84,7 @@ mod tests {
     fn plans_are_kept_and_bounded() {
         let plans = Plans::of(Scheme::new(8, 8).expect("a scheme"));
         let made = ShardSet(0b1);
-        // Eight of the other fifteen shards: more sets than are kept.
+        // Choosing eight of the other fifteen shards gives more sets than the cache holds.
         let sets = (0..1u64 << 15).filter(|set| set.count_ones() == 8);
         for set in sets.take(2 * PLANS_MAX) {
             let from = ShardSet(set << 1);

@@ -2,14 +2,14 @@ use std::fmt;
 
 use crate::SchemeError;
 
-/// Data shards of a stripe at most.
+/// The maximum number of data shards in a stripe.
 pub const DATA_SHARDS_MAX: u8 = 32;
-/// Parity shards of a stripe at most.
+/// The maximum number of parity shards in a stripe.
 pub const PARITY_SHARDS_MAX: u8 = 8;
-/// Shards are whole multiples of this, bytes: a cache line, and the widest register.
+/// Shard sizes are multiples of this many bytes: one cache line, and the widest SIMD register.
 pub const SHARD_ALIGNMENT: usize = 64;
 
-/// How a block is cut: k data shards, and m parity shards beside them.
+/// An erasure code, which stores a block as k data shards and m parity shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Scheme {
     data: u8,
@@ -31,19 +31,19 @@ impl Scheme {
         Ok(Self { data, parity })
     }
 
-    /// k: shards that hold the block's own bytes, and shards that give the block back.
+    /// Returns k, the number of data shards. Any k shards restore the block.
     #[must_use]
     pub const fn data(self) -> usize {
         self.data as usize
     }
 
-    /// m: shards that may be lost.
+    /// Returns m, the number of parity shards, which is how many shards may be lost.
     #[must_use]
     pub const fn parity(self) -> usize {
         self.parity as usize
     }
 
-    /// All shards of a stripe. Data shards come first, in order.
+    /// Returns k + m, the number of shards in a stripe. Data shards have the lowest indices.
     #[must_use]
     pub const fn shards(self) -> usize {
         self.data() + self.parity()
@@ -57,7 +57,7 @@ impl Scheme {
             .next_multiple_of(SHARD_ALIGNMENT)
     }
 
-    /// Bytes of the block in data shard `index`; zeros fill the rest of the shard.
+    /// Returns how many of the block's bytes are in data shard `index`. The rest is zero padding.
     #[must_use]
     pub const fn used_bytes(self, block_bytes: usize, index: usize) -> usize {
         assert!(index < self.data(), "not a data shard");

@@ -3,36 +3,36 @@ use holdfast_wire::limits::BLOCK_BYTES_MAX;
 
 use crate::{Scheme, TailError};
 
-/// Bytes of the tail behind each stored shard.
+/// The size of the tail that follows each stored shard.
 pub const SHARD_TAIL_BYTES: usize = 32;
 const CHECKED_BYTES: usize = SHARD_TAIL_BYTES - 4;
 const MAGIC: [u8; 4] = *b"HFS1";
-/// Version of tails that are written now.
+/// The format version of newly written tails.
 const VERSION: u8 = 2;
-/// Tails of version 1 end with their CRC-32C as it is. What follows such a sum has the same CRC-32C
-/// whatever was summed, so that chunks of unlike shards with equal bytes had one checksum: nobody
-/// could tell by it which shard a node holds. Turned by so many bits the sum says it.
+/// The number of bits by which a version 2 tail rotates its own CRC-32C. Bytes that end in their
+/// plain CRC, as version 1 tails do, always have the same CRC. The checksum of a chunk then did not
+/// depend on its tail, so it could not tell apart different shards with equal bytes.
 const CHECK_TURN: u32 = 16;
 
-/// Which write of a block a shard belongs to. Shards of unlike versions are never mixed.
+/// Identifies the write of a block that a shard belongs to. Different versions are never mixed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct StripeVersion {
-    /// How the block is cut.
+    /// The block's erasure code.
     pub scheme: Scheme,
-    /// Bytes of the block.
+    /// The size of the block in bytes.
     pub block_bytes: u32,
     /// CRC-32C of the block, padding not included.
     pub block_checksum: u32,
 }
 
-/// What stands behind the bytes of a stored shard, so that it says by itself what it is.
+/// The trailer that follows a stored shard and identifies it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ShardTail {
-    /// The block that it is a part of.
+    /// The version of the block that the shard belongs to.
     pub version: StripeVersion,
-    /// Which shard: data shards from 0, then parity shards.
+    /// The shard's index. Data shards count from 0, and parity shards follow.
     pub index: u8,
-    /// Version of the tail's own bytes, 1 or 2.
+    /// The format version of the tail itself, 1 or 2.
     pub form: u8,
 }
 
@@ -68,7 +68,7 @@ impl StripeVersion {
     }
 }
 
-/// The last word of a tail whose other bytes are these.
+/// Returns the checksum that ends a tail of format `form` whose other bytes are `checked`.
 fn check_of(checked: &[u8], form: u8) -> u32 {
     let sum = crc32c(checked);
     if form == 1 {
@@ -79,7 +79,7 @@ fn check_of(checked: &[u8], form: u8) -> u32 {
 }
 
 impl ShardTail {
-    /// Its bytes.
+    /// Returns the tail's stored bytes.
     #[must_use]
     pub fn encode(&self) -> [u8; SHARD_TAIL_BYTES] {
         let scheme = self.version.scheme;
@@ -96,10 +96,10 @@ impl ShardTail {
         bytes
     }
 
-    /// Reads a tail.
+    /// Decodes and validates a stored tail.
     ///
     /// # Errors
-    /// [`TailError`] naming what does not hold.
+    /// [`TailError`] names the check that failed.
     pub fn decode(bytes: &[u8]) -> Result<Self, TailError> {
         let bytes: &[u8; SHARD_TAIL_BYTES] = bytes
             .try_into()

@@ -2,9 +2,9 @@ use crate::cuts::{Cut, Run};
 use crate::kernel::{Factors, Piece, Sums, apply};
 use crate::{DATA_SHARDS_MAX, SHARD_ALIGNMENT, Scheme};
 
-/// Worked on at once, bytes of each shard: what is copied aside stays in the second-level cache.
+/// The bytes of each shard that one step processes, few enough to keep copies in the L2 cache.
 const PIECE_BYTES: usize = 16 << 10;
-/// Pieces that are shorter than this in one of the shards are copied together first, bytes.
+/// If a shard has fewer contiguous bytes than this, its runs are first copied into a buffer.
 const DIRECT_BYTES_MIN: usize = 4 << 10;
 
 static ZEROS: Line = Line([0; PIECE_BYTES]);
@@ -12,39 +12,39 @@ static ZEROS: Line = Line([0; PIECE_BYTES]);
 #[repr(align(64))]
 struct Line([u8; PIECE_BYTES]);
 
-/// One shard of a pass.
+/// The current position in an input or output shard of a pass.
 #[derive(Clone, Copy)]
 pub(crate) enum Shard {
-    /// In the block's runs.
+    /// The shard lies in the block's runs.
     Cut(Cut),
-    /// In memory of its own.
+    /// The shard lies in a contiguous buffer of its own.
     Flat(*mut u8),
 }
 
-/// Memory that encoding and rebuilding need beside the block: one for each thread that does it,
-/// kept from call to call.
+/// Scratch memory for encoding and decoding. Each thread needs its own, and can reuse it across
+/// calls.
 #[derive(Default)]
 pub struct Workspace {
-    /// Runs of the block that is worked on.
+    /// The runs of the block that is being processed.
     pub(crate) runs: Vec<Run>,
     /// Shards that a pass reads.
     pub(crate) inputs: Vec<Shard>,
-    /// Shards that a pass makes.
+    /// The shards that a pass computes.
     pub(crate) outputs: Vec<Shard>,
     room: Vec<Line>,
 }
 
-// SAFETY: its pointers are used by the call that put them there, and left alone once it is over.
+// SAFETY: the pointers in a workspace are used only during the call that stored them.
 unsafe impl Send for Workspace {}
 
 impl Workspace {
-    /// An empty one; it grows to 16 KiB a shard of the largest scheme it is used for.
+    /// Creates an empty workspace. It grows to 16 KiB per shard of the largest scheme used.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes the runs of a block and tells how many bytes they have.
+    /// Resets the workspace for a block with these runs, and returns their total length.
     pub(crate) fn take_runs(&mut self, runs: impl IntoIterator<Item = Run>) -> u64 {
         self.inputs.clear();
         self.outputs.clear();
@@ -54,7 +54,7 @@ impl Workspace {
         self.runs.iter().map(|run| run.bytes as u64).sum()
     }
 
-    /// The data shards of the block whose runs were taken.
+    /// Returns a cursor at the start of each data shard of the current block.
     pub(crate) fn cuts(
         &self,
         scheme: Scheme,
@@ -76,10 +76,11 @@ impl Workspace {
         cuts
     }
 
-    /// Makes the outputs from the inputs, all of `shard_bytes` bytes, and their sums.
+    /// Computes the output shards from the input shards, and updates the checksums.
     ///
     /// # Safety
-    /// Runs and shards can be read and written as the pass does; no output overlaps anything else.
+    /// Inputs must be readable and outputs writable for `shard_bytes`. No output may overlap
+    /// another shard.
     pub(crate) unsafe fn pass(
         &mut self,
         factors: &Factors,
@@ -97,7 +98,7 @@ impl Workspace {
             let bytes = self.piece_bytes(shard_bytes - done);
             let (input_room, output_room) = self.room.split_at_mut(self.inputs.len());
             for ((shard, room), place) in self.inputs.iter_mut().zip(input_room).zip(&mut inputs) {
-                // SAFETY: as the caller promises.
+                // SAFETY: the caller guarantees that every input shard is readable.
                 *place = unsafe { shard.readable(&self.runs, room, bytes) };
             }
             for ((shard, room), place) in self
@@ -115,17 +116,17 @@ impl Workspace {
                 outputs: &outputs[..self.outputs.len()],
                 bytes,
             };
-            // SAFETY: every place has the bytes, and outputs are apart from all others.
+            // SAFETY: every pointer is valid for `bytes` bytes, and no output overlaps anything.
             unsafe { apply(factors, &piece, &mut sums) };
             for (shard, room) in self.outputs.iter_mut().zip(output_room) {
-                // SAFETY: as the caller promises.
+                // SAFETY: the caller guarantees that every output shard is writable.
                 unsafe { shard.settle(&self.runs, room, bytes) };
             }
             done += bytes;
         }
     }
 
-    /// How many bytes to go on with: as many as lie in one piece everywhere, unless they are few.
+    /// Returns the size of the next step: what is contiguous in every shard, unless that is tiny.
     fn piece_bytes(&self, left: usize) -> usize {
         let most = left.min(PIECE_BYTES);
         let shards = self.inputs.iter().chain(&self.outputs);
@@ -142,7 +143,7 @@ impl Workspace {
 }
 
 impl Shard {
-    /// Bytes that lie in one piece; padding does everywhere.
+    /// Returns the number of contiguous bytes ahead. Padding and flat shards impose no limit.
     fn together(&self, runs: &[Run]) -> usize {
         match self {
             Self::Flat(_) => PIECE_BYTES,
@@ -153,7 +154,7 @@ impl Shard {
         }
     }
 
-    /// Where its next bytes are, if they lie there in one piece.
+    /// Returns the address of the shard's next `bytes` bytes if they are contiguous.
     fn in_place(&self, runs: &[Run], bytes: usize) -> Option<*mut u8> {
         match self {
             Self::Flat(address) => Some(*address),
@@ -164,10 +165,10 @@ impl Shard {
         }
     }
 
-    /// Where its next bytes can be read in one piece, if need be a copy; goes on behind them.
+    /// Returns a pointer to the next `bytes` bytes, copied to `room` if scattered, and advances.
     ///
     /// # Safety
-    /// The shard has the bytes.
+    /// The shard must have that many readable bytes left.
     unsafe fn readable(&mut self, runs: &[Run], room: &mut Line, bytes: usize) -> *const u8 {
         let place = self.in_place(runs, bytes);
         match (self, place) {
@@ -182,23 +183,23 @@ impl Shard {
             }
             (Self::Cut(cut), None) if cut.next(runs).1 == 0 => ZEROS.0.as_ptr(),
             (Self::Cut(cut), None) => {
-                // SAFETY: as the caller promises; a line has room for a piece.
+                // SAFETY: the caller guarantees the runs, and `room` is as large as any step.
                 unsafe { cut.read(runs, room.0.as_mut_ptr(), bytes) };
                 room.0.as_ptr()
             }
         }
     }
 
-    /// Takes what was made beside its place into it; goes on behind it.
+    /// Advances an output shard, after copying its bytes from `room` if they were computed there.
     ///
     /// # Safety
-    /// The shard has room for the bytes.
+    /// The shard must have that many writable bytes left.
     unsafe fn settle(&mut self, runs: &[Run], room: &Line, bytes: usize) {
         let place = self.in_place(runs, bytes);
         match (self, place) {
             (Self::Flat(address), _) => *address = address.wrapping_add(bytes),
             (Self::Cut(cut), Some(_)) => cut.skip(runs, bytes),
-            // SAFETY: as the caller promises.
+            // SAFETY: the caller guarantees that the runs are writable.
             (Self::Cut(cut), None) => unsafe { cut.write(runs, room.0.as_ptr(), bytes) },
         }
     }

@@ -1,4 +1,4 @@
-//! Stands between the SQL engine and its files.
+//! Intercepts the SQL engine's file I/O.
 //!
 //! The engine's Python binding takes neither an object store nor a store for temporary files, and a
 //! gateway may not mount a file system. So the engine's calls of `read`, `pread` and `write` come
@@ -17,7 +17,7 @@ use std::sync::OnceLock;
 use crate::imports::redirect;
 use crate::spill::Spill;
 
-/// Returns how much it has put into a buffer, from an offset of the file with that relative path.
+/// Fills a buffer from an input file, given its relative path and an offset. Returns the length.
 pub type Reader = Box<dyn Fn(&Path, u64, &mut [u8]) -> io::Result<usize> + Send + Sync>;
 
 struct Files {
@@ -106,7 +106,7 @@ unsafe extern "C" fn write(descriptor: c_int, data: *const c_void, length: usize
     }
 }
 
-/// Returns the outcome of `operation` as a system call's, or `None` for any other descriptor.
+/// Runs `operation` if the descriptor is an input or spill file, and returns a system call result.
 unsafe fn on_own_file(
     descriptor: c_int,
     length: usize,
@@ -130,7 +130,7 @@ unsafe fn on_own_file(
     };
     Some(outcome.map_or_else(
         |error| {
-            // SAFETY: it is this thread's own variable.
+            // SAFETY: `errno` is thread-local, so no other thread accesses it.
             unsafe { *libc::__errno_location() = error.raw_os_error().unwrap_or(libc::EIO) };
             -1
         },

@@ -17,7 +17,7 @@ const COLUMN_PATH: i16 = 3;
 const COLUMN_VALUE_COUNT: i16 = 5;
 const COLUMN_STATISTICS: i16 = 12;
 const STATISTICS_NULL_COUNT: i16 = 3;
-/// Not the deprecated fields 1 and 2, which compare bytes and unsigned numbers as signed.
+/// The min and max fields. The deprecated fields 1 and 2 wrongly compare all values as signed.
 const STATISTICS_BOUNDS: [i16; 2] = [5, 6];
 /// INT96 has no order, and the bounds of FLOAT and DOUBLE leave out NaN.
 const UNORDERED_TYPES: [i64; 3] = [3, 4, 5];

@@ -1,4 +1,4 @@
-//! What the SQL gateway does to the bytes that its engine reads and spills.
+//! Native helpers of the SQL gateway: file interception, spill encryption and Parquet footer edits.
 #![warn(missing_docs)]
 
 pub mod files;

@@ -18,11 +18,11 @@ const ELEMENT_REPETITION: i16 = 3;
 const ELEMENT_CONVERTED_TYPE: i16 = 6;
 const MAP: i64 = 1;
 const REQUIRED: i64 = 0;
-/// It wrote no version, and left the header of a dictionary page out of a column chunk's size.
+/// The writer name of early parquet-mr, which left dictionary page headers out of chunk sizes.
 const EARLY_PARQUET_MR: &[u8] = b"parquet-mr";
 
-/// Returns the footer with the right number of rows, and the right places of column chunks.
-/// `data_end` is where it starts in its file.
+/// Returns the footer with a corrected row count and corrected column chunk ranges. `data_end` is
+/// the offset of the footer in its file.
 #[must_use]
 pub fn repaired(footer: &[u8], data_end: i64) -> Option<Vec<u8>> {
     let file = fields(footer)?;
@@ -61,14 +61,14 @@ fn start(column: &[Field<'_>]) -> Option<i64> {
     dictionary.filter(|&offset| offset > 0).or(data)
 }
 
-/// A chunk reaches to the next of the sorted `starts`, if there is one.
+/// Repairs a column chunk's metadata. The chunk ends at the next of the sorted `starts`, if any.
 fn repaired_chunk(encoded: &[u8], starts: &[i64]) -> Option<Vec<u8>> {
     let chunk = fields(encoded)?;
     let Some(column) = find(&chunk, CHUNK_METADATA) else {
         return Some(encoded.to_vec());
     };
     let mut column = fields(column)?;
-    // Dremio wrote 0 for "no dictionary", and used a number that the format later gave away.
+    // Dremio wrote 0 for "no dictionary", and used field 15 before Parquet gave it another type.
     column.retain(|it| match it.id {
         COLUMN_DICTIONARY_OFFSET => integer(it.value) != Some(0),
         COLUMN_BLOOM_FILTER_BYTES => it.is_integer(),
@@ -84,7 +84,7 @@ fn repaired_chunk(encoded: &[u8], starts: &[i64]) -> Option<Vec<u8>> {
 }
 
 /// Returns the footer with the keys of maps marked as required, which Presto and Athena did not do.
-/// It describes the types of the columns, but no longer how those maps are encoded.
+/// The result is good only for reading the schema, because it no longer matches the maps' data.
 #[must_use]
 pub fn with_required_map_keys(footer: &[u8]) -> Option<Vec<u8>> {
     let file = fields(footer)?;
@@ -92,7 +92,7 @@ pub fn with_required_map_keys(footer: &[u8]) -> Option<Vec<u8>> {
     let mut schema: Vec<_> = elements.iter().map(|it| it.to_vec()).collect();
     for (number, element) in elements.iter().enumerate() {
         if find(&fields(element)?, ELEMENT_CONVERTED_TYPE).and_then(integer) == Some(MAP) {
-            // A map is followed by the group of its entries, and that by the key.
+            // In the flattened schema, a map is followed by its entry group and then by its key.
             let key = fields(elements.get(number + 2)?)?;
             let required = thrift::encoded_integer(REQUIRED);
             schema[number + 2] = thrift::replaced(&key, ELEMENT_REPETITION, &required);

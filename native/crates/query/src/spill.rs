@@ -17,13 +17,13 @@ use holdfast_cipher::{Key, TRAILER_BYTES};
 
 const HEADER_BYTES: usize = 4;
 const RECORD_BYTES_MAX: usize = 64 << 10;
-/// The directory is measured whenever this part of its limit has been written.
+/// The directory's size is measured each time that 1/N of its limit has been written.
 const MEASURED_PARTS: u64 = 64;
 
-/// By descriptor: the context of the next record, and what the last read has left of its record.
+/// For each descriptor, the context of its next record and the plaintext not yet returned.
 type Leftovers = HashMap<RawFd, (Vec<u8>, Vec<u8>)>;
 
-/// The files below one directory.
+/// The encrypted spill files below one directory.
 pub struct Spill {
     pub directory: PathBuf,
     bytes_max: u64,
@@ -44,7 +44,7 @@ impl Spill {
         }
     }
 
-    /// Writes the start of `data`, and returns its length.
+    /// Encrypts and appends up to one record's worth of `data`. Returns the bytes consumed.
     pub fn append(&self, mut file: &File, path: &Path, data: &[u8]) -> io::Result<usize> {
         let data = &data[..data.len().min(RECORD_BYTES_MAX)];
         let (step, length) = (self.bytes_max / MEASURED_PARTS + 1, data.len() as u64);
@@ -61,7 +61,7 @@ impl Spill {
         Ok(data.len())
     }
 
-    /// Returns up to `length` of the next bytes.
+    /// Reads and decrypts up to `length` bytes from the file's current position.
     pub fn take(&self, mut file: &File, path: &Path, length: usize) -> io::Result<Vec<u8>> {
         let mut offset = file.stream_position()?;
         let leftover = self.leftovers().remove(&file.as_raw_fd());

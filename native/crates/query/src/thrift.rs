@@ -26,7 +26,7 @@ pub struct Field<'a> {
 }
 
 impl Field<'_> {
-    /// Returns whether it is an integer of 16 to 64 bits.
+    /// Returns whether the field is an integer of 16 to 64 bits.
     pub fn is_integer(&self) -> bool {
         (I16..=I64).contains(&self.kind)
     }

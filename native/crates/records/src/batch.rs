@@ -16,24 +16,24 @@ const FIRST_TIMESTAMP: usize = 27;
 pub(crate) const TIMESTAMP_MAX: usize = 35;
 pub(crate) const RECORDS: usize = 57;
 pub(crate) const HEADER_BYTES: usize = 61;
-/// The length of a batch counts the bytes from here on.
+/// The offset after the length field. A batch's stated length counts the bytes from here on.
 pub(crate) const LENGTH_END: usize = 12;
 const LOG_APPEND_TIME: u16 = 0x08;
 const NO_TIMESTAMP: i64 = -1;
 
-/// A batch that has a whole header, and the length that it states.
+/// The bytes of one batch, which have a complete header and match its stated length.
 #[derive(Clone, Copy)]
 pub(crate) struct Batch<'a>(pub &'a [u8]);
 
 /// One record of a batch.
 pub(crate) struct Record<'a> {
-    /// All of it, with its length.
+    /// The whole encoded record, including its length prefix.
     pub bytes: &'a [u8],
     pub offset_delta: i32,
     pub timestamp: i64,
     pub key: Option<&'a [u8]>,
     pub value: Option<&'a [u8]>,
-    /// The pairs of name and value, behind their number.
+    /// The encoded headers (pairs of name and value), without their count.
     pub header_bytes: &'a [u8],
 }
 
@@ -96,13 +96,14 @@ impl<'a> Batch<'a> {
         is_intact.then_some(()).ok_or(Error::Checksum)
     }
 
-    /// Returns the bytes of its records.
+    /// Returns the batch's records, decompressed.
     pub fn body(self, expanded_bytes_max: usize) -> Result<Cow<'a, [u8]>, Error> {
         self.codec()?
             .decompress(&self.0[HEADER_BYTES..], expanded_bytes_max)
     }
 
-    /// Returns the records of `body` with their offsets. Only a batch with gaps has to state them.
+    /// Returns the records of `body` with their offsets. Stored deltas are used only if there are
+    /// gaps.
     pub fn records<'b>(
         self,
         body: &'b [u8],
@@ -126,7 +127,7 @@ impl<'a> Batch<'a> {
         })
     }
 
-    /// Calls `visit` with each record of `body`, and checks that they are all of it.
+    /// Calls `visit` with each record of `body`, and checks that they are in order and fill it.
     pub fn each_record<'b>(
         self,
         body: &'b [u8],
@@ -202,11 +203,11 @@ pub(crate) fn seal(batch: &mut [u8]) {
     set(batch, CRC, &crc.to_be_bytes());
 }
 
-/// What the records of a batch say, which its header may not.
+/// Facts computed from a batch's records, because its header cannot be trusted for them.
 pub struct Contents {
-    /// Of the records that have a timestamp; `i64::MAX` if none has.
+    /// The smallest timestamp of the records that have one, or `i64::MAX` if none has.
     pub timestamp_min: i64,
-    /// At least -1, which stands for no timestamp.
+    /// The largest timestamp of the records, or -1 if none has one.
     pub timestamp_max: i64,
     /// Whether a record has no key.
     pub lacks_key: bool,
@@ -230,20 +231,20 @@ pub fn inspect(data: &[u8], expanded_bytes_max: usize) -> Result<Contents, Error
     Ok(contents)
 }
 
-/// What the index knows of a segment.
+/// The index's metadata for a topic segment, from which its batches get their offsets.
 pub struct Placement {
-    /// The offset of its first batch.
+    /// The offset of the segment's first batch.
     pub start_offset: u64,
-    /// The offset behind its last record.
+    /// The offset after the segment's last record.
     pub end_offset: u64,
-    /// Whether its batches have their offsets already, with gaps between them.
+    /// Whether the batches already have their offsets, which may have gaps.
     pub has_offsets: bool,
-    /// The time that replaces the timestamps of its records.
+    /// The log append time that replaces the records' timestamps, if any.
     pub append_time_ms: Option<i64>,
 }
 
-/// Gives the batches of a segment their offsets and their time. Returns, for each, the position
-/// and the offset at which it ends.
+/// Writes offsets and the append time into the batches of a topic segment. Returns the byte
+/// position and the offset at which each batch ends.
 pub fn place(data: &mut [u8], segment: &Placement) -> Result<Vec<(usize, u64)>, Error> {
     let (mut position, mut next, mut ends) = (0, segment.start_offset, Vec::new());
     while position < data.len() {

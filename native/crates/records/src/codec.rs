@@ -13,7 +13,7 @@ const XERIAL_HEADER_BYTES: usize = 16;
 /// How the records of a batch are compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Codec {
-    /// They are not.
+    /// No compression.
     None,
     /// One or more gzip members.
     Gzip,
@@ -80,7 +80,7 @@ fn read_all(decoder: impl Read, bytes_max: usize) -> Result<Vec<u8>, Error> {
     Ok(output)
 }
 
-/// The Java client frames its blocks, and librdkafka writes a single one.
+/// Decompresses Snappy in either form: the Java client's framed blocks, or librdkafka's raw block.
 fn read_snappy(data: &[u8], bytes_max: usize) -> Result<Vec<u8>, Error> {
     let mut output = Vec::new();
     let mut expand = |block: &[u8]| {

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 use crate::Error;
 use crate::batch::{self, Batch, Record};
 
-/// What the batches of one call may expand to, as a multiple of the limit for one batch.
+/// The total decompressed size that one call allows, as a multiple of the limit for one batch.
 const BATCHES_EXPANDED_MAX: usize = 8;
 
 /// The newest offset of each key, by a hash of 128 bits.
@@ -19,14 +19,14 @@ pub struct KeyMap {
     expanded_bytes_max: usize,
 }
 
-/// What remains of a segment.
+/// The result of compacting a topic segment.
 #[derive(Default)]
 pub struct Cleaned {
     /// Batches that have their offsets. It is empty if no record remains.
     pub data: Vec<u8>,
     /// The offset of the first batch.
     pub start_offset: u64,
-    /// The offset behind the last record.
+    /// The offset after the last record.
     pub end_offset: u64,
     /// The largest timestamp of the records.
     pub timestamp_max: i64,
@@ -120,7 +120,8 @@ impl KeyMap {
         if count == batch.count() {
             cleaned.data.extend(batch.0);
         } else {
-            // A producer may compress better than we do, but must not gain much quota by that.
+            // Recompressing may grow a batch. Limit that, so that a producer cannot evade its
+            // quota.
             let compressed = batch.codec()?.compress(&kept)?;
             if compressed.len() > batch.0.len() + batch.0.len() / 2 {
                 return Err(Error::Grows);

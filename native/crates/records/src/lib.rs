@@ -36,7 +36,7 @@ pub enum Error {
     /// The records take more than this many bytes once they are decompressed.
     #[error("it expands to more than {} MiB", .0 >> 20)]
     TooLarge(usize),
-    /// What compaction has kept of a batch takes much more room than all of it did.
+    /// A compacted batch, once recompressed, is much larger than the original batch.
     #[error("a batch grows by more than half when it is compressed again")]
     Grows,
 }

@@ -25,13 +25,13 @@ impl WaitResult {
 }
 
 impl Condvar {
-    /// Returns one that nobody waits for.
+    /// Creates a condition variable without waiters.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Waits for a notification, without the lock.
+    /// Releases the lock, waits for a notification, and takes the lock again.
     pub fn wait<T>(&self, guard: &mut MutexGuard<'_, T>) {
         self.sleep(guard, thread::park);
     }

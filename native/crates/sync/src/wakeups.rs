@@ -10,7 +10,7 @@ thread_local! {
     static PENDING: RefCell<Vec<Thread>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Exists while its thread holds one lock.
+/// A guard that counts one lock held by this thread. Dropping the last one runs the wake-ups.
 pub(crate) struct Deferral(());
 
 impl Deferral {

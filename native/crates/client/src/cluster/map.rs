@@ -6,27 +6,27 @@ use holdfast_wire::{BlockId, group_of};
 
 use crate::ClientError;
 
-/// One data node as the cluster map names it.
+/// The cluster map's entry for one data node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeEntry {
-    /// Its id.
+    /// The node's id.
     pub id: u64,
-    /// Its incarnation: new whenever its memory started empty.
+    /// A number that changes whenever the node starts with an empty store.
     pub incarnation: u64,
-    /// `host:port`, or `tls://host:port` if it accepts only TLS.
+    /// The node's `host:port`, or `tls://host:port` if it accepts only TLS.
     pub tcp_address: String,
-    /// Its Unix socket; empty when it has none.
+    /// The path of the node's Unix socket, or empty if it has none.
     pub unix_path: String,
-    /// Boot id of its host.
+    /// The boot id of the node's host.
     pub boot_id: String,
-    /// Whether it may be asked.
+    /// Whether the node is up, so that it may get requests.
     pub up: bool,
 }
 
-/// Which nodes hold which groups.
+/// The assignment of placement groups to data nodes.
 #[derive(Debug, Clone)]
 pub struct ClusterMap {
-    /// Grows with every change.
+    /// The version of the map, which grows with every change.
     pub(crate) epoch: u64,
     pub(crate) group_count: u32,
     pub(crate) width: usize,
@@ -88,7 +88,7 @@ impl ClusterMap {
         })
     }
 
-    /// The map of a client that was not given one: it names nobody.
+    /// Returns a map without nodes, for a client that has not received one yet.
     pub(crate) fn empty() -> Arc<Self> {
         Arc::new(Self {
             epoch: 0,
@@ -106,9 +106,9 @@ impl ClusterMap {
         self.has_previous
     }
 
-    /// Nodes to ask for a block, in order: those that hold a copy, then previous owners.
-    /// `ordinal` counts up from 0; `None` when there are no more; `Some(None)` for a place that
-    /// names nobody, or somebody named before.
+    /// Returns candidate number `ordinal` (from 0) to ask for a block. The current owners come
+    /// first, then the previous owners. The result is `None` past the last candidate, and
+    /// `Some(None)` for a slot that is empty or repeats an earlier node.
     #[inline]
     pub(crate) fn candidate(
         &self,
@@ -133,15 +133,15 @@ impl ClusterMap {
         Some(self.node(index, &previous[..ordinal - copies]))
     }
 
-    /// Who owns the first places of a block's group, and who did before: indices of nodes, -1 for
-    /// none.
+    /// Returns the first `places` current and previous owners of a block's group, as indices into
+    /// `nodes`. An empty slot is -1.
     pub(crate) fn rows(&self, id: &BlockId, places: usize) -> (&[i32], &[i32]) {
         let start = group_of(id, self.group_count) as usize * self.width;
         let row = start..start + places.min(self.width);
         (&self.owners[row.clone()], &self.previous[row])
     }
 
-    /// Whether a node shall hold one of the copies of a block.
+    /// Returns whether `node` is among the first `copies` owners of a block.
     pub(crate) fn is_owner(&self, id: &BlockId, copies: usize, node: u64) -> bool {
         (0..copies.min(self.width))
             .any(|ordinal| self.candidate(id, copies, ordinal) == Some(Some(node)))

@@ -9,47 +9,47 @@ use crate::runtime::random::Random;
 use crate::stripe::LatencyTracker;
 use crate::{ClientConfig, NearSubnets, NodeEntry, TransportChoice};
 
-/// Whether a node is worth asking.
+/// Whether a node may get requests, judging by this client's attempts to reach it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Health {
-    /// It answered last, or was never tried.
+    /// The last attempt succeeded, or there has been none.
     Good,
-    /// It failed: nobody asks until a try from `retry_at` on completes its handshake.
+    /// The node failed. It gets no requests until a reconnect, at `retry_at` or later, succeeds.
     Bad { retry_at: Instant },
-    /// Such a try is under way.
+    /// A reconnect is in progress.
     Trying,
 }
 
-/// One node, and how it is reached.
+/// The client's state for one data node.
 pub(crate) struct Peer {
     pub entry: NodeEntry,
-    /// Numbers of its connections.
+    /// The number of the connection in each slot, or `None` if the slot is empty.
     pub connections: Vec<Option<u64>>,
-    /// Its further addresses, as it has completed the handshake over TCP last.
+    /// The node's additional addresses, from its last TCP handshake.
     pub rails: Vec<SocketAddr>,
-    /// Its addresses that carry payload only while the nearer ones cannot.
+    /// The node's addresses that carry payload only while the nearer ones cannot.
     pub standby: Vec<SocketAddr>,
     pub health: Health,
-    /// Until when no further connection is opened: it did not complete the handshake on one
-    /// although it answers on others.
+    /// The time before which no new connection is opened. It is set when opening one fails although
+    /// the node responds on its other connections.
     pub no_new_connections_until: Option<Instant>,
-    /// Failed tries in a row.
+    /// The number of consecutive failed attempts to reach the node.
     failures: u32,
-    /// Since when it has been silent although it was asked, as far as calls that ended so know.
+    /// When the node stopped responding to requests, as observed by calls that gave up on it.
     pub silent_since: Option<Instant>,
-    /// Since it was last heard a striped call has ended without what it owed.
+    /// Whether a striped call has finished without this node's response since it last sent data.
     pub was_skipped: bool,
-    /// Shared memory failed: TCP until that fails too.
+    /// Whether shared memory has failed. The client then uses TCP until that fails too.
     pub use_tcp: bool,
-    /// Incarnation in its last handshake.
+    /// The incarnation that the node reported in its last handshake.
     pub incarnation_seen: u64,
     pub last_error: String,
     pub counters: PeerCounters,
-    /// How long it took for reads lately.
+    /// The node's recent read latencies.
     pub latency: LatencyTracker,
 }
 
-/// Counted since the peer was first named.
+/// Totals for one node since it first appeared in the cluster map.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct PeerCounters {
     pub requests: u64,
@@ -87,10 +87,10 @@ impl Peer {
         Some(self.rails[further])
     }
 
-    /// Adopts the rails of a handshake. `main` is the address in the cluster map.
+    /// Stores the rails that a handshake announced. `main` is the address in the cluster map.
     ///
-    /// If a rail is among the nearest addresses, the farther ones are left out. The address in the
-    /// map always stays, so that there is another way to the node.
+    /// If a rail is among the nearest addresses, the farther rails are dropped. `main` is always
+    /// kept, so that there is a second path to the node.
     pub(crate) fn set_rails(
         &mut self,
         rails: &[SocketAddr],
@@ -113,18 +113,18 @@ impl Peer {
             .collect();
     }
 
-    /// Whether a request may be sent to it now.
+    /// Whether a request may be sent to the node now.
     pub(crate) fn usable(&self) -> bool {
         self.entry.up && self.health == Health::Good
     }
 
-    /// Whether no further connection is to be opened just now.
+    /// Whether opening further connections to the node is paused.
     pub(crate) fn refuses_new_connections(&self, now: Instant) -> bool {
         self.no_new_connections_until
             .is_some_and(|until| now < until)
     }
 
-    /// How payload shall move; `None` when the configuration leaves no way.
+    /// Returns the transport to use for the node, or `None` if the configuration allows none.
     pub(crate) fn transport(&self, config: &ClientConfig) -> Option<TransportKind> {
         let local = !config.boot_id.is_empty()
             && config.boot_id == self.entry.boot_id
@@ -137,7 +137,7 @@ impl Peer {
         }
     }
 
-    /// It failed: from now on nobody asks it, until a try after a growing pause.
+    /// Marks the node as failed, and sets the time of the next attempt with exponential backoff.
     pub(crate) fn fail(&mut self, config: &ClientConfig, random: &mut Random, now: Instant) {
         let least = u64::from(config.retry_backoff_ms_min);
         let most = u64::from(config.retry_backoff_ms_max);
@@ -149,18 +149,18 @@ impl Peer {
         };
     }
 
-    /// The connection on which it is tried next after a failure: its rails take turns.
+    /// Returns the connection slot for the next reconnect. Attempts rotate through the rails.
     pub(crate) fn place_to_try(&self) -> usize {
         self.failures.saturating_sub(1) as usize % self.connections.len().min(1 + self.rails.len())
     }
 
-    /// It is not silent.
+    /// Records that data has arrived from the node.
     pub(crate) fn hear(&mut self) {
         self.silent_since = None;
         self.was_skipped = false;
     }
 
-    /// It completed a handshake.
+    /// Marks the node as healthy after a completed handshake.
     pub(crate) fn recover(&mut self, incarnation: u64) {
         self.health = Health::Good;
         self.failures = 0;
@@ -168,8 +168,8 @@ impl Peer {
         self.incarnation_seen = incarnation;
     }
 
-    /// A new map: forgets failures when it names another process or says that it came up.
-    /// True when its connections lead elsewhere now.
+    /// Applies the node's entry in a new map, and clears its failures if it has restarted, moved or
+    /// come up. Returns true if it has restarted or moved, so that its connections are stale.
     pub(crate) fn update(&mut self, entry: NodeEntry) -> bool {
         let restarted = entry.incarnation != self.entry.incarnation
             && entry.incarnation != self.incarnation_seen;

@@ -16,25 +16,25 @@ use holdfast_transport::host_and_port;
 use crate::NodeEntry;
 use crate::runtime::driver::block_signals;
 
-/// Names that are looked up at a time; each may keep its thread for as long as the resolver hangs.
+/// The maximum number of concurrent lookups. Each blocks a thread for as long as DNS hangs.
 const THREADS_MAX: usize = 4;
 
-/// Finds the addresses that a `host:port` stands for. May take its time.
+/// A function that resolves a `host:port`. It may block.
 type Lookup = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
-/// The names of a client's nodes. After a fork the child uses none of it, as of the whole client.
+/// A cache of the data nodes' resolved addresses. Like the client, it is unusable after a fork.
 pub(crate) struct Resolver {
     lookup: Box<Lookup>,
     cache: Mutex<Cache>,
-    /// A name has been looked up, or none will be any more.
+    /// Signalled when a lookup finishes or the resolver closes.
     looked_up: Condvar,
 }
 
 #[derive(Default)]
 struct Cache {
-    /// By `host:port`.
+    /// The known names, by `host:port`.
     names: HashMap<String, Name>,
-    /// Those that no thread has begun with, first come first.
+    /// The names that wait for a lookup thread, oldest first.
     waiting: VecDeque<String>,
     threads: usize,
     closed: bool,
@@ -42,15 +42,15 @@ struct Cache {
 
 #[derive(Default)]
 struct Name {
-    /// Of the node that the newest map gives it to.
+    /// The incarnation of the node that has this name in the newest map.
     incarnation: Option<u64>,
-    /// What was found last, in the order in which it is tried.
+    /// The addresses from the last successful lookup, in the order in which they are tried.
     addresses: Vec<SocketAddr>,
     /// Index of the address that new connections use.
     current: usize,
-    /// Why the last look found nothing.
+    /// The error of the last failed lookup.
     error: String,
-    /// It waits to be looked up, or is being looked up.
+    /// Whether a lookup of this name is queued or running.
     due: bool,
 }
 
@@ -93,7 +93,7 @@ impl Resolver {
         })
     }
 
-    /// Where a node listens, as far as that is known now.
+    /// Returns the socket address for a node's `host:port` from the cache, without a lookup.
     pub(crate) fn find(&self, address: &str) -> io::Result<SocketAddr> {
         if let Ok(literal) = host_and_port(address).parse() {
             return Ok(literal);
@@ -110,8 +110,8 @@ impl Resolver {
         })
     }
 
-    /// Moves on to the next address of a name after a connection to `failed` did not come about.
-    /// Returns whether one is left to try; after the last, the first is used again.
+    /// Advances to a name's next address after a connection to `failed` could not be established.
+    /// Returns whether an untried address remains. After the last one, it wraps to the first.
     pub(crate) fn skip(&self, address: &str, failed: SocketAddr) -> bool {
         let mut cache = self.cache.lock();
         let Some(name) = cache.names.get_mut(address) else {
@@ -123,8 +123,8 @@ impl Resolver {
         name.addresses[..name.current].contains(&failed)
     }
 
-    /// Has the names of a new map looked up, and waits for that until `until` at most. Those that
-    /// were looked up before cost nothing, unless their node has started again: it may have moved.
+    /// Resolves the host names of a new map, and waits for the results until `until` at most. A
+    /// cached name is looked up again only if its node has restarted, because it may have moved.
     pub(crate) fn learn(self: &Arc<Self>, nodes: &[NodeEntry], until: Instant) {
         let named = |node: &&NodeEntry| node.up && is_name(&node.tcp_address);
         let nodes: Vec<&NodeEntry> = nodes.iter().filter(named).collect();
@@ -151,15 +151,15 @@ impl Resolver {
         }
     }
 
-    /// Has a node's name looked up again, because a connection to it failed: its address may have
-    /// changed. Nobody waits for it.
+    /// Starts a new lookup of a node's name without waiting for it. This is called after a failed
+    /// connection, because the node's address may have changed.
     pub(crate) fn renew(self: &Arc<Self>, address: &str) {
         if is_name(address) {
             self.ask(&mut self.cache.lock(), address);
         }
     }
 
-    /// Looks nothing up any more. A thread that the resolver keeps ends when that lets it go.
+    /// Stops further lookups. A thread that is blocked in a lookup exits when the lookup returns.
     pub(crate) fn close(&self) {
         let mut cache = self.cache.lock();
         cache.closed = true;
@@ -182,11 +182,11 @@ impl Resolver {
         let started = thread::Builder::new()
             .name("holdfast-names".to_owned())
             .spawn(move || names.look_up());
-        // Out of threads: what waits is seen to when a name is asked for next.
+        // If no thread could be spawned, the name stays queued and the next call tries again.
         cache.threads += usize::from(started.is_ok());
     }
 
-    /// Looks up what waits, until nothing does.
+    /// The body of a lookup thread, which resolves queued names until the queue is empty.
     fn look_up(&self) {
         block_signals();
         let mut cache = self.cache.lock();
@@ -196,7 +196,7 @@ impl Resolver {
                 name.due = false;
                 match found {
                     Ok(addresses) => name.update(addresses),
-                    // An address that was found before stays: the resolver may be what failed.
+                    // Keep the old addresses, because the fault may be in DNS and not in the node.
                     Err(error) => name.error = error.to_string(),
                 }
             }
@@ -211,7 +211,7 @@ impl Cache {
         self.names.entry(address.to_owned()).or_default()
     }
 
-    /// Forgets names that these nodes do not have, once they are the most.
+    /// Drops the names that none of `nodes` has, once the cache has over twice as many as needed.
     fn forget_most(&mut self, nodes: &[&NodeEntry]) {
         if self.names.len() > 2 * nodes.len() {
             let kept: HashSet<&str> = nodes.iter().map(|it| it.tcp_address.as_str()).collect();

@@ -9,20 +9,20 @@ use super::sender::Stopped;
 use super::{Connection, ConnectionFailure};
 use crate::ops::request::{PutStage, Request, RequestKind};
 
-/// Payload of abandoned requests that is still drained; more than this ends the connection.
+/// The most abandoned payload that is read and discarded. Beyond it, the connection is closed.
 const DRAIN_BYTES_MAX: u64 = 4 << 20;
-/// The same while the connection carries other calls' requests, which its end would set back: about
-/// as much as one request moves.
+/// The higher drain limit for a connection that also carries other calls' requests, which closing
+/// it would delay. It is about the payload of one full request.
 const DRAIN_SHARED_BYTES_MAX: u64 = 64 << 20;
-/// Rest of an abandoned put that is copied to be sent without the caller's memory, bytes.
+/// The largest unsent remainder of an abandoned put that is copied, so that sending can finish.
 const COPY_BYTES_MAX: u64 = 1 << 20;
 impl Connection {
-    /// Cuts an operation's requests loose: from here on the connection touches none of its memory.
-    /// They are appended to `taken` as they stand.
+    /// Detaches an operation's requests and appends them to `taken`. The connection no longer
+    /// touches the operation's memory afterwards.
     ///
     /// # Errors
-    /// [`ConnectionFailure::MidPayload`] when the connection must be dropped for it; requests that
-    /// were not taken yet are still on it then.
+    /// Returns [`ConnectionFailure::MidPayload`] if that requires closing the connection. The
+    /// requests that were not taken yet then remain on it.
     pub(crate) fn abandon(
         &mut self,
         operation: u64,
@@ -39,7 +39,7 @@ impl Connection {
             }
         }
         self.waiting = kept;
-        // First those that cannot fail: they would be asked for again if the connection ended.
+        // Detach RDMA requests first. That cannot fail, and a later failure would resend them.
         self.disown_all(|it| it.operation == operation && it.pair != 0, taken)?;
         let arriving = self.receiver.arriving();
         if arriving.is_some_and(|request| request.operation == operation) {
@@ -66,8 +66,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether `bytes` of payload that nobody wants, and what abandoned requests may still bring,
-    /// are worth keeping the connection; `operation` is the one that does not want it.
+    /// Fails if discarding `bytes` more of `operation`'s payload would exceed the drain limit, in
+    /// which case closing the connection is cheaper.
     pub(super) fn check_drain(&self, operation: u64, bytes: u64) -> Result<(), ConnectionFailure> {
         let own = |request: &Request| request.operation == operation || request.operation == 0;
         let mut all = self.requests.iter().chain(&self.waiting);
@@ -82,7 +82,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Payload that abandoned gets may still bring.
+    /// Returns the payload bytes that may still arrive on the stream for abandoned gets.
     fn unwanted_bytes(&self) -> u64 {
         let abandoned = self.requests.iter().filter(|request| request.abandoned);
         let gets = abandoned.filter(|it| it.kind == RequestKind::Get && it.pair == 0);

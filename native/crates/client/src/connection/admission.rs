@@ -1,4 +1,4 @@
-//! Queues a connection's requests: small reads first, and no get that would end too late.
+//! Admission control for a connection. Small reads go first, and late gets are refused.
 //!
 //! The receive window keeps most of a backlog of gets in the client, where no node can see it. A
 //! plain queue would send each get just before its deadline, so that none ends in time.
@@ -8,9 +8,9 @@ use std::time::Instant;
 use super::Connection;
 use crate::ops::request::{Request, RequestKind};
 
-/// A get is refused if it is expected to end after this part of its time.
+/// A get is refused if it is expected to take more than this percentage of its remaining time.
 const WAIT_PERCENT_MAX: u64 = 75;
-/// A node that has sent nothing for this part of a get's time is unresponsive, not overloaded.
+/// A node that has sent nothing for 1/N of a get's remaining time is unresponsive, not overloaded.
 const SILENT_PART: u32 = 4;
 
 impl Connection {
@@ -31,7 +31,7 @@ impl Connection {
             && time_us.is_some_and(|time_us| time_us > left_us * WAIT_PERCENT_MAX / 100)
     }
 
-    /// Takes a request; it is sent as soon as the node's limits allow.
+    /// Queues a request, which is sent as soon as the node's limits allow.
     pub(crate) fn submit(&mut self, request: Request) {
         self.outstanding_bytes += request.payload_bytes();
         self.drain_meter.note_added(self.outstanding_bytes);

@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// That a queue pair opens proves little: a network may drop large packets alone.
+/// How long a failure is remembered. Opening is no proof of health: large packets may be dropped.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
 
-/// How long a connection goes without a queue pair: twice as long with each failure.
+/// The delay before a connection reopens its queue pair, which doubles with each failure.
 #[derive(Default)]
 pub(crate) struct Backoff {
-    /// The last failure, and the pause behind it.
+    /// The time of the last failure, and the delay that followed it.
     last: Option<(Instant, Duration)>,
 }
 

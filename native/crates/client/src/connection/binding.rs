@@ -6,7 +6,7 @@ use super::{Connection, ConnectionContext, Credential};
 use crate::ops::request::{Request, RequestKind};
 
 impl Connection {
-    /// Sends the ticket that the first waiting request needs; once, also if it is refused.
+    /// Sends the space ticket that the first waiting request needs. A refused ticket is not resent.
     pub(super) fn bind_first(&mut self, context: &ConnectionContext<'_>) {
         let Some(front) = self.waiting.front_mut().filter(|it| !it.is_bound) else {
             return;
@@ -21,7 +21,7 @@ impl Connection {
         }
     }
 
-    /// Whether a ticket is on its way, which a message through the queue pair would overtake.
+    /// Whether a ticket is unacknowledged. An RDMA message could overtake it, so it must wait.
     pub(super) fn is_binding(&self) -> bool {
         self.requests.iter().any(|it| it.kind == RequestKind::Bind)
     }

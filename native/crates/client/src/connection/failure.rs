@@ -36,8 +36,8 @@ pub(crate) enum ConnectionFailure {
 }
 
 impl ConnectionFailure {
-    /// Whether this client has closed the connection for its own sake: nobody has failed, and what
-    /// else was on the connection is asked for again.
+    /// Whether the client closed the connection to cancel a transfer. This is not a failure, and
+    /// the connection's other requests are resent.
     pub(crate) fn is_ours(&self) -> bool {
         matches!(self, Self::MidPayload)
     }
@@ -52,7 +52,7 @@ impl ConnectionFailure {
         !self.is_deliberate() && !matches!(self, Self::Closed | Self::Io(_) | Self::Replaced)
     }
 
-    /// Why a connection's queue pair ends when the connection does.
+    /// Returns the failure to report for the queue pair of a connection that ends with `self`.
     pub(crate) fn for_queue_pair(&self) -> Self {
         match self {
             Self::MidPayload => Self::MidPayload,

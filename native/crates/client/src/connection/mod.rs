@@ -47,11 +47,11 @@ use crate::memory::views::Views;
 use crate::ops::request::{Outcome, PutStage, Request, RequestKind};
 use crate::stripe::BufferPool;
 
-/// What is checksummed and moved at once, bytes: fits the second-level cache.
+/// The bytes that are transferred and checksummed in one step, chosen to fit the L2 cache.
 pub(crate) const PIECE_BYTES: usize = 256 << 10;
-/// How long after its deadline the answer to a request is looked for.
+/// How long after a request's deadline the connection is still polled for its response.
 const RESPONSE_GRACE: Duration = Duration::from_secs(1);
-/// Requests of a connection that are kept for its own use (binding, offering, reporting).
+/// The request slots that a connection reserves for control requests (bind, offer and report).
 const RESERVED_REQUESTS: usize = 8;
 
 /// A ticket and how often it was renewed.
@@ -68,36 +68,36 @@ impl Credential {
     }
 }
 
-/// What a connection needs of its client to send requests.
+/// The client state that a connection needs in order to send requests.
 pub(crate) struct ConnectionContext<'a> {
     pub tenant: &'a Credential,
     pub spaces: &'a dyn Fn(u32) -> Option<Credential>,
     pub epoch: u64,
     pub now: Instant,
-    /// What RDMA devices may be writing into this process for other connections, bytes.
+    /// The bytes that RDMA gets on other connections have outstanding.
     pub arriving_elsewhere: u64,
-    /// What they may be writing in all.
+    /// The most bytes that RDMA gets may have outstanding on all connections together.
     pub window_bytes: u64,
     pub bounce: &'a Arc<BufferPool>,
 }
 
-/// Who speaks on a connection, to whom.
+/// The identities and options that a connection presents in its handshake.
 pub(crate) struct ConnectionIdentity {
     pub cluster: [u8; 16],
     pub client: [u8; 16],
     pub node: u64,
     pub transport: TransportKind,
-    /// What the client offers to use; see `Hello`.
+    /// The feature flags that the client announces in its `Hello`.
     pub features: u64,
-    /// Whether payload waits for a queue pair.
+    /// Whether payload must wait for a queue pair instead of using the stream.
     pub rdma_only: bool,
 }
 
-/// A block that the client copies out of a view, or that an RDMA device has put in its place.
+/// A block of a get that is still to be copied out of shared memory, or verified after RDMA.
 pub(crate) struct CopyBlock {
-    /// Place in the request.
+    /// The block's index in the request.
     pub at: usize,
-    /// The view and the block's place in it; none when a device has brought it.
+    /// The shared memory mapping and the block's offset in it, or `None` if RDMA delivered it.
     pub source: Option<(Arc<Mapping>, usize)>,
     pub crc: u32,
     pub write_id: u32,
@@ -105,22 +105,22 @@ pub(crate) struct CopyBlock {
 
 /// What happened on a connection.
 pub(crate) enum ConnectionEvent {
-    /// The node has completed the handshake; requests flow.
+    /// The handshake has completed, so requests can be sent.
     Ready(Welcome),
     /// A request has ended.
     Finished(Box<Request>, Outcome),
-    /// The node's side of a queue pair, by its number.
+    /// The node has sent its endpoint for the queue pair with this number.
     Connect(u64, Endpoint),
-    /// The node has given up the connection's queue pair.
+    /// The node has closed the connection's queue pair, for the given reason.
     QueuePairEnded(String),
-    /// These blocks of a get lie in shared memory, or where they belong; its other results are
-    /// filled in.
+    /// A get's hits are in shared memory or were written by RDMA, and remain to be copied or
+    /// verified. The results of its other keys are already set.
     Located(Box<Request>, Vec<CopyBlock>),
 }
 
 pub(crate) struct Connection {
     pub node: u64,
-    /// Which of its node's connections it is.
+    /// The index of this connection among the slots of its node.
     pub place: usize,
     pub transport: TransportKind,
     stream: Stream,
@@ -129,9 +129,9 @@ pub(crate) struct Connection {
     low_water: LowWater,
     cluster: [u8; 16],
     welcome: Option<Welcome>,
-    /// Sent and not wholly answered.
+    /// The requests that have been sent but not fully answered.
     requests: Vec<Request>,
-    /// Not sent yet.
+    /// The requests that have not been sent yet.
     waiting: VecDeque<Request>,
     number: u32,
     bound: Numbered<u32, u64>,
@@ -146,16 +146,16 @@ pub(crate) struct Connection {
     queue_pair: Option<QueuePair>,
     pub rdma_backoff: Backoff,
     rdma_only: bool,
-    /// What the puts under way count for against what the node grants.
+    /// The bytes that the puts in flight are charged against the node's grant limit.
     granted_bytes: u64,
-    /// Payload that its requests move in all, sent or waiting.
+    /// The total payload of the sent and the waiting requests.
     pub outstanding_bytes: u64,
     drain_meter: DrainMeter,
     pub readable: bool,
     pub writable: bool,
-    /// The node has closed its side; what it sent before may still be there.
+    /// Whether the node has closed its side. Data that it sent earlier may still be unread.
     pub hung_up: bool,
-    /// Whether it stands in the client's list of connections with something to do.
+    /// Whether the connection is in the pool's `ready` queue.
     pub queued: bool,
     pub received_at: Option<Instant>,
     pub bytes_received: u64,
@@ -164,7 +164,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// A connection on a stream that may still be connecting; the hello goes first.
+    /// Creates a connection on a stream that may still be connecting, and queues the `Hello`.
     pub(crate) fn new(
         stream: Stream,
         identity: &ConnectionIdentity,
@@ -231,7 +231,7 @@ impl Connection {
         (self.welcome.as_ref()).is_some_and(|it| it.features & feature != 0)
     }
 
-    /// Requests that are sent and not answered, or wait to be sent.
+    /// Returns the number of requests that are waiting or not fully answered.
     pub(crate) fn load(&self) -> usize {
         self.requests.len() + self.waiting.len() + usize::from(self.receiver.arriving().is_some())
     }
@@ -294,8 +294,8 @@ impl Connection {
     }
 
     fn start(&mut self, mut request: Request, by_rdma: bool, context: &ConnectionContext<'_>) {
-        // The map that its node was chosen by: one that has lost the key since must be able to say
-        // so.
+        // Send the epoch of the map that chose this node, so that the node can tell if it has lost
+        // the key since.
         let epoch = match request.operation {
             0 => context.epoch,
             _ => request.map_epoch,
@@ -369,7 +369,7 @@ impl Connection {
         }
     }
 
-    /// Sends what the kernel takes, at most about `budget` bytes.
+    /// Sends until the socket would block or about `budget` bytes have been sent.
     pub(crate) fn flush(&mut self, budget: usize) -> Result<Flushed, ConnectionFailure> {
         let flushed = self.sender.flush(&self.stream, budget)?;
         for number in self.sender.take_sent() {
@@ -404,7 +404,7 @@ impl Connection {
                 Step::Finished(request) => self.finish(*request, Outcome::Answered, events),
                 Step::Moved(bytes, more) => {
                     left = left.saturating_sub(bytes);
-                    // The end may lie behind bytes that came with it: it is announced only once.
+                    // A hang-up is reported only once, so keep reading until end of file.
                     self.readable &= more || self.hung_up;
                     if bytes > 0 {
                         self.received_at = Some(now);
@@ -419,7 +419,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether reading is worth a call to the kernel: something is owed, or the end is there.
+    /// Whether the socket is worth reading: a response is due, or the node has hung up.
     pub(crate) fn expects_input(&self) -> bool {
         self.hung_up
             || self.welcome.is_none()
@@ -427,7 +427,7 @@ impl Connection {
             || self.receiver.in_the_middle()
     }
 
-    /// Whether something is to be sent, or an answer is still expected that somebody must see.
+    /// Whether the connection has data to send, or a request whose response may still arrive.
     pub(crate) fn has_pending_work(&self, now: Instant) -> bool {
         let expected = |request: &Request| now < request.deadline + RESPONSE_GRACE;
         self.has_output() || self.requests.iter().chain(&self.waiting).any(expected)
@@ -444,14 +444,14 @@ impl Connection {
         events.push(ConnectionEvent::Finished(Box::new(request), outcome));
     }
 
-    /// Takes a request off the connection's books.
+    /// Subtracts a finished request from the counts of outstanding and granted bytes.
     fn settle(&mut self, request: &Request) {
         self.outstanding_bytes -= request.payload_bytes();
         let charged_bytes = request.charged_bytes();
         self.granted_bytes = self.granted_bytes.saturating_sub(charged_bytes);
     }
 
-    /// Since when an operation waits for the node: `None` when it does not.
+    /// Returns when an operation began to wait on this connection, or `None` if it is not waiting.
     pub(crate) fn asked_at(&self, operation: u64) -> Option<Instant> {
         let mut own = self.requests_of(operation);
         if !self.ready() {
@@ -476,7 +476,7 @@ impl Connection {
             .filter(move |request| request.operation == operation && !request.abandoned)
     }
 
-    /// Ends the connection: every request that was on it.
+    /// Consumes the connection, and returns the requests that operations still wait for.
     pub(crate) fn into_requests(mut self) -> Vec<Request> {
         let mut requests: Vec<Request> = self.receiver.divert().into_iter().collect();
         requests.append(&mut self.requests);
@@ -486,7 +486,7 @@ impl Connection {
     }
 }
 
-/// The get that is all a connection waits for: whatever comes next is its answer, or the end.
+/// Returns the only outstanding request if it is a streamed get, whose response must come next.
 fn sole_get(requests: &[Request]) -> Option<&Request> {
     match requests {
         [only] if only.kind == RequestKind::Get && !only.abandoned && only.pair == 0 => Some(only),

@@ -15,7 +15,7 @@ use crate::{Region, Segments};
 pub(crate) struct Offers {
     regions: HashMap<u64, Offer>,
     number: u32,
-    /// The node did not take one: payload is streamed instead.
+    /// Whether the node has refused a region. Payload is then streamed instead.
     refused: bool,
 }
 
@@ -26,30 +26,29 @@ struct Offer {
 }
 
 impl Offers {
-    /// The number of an offered region on its connection; 0 (never given) for one that is not.
+    /// Returns the number under which a region was offered on this connection, or 0 if it was not.
     pub(crate) fn number(&self, region: u64) -> u32 {
         self.regions.get(&region).map_or(0, |offer| offer.number)
     }
 
-    /// Whether the node has taken every region of these.
+    /// Whether the node has accepted every region that `segments` uses.
     fn cover(&self, segments: &Segments) -> bool {
         let is_taken = |region: u64| self.regions.get(&region).is_some_and(|it| it.accepted);
         let mut planes = segments.planes().iter();
         planes.all(|plane| is_taken(plane.region.number()))
     }
 
-    /// Whether the node has refused one, so that payload is streamed.
     pub(crate) fn are_refused(&self) -> bool {
         self.refused
     }
 
-    /// Forgets all: the node knows none of them any more.
+    /// Forgets all offers, because the node no longer knows them.
     pub(crate) fn forget(&mut self) {
         self.regions.clear();
         self.refused = false;
     }
 
-    /// What the node said to the offer of that number.
+    /// Records whether the node accepted the offer with this number.
     pub(crate) fn answered(&mut self, number: u32, accepted: bool) {
         self.refused |= !accepted;
         for offer in self.regions.values_mut() {
@@ -61,9 +60,9 @@ impl Offers {
             .retain(|_, offer| accepted || offer.number != number);
     }
 
-    /// Numbers of regions that are gone, which it forgets.
+    /// Removes the accepted offers whose regions are closed or dropped, and returns their numbers.
     fn take_closed(&mut self) -> Vec<u32> {
-        // While calls use it the node needs it, even though it is being closed.
+        // A region that is closing stays offered until the last call has stopped using it.
         let closed = |offer: &Offer| offer.region.upgrade().is_none_or(|it| it.is_over());
         let numbers = self
             .regions
@@ -78,8 +77,8 @@ impl Offers {
 }
 
 impl Connection {
-    /// Whether a put can name its memory instead of streaming it: over shared memory, from
-    /// regions with memory files, checksummed already.
+    /// Whether the node could read a put's payload directly. That needs the shared memory
+    /// transport, file-backed regions and precomputed checksums.
     pub(super) fn wants_offer(&self, request: &Request) -> bool {
         if self.transport != TransportKind::SharedMemory || self.offers.are_refused() {
             return false;
@@ -95,14 +94,14 @@ impl Connection {
                 .all(|plane| plane.region.file().is_some())
     }
 
-    /// Whether a request can name its memory: there may be no room at the node for all of it.
+    /// Whether the node has accepted all of a request's regions. It takes only a limited number.
     pub(super) fn is_offered(&self, request: &Request) -> bool {
         let segments = request.offered();
         segments.is_some_and(|segments| self.offers.cover(segments))
     }
 
-    /// Offers the regions of the request that waits first. True when it can go: all are answered,
-    /// or find no room, so that it is streamed.
+    /// Offers the regions of the first waiting request. Returns whether the request can be sent:
+    /// each region is either accepted, or over the limit, in which case the payload is streamed.
     pub(super) fn offer_regions(&mut self, context: &ConnectionContext<'_>) -> bool {
         let Some(segments) = self
             .waiting
@@ -127,7 +126,7 @@ impl Connection {
         answered
     }
 
-    /// Sends one offer; false when there is no room for more.
+    /// Offers one region. Returns false if the connection has reached its limit of regions.
     fn offer(&mut self, region: &Arc<Region>, context: &ConnectionContext<'_>) -> bool {
         if self.offers.regions.len() >= REGIONS_PER_CONNECTION_MAX {
             return false;

@@ -12,10 +12,10 @@ use crate::Segments;
 use crate::memory::segments::BlockCursor;
 use crate::ops::request::{Expected, Request};
 
-/// Most pieces of memory in one call to the kernel.
+/// The maximum number of I/O vectors in one system call.
 const PIECES_MAX: usize = 512;
 
-/// Blocks on their way into the caller's memory.
+/// The progress of receiving one get's blocks into the caller's memory.
 pub(crate) struct PayloadReceive {
     pub request: Request,
     segments: Arc<Segments>,
@@ -27,8 +27,8 @@ pub(crate) struct PayloadReceive {
     pub remaining: u64,
 }
 
-/// Appends the memory of a request's blocks at `places`, the first of them from `cursor` on, as
-/// much as one call moves; returns how many bytes that is.
+/// Appends I/O vectors for the request's blocks at `places`, starting at `cursor` in the first
+/// block. Stops at the limits of one system call, and returns the bytes covered.
 pub(crate) fn line_up(
     segments: &Segments,
     request: &Request,
@@ -55,7 +55,7 @@ pub(crate) fn line_up(
 }
 
 impl PayloadReceive {
-    /// `blocks` of `request` arrive, one behind the other.
+    /// Prepares to receive `blocks` of `request`, which arrive back to back.
     pub(crate) fn new(request: Request, segments: Arc<Segments>, blocks: Vec<Expected>) -> Self {
         let remaining = blocks.len() as u64 * segments.block_bytes() as u64;
         Self {
@@ -69,7 +69,8 @@ impl PayloadReceive {
         }
     }
 
-    /// One read, straight into the caller's memory, checksummed while it is in the cache.
+    /// Reads once into the caller's memory, and checksums the bytes while they are in the CPU
+    /// cache.
     pub(crate) fn receive(&mut self, stream: &Stream) -> Result<Step, ConnectionFailure> {
         let mut vectors = Vec::with_capacity(16);
         let places = self.blocks[self.at..].iter().map(|block| block.at);
@@ -87,12 +88,12 @@ impl PayloadReceive {
         Ok(Step::Moved(bytes, bytes == offered))
     }
 
-    /// Counts bytes that already lie in the caller's memory.
+    /// Checksums and counts the next `bytes` bytes, which are already in the caller's memory.
     pub(crate) fn advance(&mut self, mut bytes: usize) {
         while bytes > 0 {
             let block = self.block(self.at);
             if let Some((address, run)) = self.segments.next(block, &mut self.cursor, bytes) {
-                // SAFETY: just received into memory that the operation holds.
+                // SAFETY: these bytes were just received into memory that the operation holds.
                 self.digest
                     .update(unsafe { std::slice::from_raw_parts(address, run) });
                 self.remaining -= run as u64;
@@ -102,8 +103,7 @@ impl PayloadReceive {
         }
     }
 
-    /// Copies payload that came in together with a frame; returns how much of it was this
-    /// request's.
+    /// Copies payload that was read together with a frame. Returns the number of bytes consumed.
     pub(crate) fn copy_from(&mut self, bytes: &[u8]) -> usize {
         let mut taken = 0;
         while taken < bytes.len() && self.at < self.blocks.len() {
@@ -145,7 +145,7 @@ impl PayloadReceive {
         self.at += 1;
     }
 
-    /// Place in the segments of the block that arrives as number `at`.
+    /// Returns the index in `segments` of the block that arrives at position `at`.
     fn block(&self, at: usize) -> usize {
         self.request.keys[self.blocks[at].at] as usize
     }

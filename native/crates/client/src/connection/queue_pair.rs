@@ -14,29 +14,29 @@ use crate::ops::request::{Outcome, Request, RequestKind};
 use crate::stripe::Bounce;
 use crate::{Plane, Region, Route};
 
-/// Bytes of a `PutOffered` for each block, besides its pieces; a get has fewer.
+/// The bytes of a `PutOffered` message per block, apart from its pieces. A get needs fewer.
 const ENTRY_BYTES: usize = 28;
 
-/// What a connection knows of its queue pair.
+/// The state of a connection's queue pair.
 #[derive(Default)]
 pub(super) struct QueuePair {
-    /// Its number at the client.
+    /// The number that identifies the queue pair within this client.
     pair: u64,
-    /// The device that it is on.
+    /// The protection domain, which identifies the RDMA device.
     domain: u64,
-    /// The node's side, once it is known.
+    /// The node's endpoint, once the node has sent it.
     peer: Option<Endpoint>,
-    /// Whether a message has come back.
+    /// Whether the node has answered the first ping.
     ready: bool,
-    /// Messages without answer.
+    /// The number of messages that await a response.
     unanswered: u32,
-    /// What the node may be writing into this process, bytes.
+    /// The bytes that RDMA gets on this pair have outstanding, not counting overdue gets.
     arriving_bytes: u64,
-    /// Whether a get waits for others to arrive.
+    /// Whether the next get waits for room in the RDMA window or for a bounce buffer.
     awaits_window: bool,
-    /// Messages to be sent.
+    /// The messages that the RDMA thread is to send.
     messages: Vec<Vec<u8>>,
-    /// Memory to be registered.
+    /// The regions that the RDMA thread is to register.
     unregistered: Vec<Arc<Region>>,
 }
 
@@ -49,7 +49,7 @@ impl QueuePair {
     }
 }
 
-/// What the thread that drives the device's library is to do for a connection.
+/// The work that a connection has for the RDMA thread.
 pub(crate) struct RdmaWork {
     pub pair: u64,
     pub messages: Vec<Vec<u8>>,
@@ -57,7 +57,7 @@ pub(crate) struct RdmaWork {
 }
 
 impl Connection {
-    /// Notes that a queue pair is being made for it, and returns the route of its stream.
+    /// Records that queue pair `pair` is being created, and returns the route of the TCP stream.
     pub(crate) fn begin_queue_pair(&mut self, pair: u64) -> Option<Route> {
         let (local, _) = self.stream.addresses().ok().flatten()?;
         let route = Route {
@@ -72,7 +72,7 @@ impl Connection {
         Some(route)
     }
 
-    /// Tells the node of this side's queue pair.
+    /// Sends the local queue pair's endpoint to the node.
     pub(crate) fn rdma_opened(&mut self, domain: u64, own: &Endpoint, epoch: u64, now: Instant) {
         if let Some(queue_pair) = &mut self.queue_pair {
             queue_pair.domain = domain;
@@ -83,7 +83,7 @@ impl Connection {
         }
     }
 
-    /// Takes the node's side; what was offered through an earlier queue pair is not to this one.
+    /// Stores the node's endpoint, and forgets the regions offered for an earlier queue pair.
     pub(super) fn on_queue_pair_accepted(
         &mut self,
         body: &[u8],
@@ -98,12 +98,12 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether the node has answered for the present queue pair; until then it speaks of the last.
+    /// Whether the node has accepted the current pair. Until then, its frames concern the last one.
     pub(super) fn is_queue_pair_accepted(&self) -> bool {
         self.queue_pair.as_ref().is_some_and(|it| it.peer.is_some())
     }
 
-    /// The first message, whose answer shows that the way is open.
+    /// Returns the queue pair's first message, a ping whose response proves that the path works.
     pub(crate) fn ping_queue_pair(&mut self, now: Instant) -> Option<Vec<u8>> {
         let mut request = Request::own(RequestKind::Ping, 0, now);
         request.sent_at = Some(now);
@@ -117,13 +117,13 @@ impl Connection {
         Some(message)
     }
 
-    /// Bytes that its node's device may be writing into this process.
+    /// Returns the bytes that RDMA gets on this connection have outstanding.
     pub(crate) fn arriving_bytes(&self) -> u64 {
         self.queue_pair.as_ref().map_or(0, |it| it.arriving_bytes)
     }
 
-    /// Takes gets out of the window that were sent `overdue_after` ago or earlier; returns their
-    /// bytes.
+    /// Marks the RDMA gets that are at least `overdue_after` old as overdue, so that they no longer
+    /// occupy the window. Returns their bytes.
     pub(crate) fn note_overdue(&mut self, now: Instant, overdue_after: Duration) -> u64 {
         let Some(queue_pair) = &mut self.queue_pair else {
             return 0;
@@ -140,35 +140,35 @@ impl Connection {
         bytes
     }
 
-    /// Whether a get of its waits until others have arrived.
+    /// Whether a queued get waits for room in the RDMA window or for a bounce buffer.
     pub(crate) fn awaits_window(&self) -> bool {
         !self.waiting.is_empty() && self.queue_pair.as_ref().is_some_and(|it| it.awaits_window)
     }
 
-    /// Whether that is all it waits for: its node owes nothing.
+    /// Whether the connection waits only for the RDMA window, with no response outstanding.
     pub(crate) fn awaits_others(&self) -> bool {
         self.awaits_window() && self.load() == self.waiting.len()
     }
 
-    /// Whether payload moves through its queue pair.
+    /// Whether the connection has a queue pair that is ready to carry payload.
     pub(crate) fn has_queue_pair(&self) -> bool {
         self.queue_pair
             .as_ref()
             .is_some_and(|queue_pair| queue_pair.ready)
     }
 
-    /// Whether payload that it is given moves at once.
+    /// Whether the connection can transfer payload now, without waiting to be set up.
     pub(crate) fn serves(&self) -> bool {
         self.ready() && (!self.rdma_only || self.has_queue_pair())
     }
 
-    /// The device that its queue pair is on.
+    /// Returns the protection domain of the connection's queue pair.
     pub(crate) fn rdma_domain(&self) -> Option<u64> {
         self.queue_pair.as_ref().map(|queue_pair| queue_pair.domain)
     }
 
-    /// Blocks that fit one message when each consists of so many pieces; 0 when none does, or there
-    /// is no queue pair.
+    /// Returns how many blocks of `pieces` pieces each fit in one RDMA message, or 0 without a
+    /// ready queue pair.
     pub(crate) fn rdma_keys_max(&self, pieces: usize) -> usize {
         let queue_pair = self
             .queue_pair
@@ -182,9 +182,9 @@ impl Connection {
         room / (ENTRY_BYTES + pieces * Piece::BYTES)
     }
 
-    /// Gives the first waiting request a bounce buffer if it reads chunks. True when it is to wait
-    /// for one, which it does for copies only: what nodes hold may never come back, and the stream
-    /// is there.
+    /// Gives the first waiting request a bounce buffer if it reads chunks. Returns true if it must
+    /// wait for one. It waits only for buffers that are being copied out: one that a node still
+    /// holds may never be freed, so the request then uses the stream.
     pub(super) fn awaits_bounce(&mut self, context: &ConnectionContext<'_>) -> bool {
         let (Some(queue_pair), Some(front)) = (&mut self.queue_pair, self.waiting.front_mut())
         else {
@@ -199,9 +199,9 @@ impl Connection {
         queue_pair.awaits_window
     }
 
-    /// The device and the memory of a request that the queue pair can carry once they know each
-    /// other. Chunks need a bounce buffer: a read that is done without a late one would have to
-    /// close the pair.
+    /// Returns the protection domain and memory of a request that can use RDMA once that memory is
+    /// registered. Chunk reads need a bounce buffer, because otherwise finishing a read without a
+    /// late chunk would require closing the queue pair.
     fn rdma_memory<'a>(&self, request: &'a Request) -> Option<(u64, &'a [Plane])> {
         let queue_pair = self
             .queue_pair
@@ -218,7 +218,7 @@ impl Connection {
             .then(|| (queue_pair.domain, segments.planes()))
     }
 
-    /// Whether a request's payload is moved through the queue pair.
+    /// Whether a request's payload goes through the queue pair.
     pub(super) fn uses_rdma(&self, request: &Request) -> bool {
         self.rdma_memory(request).is_some_and(|(domain, planes)| {
             planes
@@ -227,7 +227,7 @@ impl Connection {
         })
     }
 
-    /// Whether the device of its queue pair has refused to register a request's memory.
+    /// Whether the queue pair's device has refused to register a request's memory.
     pub(crate) fn is_refused(&self, request: &Request) -> bool {
         let memory = self.rdma_domain().zip(request.segments.as_ref());
         memory.is_some_and(|(domain, segments)| {
@@ -235,7 +235,7 @@ impl Connection {
         })
     }
 
-    /// Has the memory of a request that does without the queue pair registered for later ones.
+    /// Queues the memory of a streamed request for registration, so that later ones can use RDMA.
     pub(super) fn register_for(&mut self, request: &Request) {
         if let (Some((domain, planes)), Some(queue_pair)) =
             (self.rdma_memory(request), &mut self.queue_pair)
@@ -247,9 +247,8 @@ impl Connection {
         }
     }
 
-    /// Whether one more message may be sent, there is room for what it asks for, and all memory
-    /// that the first waiting request names is offered to the node. What is missing for that is
-    /// begun.
+    /// Returns whether the first waiting request can be sent by RDMA now. That needs a free message
+    /// slot, room in the window, and regions that the node has accepted. Offers missing regions.
     pub(super) fn prepare_rdma(&mut self, context: &ConnectionContext<'_>) -> bool {
         let Some(queue_pair) = &mut self.queue_pair else {
             return true;
@@ -260,13 +259,13 @@ impl Connection {
         let arriving = context.arriving_elsewhere + queue_pair.arriving_bytes;
         queue_pair.awaits_window =
             bytes > 0 && arriving > 0 && arriving + bytes > context.window_bytes;
-        // A node that stands still would take the window again and again.
+        // Send no more gets to a node with an overdue one, or it would keep filling the window.
         let is_stalled = bytes > 0 && self.requests.iter().any(|it| it.is_overdue);
         let may_go = has_room && !queue_pair.awaits_window && !is_stalled;
         may_go && self.offer_regions(context) && !self.is_binding()
     }
 
-    /// Hands a get or a put over as a message.
+    /// Queues a get or put as an RDMA message.
     pub(super) fn send_message(&mut self, mut request: Request, header: &Header, body: &[u8]) {
         if let Some(queue_pair) = &mut self.queue_pair {
             request.pair = queue_pair.pair;
@@ -279,7 +278,7 @@ impl Connection {
         self.requests.push(request);
     }
 
-    /// What there is to do for its queue pair.
+    /// Takes the messages and registrations that are queued for the RDMA thread.
     pub(crate) fn take_rdma_work(&mut self) -> Option<RdmaWork> {
         let queue_pair = self.queue_pair.as_mut()?;
         if queue_pair.messages.is_empty() && queue_pair.unregistered.is_empty() {
@@ -294,8 +293,8 @@ impl Connection {
         })
     }
 
-    /// Lets the queue pair go: its number, what it carried, and the bounce buffers that it may
-    /// still write. Their gets stay, and go first over the stream.
+    /// Detaches the queue pair. Returns its number, its requests, and the bounce buffers that it
+    /// may still write to. Gets that used a bounce buffer are requeued for the stream instead.
     pub(crate) fn end_queue_pair(&mut self) -> Option<(u64, Vec<Request>, Vec<Bounce>)> {
         let queue_pair = self.queue_pair.take()?;
         self.offers.forget();
@@ -321,21 +320,21 @@ impl Connection {
         Some((queue_pair.pair, requests, bounces))
     }
 
-    /// Whether an operation has a get whose memory a device may write.
+    /// Whether an RDMA device may still write into the memory of one of an operation's gets.
     pub(crate) fn is_written_for(&self, operation: u64) -> bool {
         self.requests.iter().any(|request| {
             request.operation == operation && request.pair != 0 && request.written_bytes() > 0
         })
     }
 
-    /// Whether a device may still read for a put that was given up.
+    /// Whether the node may still read the memory of an abandoned put by RDMA.
     pub(crate) fn is_read_in_vain(&self) -> bool {
         self.requests
             .iter()
             .any(|it| it.abandoned && it.pair != 0 && it.kind == RequestKind::Put)
     }
 
-    /// Takes a message; it vouches for payload of its own queue pair only.
+    /// Handles an RDMA message, which must answer a request that was sent on the same queue pair.
     pub(crate) fn on_message(
         &mut self,
         message: &[u8],
@@ -383,7 +382,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Blocks have arrived: they are summed, and chunks copied, without the client's lock.
+    /// Handles the response to an RDMA get. Its blocks are verified later, outside the client's
+    /// lock.
     fn on_written(
         &mut self,
         mut request: Request,
@@ -418,7 +418,7 @@ impl Connection {
     }
 }
 
-/// Header and body of a message, which is one whole frame without payload.
+/// Splits an RDMA message into header and body. It must be exactly one frame without payload.
 fn decode(message: &[u8]) -> Result<(Header, &[u8]), ConnectionFailure> {
     let head = message.first_chunk::<HEADER_BYTES>();
     let head = head.ok_or(WireError::Truncated {

@@ -11,24 +11,24 @@ use holdfast_wire::{FEATURE_FLASH, TransportKind};
 use super::Connection;
 use crate::ops::request::{Request, RequestKind};
 
-/// Gets that a connection may have under way whatever they move.
+/// The number of gets that a connection may always have outstanding, whatever their size.
 const GETS_MIN: usize = 2;
-/// Payload that may be still to come when more is asked for, bytes.
+/// Beyond `GETS_MIN`, a get is sent only while at most this many payload bytes are outstanding.
 const RECEIVE_WINDOW_BYTES: u64 = 1 << 20;
-/// The most payload that the parts of those gets may have outstanding, bytes.
+/// The most payload that may be outstanding when large gets are split into several requests.
 const PARTS_BYTES_MAX: u64 = 16 << 20;
-/// Small gets may pass a full window while less than this is outstanding of them, bytes.
+/// Small gets may bypass a full window while they have fewer than this many bytes outstanding.
 const SMALL_WINDOW_BYTES: u64 = 256 << 10;
 
 impl Connection {
-    /// Whether a request waits until more of the payload before it has arrived.
+    /// Whether the receive window holds a request back until more earlier payload has arrived.
     pub(super) fn holds_back(&self, request: &Request) -> bool {
         let is_streamed = self.transport == TransportKind::Tcp && !self.uses_rdma(request);
         if request.kind != RequestKind::Get || !is_streamed {
             return false;
         }
         let arriving = self.receiver.payload_remaining();
-        // Bounce buffers count, so that a node which stands still holds few of them.
+        // Count gets with bounce buffers too, so that a stalled node ties up only a few buffers.
         let is_get = |sent: &&Request| {
             sent.bounce.is_some() || (sent.kind == RequestKind::Get && sent.pair == 0)
         };
@@ -42,8 +42,8 @@ impl Connection {
             && !(bytes < PARTS_BYTES_MAX && self.is_further_part(request, sent))
     }
 
-    /// Whether a request and those that were sent are parts of at most two gets from a node with
-    /// flash. They count as two, because a disk needs many reads at once.
+    /// Whether `request` and those in `sent` belong to at most two calls, on a node with flash. The
+    /// window then counts calls instead of requests, because flash needs many parallel reads.
     fn is_further_part<'a>(
         &self,
         request: &Request,
@@ -61,8 +61,9 @@ impl Connection {
         small.map(Request::payload_bytes).sum()
     }
 
-    /// Since when the node may be expected to answer a request, and of how much payload. One that
-    /// is held back is as late as the oldest of those before it, and no node owes room here.
+    /// Returns when the wait for a request's response began, and the payload that is awaited. An
+    /// unsent request takes both from the oldest sent one. Waiting for the RDMA window does not
+    /// count.
     pub(crate) fn expected_since(&self, request: &Request, now: Instant) -> (Instant, u64) {
         let before = self.requests.iter().chain(self.receiver.arriving());
         let before = before.filter_map(|sent| Some((sent.sent_at?, sent.payload_bytes())));

@@ -13,27 +13,28 @@ use crate::Segments;
 use crate::memory::segments::BlockCursor;
 use crate::ops::request::{Expected, Request};
 
-/// What is read at once while no payload is expected, bytes. Payload that comes along is copied
-/// out of this buffer, the rest lands in the caller's memory directly.
+/// The size of the buffer for reading frames. Payload that arrives in the same read is copied out
+/// of it, and the rest is read directly into the caller's memory.
 const BUFFER_BYTES: usize = 16 << 10;
-/// Descriptors that may wait for their frames.
+/// The maximum number of received file descriptors that no frame has claimed yet.
 const DESCRIPTORS_MAX: usize = 64;
 
 /// One whole frame in the buffer.
 pub(crate) struct Frame {
     pub header: Header,
-    /// Where its body lies in the buffer.
+    /// The start and end of the frame's body in the buffer.
     body: (usize, usize),
 }
 
-/// Bytes that arrive on a connection.
+/// Parses the bytes that arrive on a connection.
 pub(crate) struct Receiver {
     buffer: Vec<u8>,
     start: usize,
     end: usize,
     stage: Stage,
     descriptors: Vec<OwnedFd>,
-    /// Bytes of the payload behind the frame in the buffer that lie in the caller's memory.
+    /// The payload bytes of the buffered frame that an eager read already put in the caller's
+    /// memory.
     landed: usize,
 }
 
@@ -45,11 +46,11 @@ enum Stage {
 
 /// What one step of receiving has done.
 pub(crate) enum Step {
-    /// A whole frame is there.
+    /// A complete frame is in the buffer.
     Frame(Frame),
     /// The payload of this request has arrived.
     Finished(Box<Request>),
-    /// So many bytes were taken; `false`: the kernel has no more now.
+    /// The number of bytes that were consumed, and whether the socket may have more.
     Moved(usize, bool),
     /// Nothing can be done without reading.
     Idle,
@@ -72,12 +73,12 @@ impl Receiver {
         &self.buffer[frame.body.0..frame.body.1]
     }
 
-    /// The oldest descriptor that came along and was not taken yet.
+    /// Takes the oldest file descriptor that has arrived on the Unix socket.
     pub(crate) fn take_descriptor(&mut self) -> Option<OwnedFd> {
         (!self.descriptors.is_empty()).then(|| self.descriptors.remove(0))
     }
 
-    /// From here on `blocks` of `request` arrive, one behind the other.
+    /// Treats the next bytes of the stream as the payload of `request`, which consists of `blocks`.
     pub(crate) fn expect(
         &mut self,
         request: Request,
@@ -85,12 +86,12 @@ impl Receiver {
         blocks: Vec<Expected>,
     ) {
         let mut payload = PayloadReceive::new(request, segments, blocks);
-        // What an eager read has brought lies where it belongs already.
+        // An eager read may already have put the first bytes in the caller's memory.
         payload.advance(std::mem::take(&mut self.landed));
         self.stage = Stage::Payload(Box::new(payload));
     }
 
-    /// From here on `bytes` of payload arrive that nobody wants.
+    /// Discards the next `bytes` bytes of the stream.
     pub(crate) fn drain(&mut self, bytes: u64) {
         self.stage = if bytes == 0 {
             Stage::Frames
@@ -107,7 +108,7 @@ impl Receiver {
         }
     }
 
-    /// Whether a frame or its payload has arrived in part.
+    /// Whether a frame or its payload has been received only in part.
     pub(crate) fn in_the_middle(&self) -> bool {
         self.start < self.end || !matches!(self.stage, Stage::Frames)
     }
@@ -121,7 +122,7 @@ impl Receiver {
         }
     }
 
-    /// Takes the arriving request out; its payload goes on to nowhere.
+    /// Takes the request whose payload is arriving, and discards the rest of that payload.
     pub(crate) fn divert(&mut self) -> Option<Request> {
         match std::mem::replace(&mut self.stage, Stage::Frames) {
             Stage::Payload(payload) => {
@@ -135,8 +136,8 @@ impl Receiver {
         }
     }
 
-    /// Does the next thing, with one call to the kernel at most, and none unless `may_read`.
-    /// `next` is the get whose answer can only be what comes next, if there is one.
+    /// Advances the parser by one step, which reads the socket at most once, and only if
+    /// `may_read`. `next` is the get whose response must come next, if that is known.
     pub(crate) fn step(
         &mut self,
         stream: &Stream,
@@ -150,7 +151,7 @@ impl Receiver {
                 }
                 match next {
                     _ if !may_read => Ok(Step::Idle),
-                    // Not where descriptors may come along: they would be lost.
+                    // Read eagerly only on TCP: on a Unix socket, it would lose file descriptors.
                     Some(get) if self.end == 0 && stream.family() == Family::Tcp => {
                         self.fill_eagerly(stream, get)
                     }
@@ -208,7 +209,7 @@ impl Receiver {
         Ok(step)
     }
 
-    /// The next whole frame in the buffer. Makes room for one that does not fit.
+    /// Returns the next complete frame in the buffer, or makes room for the rest of a partial one.
     fn parse(&mut self) -> Result<Option<Frame>, ConnectionFailure> {
         let have = self.end - self.start;
         let Some(head) = self.buffer[self.start..self.end].first_chunk::<HEADER_BYTES>() else {
@@ -227,7 +228,7 @@ impl Receiver {
         Ok(Some(Frame { header, body }))
     }
 
-    /// Moves what is there to the front; grows for one large frame, and shrinks after it.
+    /// Moves unparsed bytes to the front. The buffer grows for a large frame and shrinks after it.
     fn make_room(&mut self, frame_bytes: usize) {
         if self.start > 0 {
             self.buffer.copy_within(self.start..self.end, 0);
@@ -258,9 +259,9 @@ impl Receiver {
         Ok(Step::Moved(bytes, whole && bytes > 0))
     }
 
-    /// Reads the answer to the only request on the connection together with its payload, on the
-    /// guess that every block is a hit: then the payload lands where it belongs at once. What came
-    /// otherwise is moved to the buffer; until its operation ends the memory may hold anything.
+    /// Reads the response to the only outstanding get and its payload in one call, speculating that
+    /// every block is a hit. If that is wrong, the bytes are moved back into the buffer. This is
+    /// allowed because the caller's memory has undefined contents until the operation ends.
     fn fill_eagerly(&mut self, stream: &Stream, get: &Request) -> Result<Step, ConnectionFailure> {
         let keys = get.ids.len();
         let frame_bytes = HEADER_BYTES + keys * GetAnswer::ENTRY_BYTES;
@@ -301,14 +302,14 @@ impl Receiver {
             && header.payload_bytes == get.payload_bytes())
     }
 
-    /// Moves bytes that an eager read has put elsewhere behind those in the buffer.
+    /// Undoes a wrong eager read by appending the bytes in the caller's memory to the buffer.
     fn take_back(&mut self, vectors: &[IoVector], mut bytes: usize) {
         let room = (self.end + bytes).max(self.buffer.len());
         self.buffer.resize(room, 0);
         for vector in vectors {
             let taken = bytes.min(vector.bytes());
             let room = &mut self.buffer[self.end..self.end + taken];
-            // SAFETY: just received there, into memory that the operation holds.
+            // SAFETY: these bytes were just received into memory that the operation holds.
             unsafe { std::ptr::copy_nonoverlapping(vector.address(), room.as_mut_ptr(), taken) };
             self.end += taken;
             bytes -= taken;
@@ -316,7 +317,7 @@ impl Receiver {
     }
 }
 
-/// What a read means: the end of the stream is a failure here, nothing to read is no bytes.
+/// Converts the result of a read: end of file becomes an error, and `WouldBlock` becomes 0 bytes.
 pub(crate) fn received(result: io::Result<usize>) -> Result<usize, ConnectionFailure> {
     match result {
         Ok(0) => Err(ConnectionFailure::Closed),

@@ -27,7 +27,7 @@ impl Connection {
         }
         match header.kind {
             Kind::HelloAnswer => return self.on_welcome(&header, &body, events),
-            // Idle, or stopping: whoever connects again will see.
+            // The connection was idle or the node is stopping. A reconnect will show which.
             Kind::Goodbye if self.ready() && header.status == AnswerStatus::Unavailable => {
                 return Err(ConnectionFailure::Closed);
             }
@@ -110,7 +110,7 @@ impl Connection {
         events: &mut Vec<ConnectionEvent>,
     ) -> Result<(), ConnectionFailure> {
         self.requests[at].response_epoch = header.epoch;
-        // What does not decode leaves the request where it is: it goes on elsewhere then.
+        // Decode before removing the request, so that a malformed response leaves it to be retried.
         if header.status != AnswerStatus::Ok {
             let text = Refusal::decode(body)?.text;
             self.receiver.drain(header.payload_bytes);
@@ -258,7 +258,7 @@ impl Connection {
         let mut request = self.requests.swap_remove(at);
         request.results = results;
         request.sums = sums;
-        // Without hits the receiver finishes it at its next step.
+        // If there are no hits, the receiver finishes the request at its next step.
         self.receiver.expect(request, segments, blocks);
         Ok(())
     }

@@ -13,31 +13,31 @@ use holdfast_transport::{IoVector, PagePipe, Stream};
 use crate::memory::segments::BlockCursor;
 use crate::{Region, Segments};
 
-/// Most pieces of memory in one call to the kernel.
+/// The maximum number of I/O vectors in one system call.
 const PIECES_MAX: usize = 512;
-/// Most bytes that are handed to the kernel at a time, and checksummed afterwards: they and the
-/// kernel's copy of them lie in the second-level cache then, so the sum does not wait for memory.
+/// The most bytes that are written in one call. They are checksummed right afterwards, and this
+/// size keeps them in the L2 cache, together with the kernel's copy, until then.
 const PIECE_BYTES: usize = 512 << 10;
-/// A zero-copy sender outruns its node. Whatever it queues beyond the window is transmitted while
-/// the node's acknowledgements are processed, on loopback by the node's own core.
+/// The limit on unsent bytes in a zero-copy sender's socket. Anything queued beyond the TCP window
+/// is sent while ACKs are processed, which on loopback takes time from the node's own core.
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
-/// What most frames fit in, bytes.
+/// The initial capacity of a frame buffer, which is enough for most frames.
 const FRAME_BYTES: usize = 256;
-/// Frames are gathered into one buffer up to this size, bytes.
+/// Frames are coalesced into one buffer until it has this many bytes.
 const GATHER_BYTES: usize = 64 << 10;
 
-/// What a flush has left.
+/// The reason why a flush stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flushed {
-    /// Nothing to send.
+    /// Everything has been sent.
     Idle,
-    /// The kernel takes nothing now.
+    /// The socket would block.
     Blocked,
-    /// The budget is spent; there is more.
+    /// The byte budget is used up, and more data is queued.
     More,
 }
 
-/// What goes out on a connection, in order.
+/// The ordered queue of a connection's outbound frames and payload.
 #[derive(Default)]
 pub(crate) struct Sender {
     queue: VecDeque<Outbound>,
@@ -53,49 +53,49 @@ enum Outbound {
     Payload(Box<PayloadSend>),
 }
 
-/// The payload of one put on its way: blocks out of the caller's memory, then their checksums.
+/// The progress of sending one put's payload: blocks from the caller's memory, then checksums.
 struct PayloadSend {
     request: u32,
     segments: Arc<Segments>,
     blocks: Vec<u32>,
-    /// Up to where the caller's memory was lined up in `pieces`.
+    /// The position up to which the blocks have been added to `pieces`.
     lined_up: Place,
-    /// Up to where it is checksummed: all that is sent, and all there is once the checksums are
-    /// lined up.
+    /// The position up to which the blocks are checksummed. It follows the bytes sent, and jumps to
+    /// the end when the checksums are added to `pieces`.
     summed: Place,
     digest: Crc32c,
-    /// The frame's head; only its memory is used, by the first of `pieces`.
+    /// The encoded frame header. It is kept alive because the first of `pieces` points into it.
     _head: Vec<u8>,
     head_left: usize,
     checksums: Vec<u8>,
-    /// Address and bytes of what is not yet in the kernel's hands.
+    /// The address and length of each range that is ready to be written to the socket.
     pieces: VecDeque<(usize, usize)>,
-    /// If set, the blocks go to the kernel by reference through a pipe of this capacity, where the
-    /// kernel allows that.
+    /// If set, the blocks are sent zero-copy through a pipe of this capacity, provided that the
+    /// kernel allows it.
     pipe_bytes: Option<usize>,
     pipe: Option<PagePipe>,
     begun: bool,
     remaining: u64,
 }
 
-/// A place in the blocks of a payload, one behind the other.
+/// A position within the blocks of a payload.
 struct Place {
-    /// Which of them.
+    /// The index of the current block.
     at: usize,
     cursor: BlockCursor,
 }
 
-/// What became of a payload that must stop.
+/// The result of detaching a put's payload from the caller's memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stopped {
-    /// It was not queued here.
+    /// No payload of this request is queued.
     Unknown,
-    /// Not begun: the caller may queue something else in its place.
+    /// Nothing had been sent yet, so the payload was removed from the queue.
     NotBegun,
-    /// The rest was copied and goes out without touching the caller's memory.
+    /// The unsent rest was copied, and will be sent from the copy.
     Copied,
-    /// Too much is left, or the kernel refers to the caller's memory: the connection must be
-    /// dropped.
+    /// The connection must be closed, because too much is left to copy or the kernel still
+    /// references the caller's memory.
     MidPayload,
 }
 
@@ -119,7 +119,7 @@ impl Sender {
         }
     }
 
-    /// A frame whose region's descriptor travels with it.
+    /// Queues a frame that is sent together with the file descriptor of `region`.
     pub(crate) fn offer(&mut self, bytes: Vec<u8>, region: Arc<Region>) {
         self.queue.push_back(Outbound::Frames {
             bytes,
@@ -128,8 +128,8 @@ impl Sender {
         });
     }
 
-    /// A payload of `blocks` (places in `segments`) behind the frame `head`. `sums`: the blocks'
-    /// checksums, or none; then they are made on the way.
+    /// Queues the frame `head`, followed by `blocks`, which are indices into `segments`. `sums` has
+    /// the blocks' checksums. If it is empty, they are computed while sending.
     pub(crate) fn payload(
         &mut self,
         request: u32,
@@ -164,12 +164,12 @@ impl Sender {
             })));
     }
 
-    /// Numbers of the puts whose payload has been sent since the last call.
+    /// Returns the request numbers of the puts that were fully sent since the last call.
     pub(crate) fn take_sent(&mut self) -> Vec<u32> {
         std::mem::take(&mut self.sent)
     }
 
-    /// Writes what the kernel takes, at most about `budget` bytes.
+    /// Writes until the socket would block or about `budget` bytes have been written.
     pub(crate) fn flush(&mut self, stream: &Stream, budget: usize) -> io::Result<Flushed> {
         let mut left = budget;
         while let Some(front) = self.queue.front_mut() {
@@ -275,7 +275,7 @@ impl PayloadSend {
         }
         if let Some(pipe_bytes) = self.pipe_bytes.filter(|_| !self.begun) {
             self.pipe = PagePipe::open(pipe_bytes);
-            // A graceful close would go on sending memory that is the caller's again.
+            // A graceful close would keep sending from memory that the caller may have reused.
             stream.reset_on_close();
             stream.limit_unsent(UNSENT_BYTES_MAX);
         }
@@ -315,8 +315,8 @@ impl PayloadSend {
         };
         let has_checksums = self.lined_up.at == self.blocks.len();
         let blocks = &vectors[..vectors.len() - usize::from(has_checksums)];
-        // SAFETY: the operation holds these regions until the node has answered, or else the
-        // connection is dropped, which resets the connection.
+        // SAFETY: the operation holds these regions until the node has answered or the connection
+        // is dropped. Dropping it sends a reset, which discards the unsent data.
         let Ok(taken @ 1..) = (unsafe { pipe.fill(blocks) }) else {
             self.pipe = None;
             return Ok(None);
@@ -327,7 +327,7 @@ impl PayloadSend {
         Ok(Some((taken, whole)))
     }
 
-    /// Lines the next stretch of the caller's memory up, and the checksums behind the last one.
+    /// Adds the next ranges of the caller's memory to `pieces`, and the checksums after the last.
     fn gather(&mut self) {
         if self.lined_up.at == self.blocks.len() {
             return;
@@ -343,14 +343,14 @@ impl PayloadSend {
         }
         if self.lined_up.at == self.blocks.len() {
             self.sum(usize::MAX);
-            // Complete now, so its address stays.
+            // The checksum vector is complete and will not reallocate, so its address is stable.
             self.pieces
                 .push_back((self.checksums.as_ptr() as usize, self.checksums.len()));
         }
     }
 
-    /// Checksums the next `most` bytes, as far as there are blocks. What the caller changes
-    /// between sending and this is not stored: the node sums what has arrived.
+    /// Checksums up to `most` further bytes of the blocks. If the caller changes bytes between
+    /// sending and this call, the node detects the mismatch and does not store the block.
     fn sum(&mut self, mut most: usize) {
         while most > 0 {
             let at = self.summed.at;
@@ -370,7 +370,7 @@ impl PayloadSend {
         }
     }
 
-    /// Notes that the kernel took `written` bytes of what is lined up.
+    /// Advances past `written` bytes of `pieces`, which the socket has accepted.
     fn consume(&mut self, written: usize) {
         self.remaining -= written as u64;
         let of_head = written.min(self.head_left);
@@ -391,7 +391,7 @@ impl PayloadSend {
         }
     }
 
-    /// Everything not yet sent, in memory of its own.
+    /// Copies all unsent bytes into a new vector.
     fn copy_rest(&mut self) -> Vec<u8> {
         let mut rest = Vec::with_capacity(self.remaining as usize);
         while self.remaining > 0 {
@@ -401,7 +401,7 @@ impl PayloadSend {
             let Some((address, bytes)) = self.pieces.front().copied() else {
                 break;
             };
-            // SAFETY: as in `write`: owned by this value or held by the operation.
+            // SAFETY: each piece points into memory that this value owns or the operation holds.
             rest.extend_from_slice(unsafe {
                 std::slice::from_raw_parts(address as *const u8, bytes)
             });
@@ -412,7 +412,7 @@ impl PayloadSend {
 }
 
 impl Place {
-    /// The beginning of a block.
+    /// Returns the position at the start of block `at`.
     fn at(at: usize) -> Self {
         Self {
             at,
@@ -420,7 +420,7 @@ impl Place {
         }
     }
 
-    /// The next contiguous bytes, at most `most` of them; `None` behind the last block.
+    /// Returns the next contiguous range, of at most `most` bytes, or `None` after the last block.
     fn next(
         &mut self,
         segments: &Segments,

@@ -1,5 +1,5 @@
-//! Copies out of shared memory and bounce buffers. They run in slices, without the client's lock.
-//! A thread that ends the operation waits for the current slice.
+//! Copies blocks out of shared memory and bounce buffers, in steps and without the client's lock. A
+//! thread that ends the operation waits for the current step.
 
 use std::sync::atomic::Ordering;
 
@@ -12,7 +12,7 @@ use crate::memory::segments::BlockCursor;
 use crate::ops::operation::CopyBatch;
 use crate::ops::request::Request;
 
-/// What is copied between two looks at the operation, bytes.
+/// The number of bytes that are copied between two checks of whether the operation has ended.
 const COPY_SLICE_BYTES: usize = 4 << 20;
 
 impl CopyBatch {
@@ -26,9 +26,9 @@ impl CopyBatch {
         }
     }
 
-    /// Takes the keys whose copy failed its checksum out of the request, because they were probably
+    /// Removes and returns the keys whose copy failed its checksum, probably because the block was
     /// evicted during the copy. They are marked corrupt instead if this was the second read, or if
-    /// they are chunks, for which another chunk does as well.
+    /// they are chunks, which another chunk can replace.
     pub(crate) fn take_keys_to_reread(&mut self) -> Vec<u32> {
         let request = &mut self.request;
         if request.is_reread || request.slot.is_some() {
@@ -46,8 +46,8 @@ impl CopyBatch {
         self.mismatched.iter().rev().map(take).collect()
     }
 
-    /// Copies one slice; needs no lock, because the operation is not finished before the batch
-    /// is given back.
+    /// Copies and verifies about `COPY_SLICE_BYTES`. No lock is needed, because the operation
+    /// cannot finish until this batch is returned to it.
     pub(crate) fn copy_slice(&mut self) {
         let Some(segments) = self.request.segments.clone() else {
             self.blocks.clear();
@@ -64,8 +64,8 @@ impl CopyBatch {
                 None => self.request.bounce.as_ref().map(|it| it.chunk(block.at)),
             };
             let sum = match source {
-                // SAFETY: the whole block lies inside the view, which was checked when it was
-                // located, or the bounce buffer; block and request hold them.
+                // SAFETY: the block lies within the view (checked by `Views::find`) or the bounce
+                // buffer, and `block` or the request keeps that memory mapped.
                 Some(source) => unsafe { copy_block(&segments, key, source, batch_bytes) },
                 None => sum_in_place(&segments, key, block.crc),
             };
@@ -81,10 +81,10 @@ impl CopyBatch {
     }
 }
 
-/// The checksum of a block that a device has put where it belongs.
+/// Returns the checksum of a block that RDMA has written directly into the caller's memory.
 fn sum_in_place(segments: &Segments, key: usize, expected: u32) -> u32 {
     if let Some(sums) = segments.device_checksums() {
-        // Its caller compares.
+        // The CPU cannot read GPU memory, so record the checksum for the application to verify.
         sums[key].store(expected, Ordering::Relaxed);
     }
     segments.checksum(key)
@@ -93,7 +93,7 @@ fn sum_in_place(segments: &Segments, key: usize, expected: u32) -> u32 {
 /// Copies one block and returns the checksum of the copy.
 ///
 /// # Safety
-/// A whole block lies at `source`, and stays mapped.
+/// `source` must point to a whole block that stays mapped during the call.
 unsafe fn copy_block(
     segments: &Segments,
     key: usize,
@@ -104,8 +104,8 @@ unsafe fn copy_block(
     let mut cursor = BlockCursor::default();
     let mut at = 0;
     while let Some((address, bytes)) = segments.next(key, &mut cursor, usize::MAX) {
-        // SAFETY: the destination is memory that the operation holds. The node may change the
-        // source meanwhile: then the checksum tells.
+        // SAFETY: the destination is memory that the operation holds. If the node changes the
+        // source during the copy, the checksum will not match.
         unsafe { copy.copy(source.add(at), address, bytes) };
         at += bytes;
     }

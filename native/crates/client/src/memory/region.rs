@@ -10,7 +10,7 @@ use holdfast_sync::{Condvar, Mutex, MutexGuard};
 use crate::ClientError;
 use crate::runtime::fork::ForkGuard;
 
-/// Numbers regions over the whole process, so that a connection never takes one for another.
+/// The next region number. Numbers are unique in the process, so connections cannot confuse them.
 static NEXT_REGION: AtomicU64 = AtomicU64::new(1);
 
 /// Memory of this process that blocks are read from and written to.
@@ -23,36 +23,35 @@ pub struct Region {
     is_transient: AtomicBool,
     /// The memory file behind the region, and the offset of the region in it.
     descriptor: Option<(OwnedFd, u64)>,
-    /// As it is registered with devices of this machine.
+    /// The region's registrations with local RDMA devices.
     registrations: Mutex<Vec<Registration>>,
-    /// A second closer waits for the first.
+    /// Makes deregistration run once. A concurrent `close` waits for it to finish.
     deregistered: Once,
-    /// Devices that would not register it, and until when they are not asked again.
+    /// The devices that refused to register the region, each with the time of the next attempt.
     refused: Mutex<Vec<(u64, Instant)>>,
     uses: Mutex<Uses>,
     quiet: Condvar,
-    /// Another thread may have held the lock when the process was forked: the child never waits
-    /// for it.
+    /// Detects a forked child, which must not wait for a lock that a parent's thread may have held.
     fork: ForkGuard,
 }
 
-/// Ends a registration: when it is called, before it returns; when it is dropped, soon and without
-/// waiting.
+/// A callback that ends an RDMA registration. Calling it deregisters synchronously. Dropping it
+/// deregisters a little later, without blocking.
 pub type Deregister = Box<dyn FnOnce() + Send>;
-/// Device, key, and what ends it.
+/// An RDMA registration: its protection domain, its remote key, and the callback that ends it.
 type Registration = (u64, u32, Deregister);
 
 struct Uses {
     operations: usize,
-    /// Those of them that are registrations.
+    /// How many of `operations` are RDMA registrations in progress.
     pinning: usize,
     closing: bool,
     owner: Option<Box<dyn Send>>,
 }
 
 impl Region {
-    /// Memory of `nbytes` bytes at `address` that `owner` keeps alive. `descriptor` is the memory
-    /// file whose bytes from `descriptor_offset` on this memory maps, if there is one.
+    /// Creates a region of `nbytes` bytes at `address`, which `owner` keeps alive. If the memory is
+    /// a mapping of a file, `descriptor` gives the file and the region's offset in it.
     ///
     /// # Safety
     /// Until `owner` is dropped the memory must stay mapped, and stay writable unless `readonly`.
@@ -86,9 +85,9 @@ impl Region {
         }
     }
 
-    /// Memory of a GPU: RDMA devices reach it, this processor never touches it. Its blocks move
-    /// by RDMA or are unreachable, and their checksums are the caller's to compute and compare
-    /// ([`crate::Segments::device_checksums`]).
+    /// Creates a region of GPU memory, which only RDMA devices access. Without RDMA, its keys end
+    /// as unreachable. The caller computes and verifies the checksums (see
+    /// [`crate::Segments::device_checksums`]).
     ///
     /// # Safety
     /// Until `owner` is dropped the memory must stay allocated.
@@ -99,13 +98,13 @@ impl Region {
         readonly: bool,
         owner: Box<dyn Send>,
     ) -> Self {
-        // SAFETY: nothing in this process reads or writes there.
+        // SAFETY: the CPU never reads or writes a region that is marked `on_device`.
         let mut region = unsafe { Self::new(address, nbytes, readonly, owner, None) };
         region.on_device = true;
         region
     }
 
-    /// It serves one call: no device registers it, and its payload takes streams.
+    /// Marks the region as used for one call only, so that it is never registered for RDMA.
     pub fn mark_transient(&self) {
         self.is_transient.store(true, Ordering::Relaxed);
     }
@@ -114,31 +113,31 @@ impl Region {
         self.on_device
     }
 
-    /// First byte's address.
+    /// Returns the address of the first byte.
     #[must_use]
     pub fn address(&self) -> usize {
         self.address
     }
 
-    /// Size, bytes.
+    /// Returns the size in bytes.
     #[must_use]
     pub fn nbytes(&self) -> usize {
         self.nbytes
     }
 
-    /// Whether a get may not write here.
+    /// Whether the region is read-only, so that a get cannot use it.
     #[must_use]
     pub fn readonly(&self) -> bool {
         self.readonly
     }
 
-    /// Whether its memory was let go.
+    /// Whether the region has been closed and has released its memory.
     #[must_use]
     pub fn closed(&self) -> bool {
         self.lock().is_some_and(|uses| uses.owner.is_none())
     }
 
-    /// The lock; in a forked child only if it is free, because nobody there would free it.
+    /// Locks `uses`. A forked child only tries, because a lock held at the fork is never released.
     fn lock(&self) -> Option<MutexGuard<'_, Uses>> {
         match self.fork.forked() {
             true => self.uses.try_lock(),
@@ -146,12 +145,11 @@ impl Region {
         }
     }
 
-    /// Refuses new operations, waits until none uses it, then lets the memory go. False when
-    /// some still did at `deadline`; it goes on refusing and can be closed again.
+    /// Rejects new operations, waits for the running ones, and releases the memory. Returns false
+    /// if some still run at `deadline`; the region keeps rejecting and can be closed again.
     ///
-    /// In a forked child it never waits: what is counted there are operations of the parent, which
-    /// nobody ends. False when there are any, or when the fork has caught a thread that held the
-    /// lock.
+    /// A forked child never waits, because the parent's operations never end there. It returns
+    /// false if any were running at the fork, or if a thread held the lock then.
     pub fn close(&self, deadline: Instant) -> bool {
         let Some(mut uses) = self.lock() else {
             return false;
@@ -165,7 +163,7 @@ impl Region {
                 return false;
             }
         }
-        // Devices let go of the memory before it is anybody else's. A child has none of its own.
+        // Deregister before the memory can be reused. A forked child owns no registrations.
         if !self.fork.forked() {
             MutexGuard::unlocked(&mut uses, || {
                 self.deregistered.call_once(|| self.deregister())
@@ -193,7 +191,7 @@ impl Region {
         Ok(())
     }
 
-    /// Ends what [`Region::acquire`] began: nothing of that operation touches the memory now.
+    /// Ends a use that [`Region::acquire`] began. The operation must be done with the memory.
     pub(crate) fn release(&self) {
         let mut uses = self.uses.lock();
         assert!(uses.operations > 0, "a region was released twice");
@@ -203,7 +201,7 @@ impl Region {
         }
     }
 
-    /// Counts a registration as a use, unless it is being closed.
+    /// Counts an RDMA registration as a use of the region. Returns false if the region is closing.
     pub(crate) fn begin_pinning(&self) -> bool {
         let mut uses = self.uses.lock();
         if !uses.closing {
@@ -215,37 +213,37 @@ impl Region {
 
     /// Ends what [`Region::begin_pinning`] began.
     pub(crate) fn end_pinning(&self) {
-        // In this order: whoever sees no pinning any more can close it.
+        // Release first, so that a thread that sees `pinning` at 0 can close the region at once.
         self.release();
         self.uses.lock().pinning -= 1;
     }
 
-    /// Whether a device is registering it, which nothing can cut short.
+    /// Whether an RDMA device is registering the region, which cannot be interrupted.
     #[must_use]
     pub fn is_pinning(&self) -> bool {
         self.lock().is_some_and(|uses| uses.pinning > 0)
     }
 
-    /// What opens it to nodes through a device of this machine, if it is registered there.
+    /// Returns the region's RDMA remote key in a protection domain, if it is registered there.
     pub(crate) fn remote_key(&self, domain: u64) -> Option<u32> {
         let registrations = self.registrations.lock();
         let found = registrations.iter().find(|(known, ..)| *known == domain);
         found.map(|(_, key, _)| *key)
     }
 
-    /// Notes that it is registered with a device.
+    /// Records the region's registration in a protection domain.
     pub(crate) fn set_remote_key(&self, domain: u64, key: u32, deregister: Deregister) {
         self.registrations.lock().push((domain, key, deregister));
     }
 
-    /// Notes that a device does not register it for now.
+    /// Records that a device refused to register the region. It is not asked again before `until`.
     pub(crate) fn set_refused(&self, domain: u64, until: Instant) {
         let mut refused = self.refused.lock();
         refused.retain(|(known, _)| *known != domain);
         refused.push((domain, until));
     }
 
-    /// Whether its payload has to do without that device.
+    /// Whether the region cannot use this device, because it is transient or was recently refused.
     pub(crate) fn is_refused(&self, domain: u64) -> bool {
         let refused = self.refused.lock();
         let found = refused.iter().find(|(known, _)| *known == domain);
@@ -253,23 +251,23 @@ impl Region {
             || found.is_some_and(|(_, until)| Instant::now() < *until)
     }
 
-    /// Whether that device has yet to register it.
+    /// Whether the region should be registered with this device and has not been yet.
     pub(crate) fn is_new_to(&self, domain: u64) -> bool {
         self.nbytes > 0 && self.remote_key(domain).is_none() && !self.is_refused(domain)
     }
 
-    /// Whether no operation uses it, nor will.
+    /// Whether the region is closing or closed, and no operation uses it any more.
     pub(crate) fn is_over(&self) -> bool {
         let uses = self.uses.lock();
         uses.closing && uses.operations == 0
     }
 
-    /// Unique in this process, never reused.
+    /// Returns the region's number, which is never reused in this process.
     pub(crate) fn number(&self) -> u64 {
         self.number
     }
 
-    /// The memory file behind it and where in that file it begins.
+    /// Returns the memory file that backs the region, and the region's offset in it.
     pub(crate) fn file(&self) -> Option<(BorrowedFd<'_>, u64)> {
         let (descriptor, offset) = self.descriptor.as_ref()?;
         Some((descriptor.as_fd(), *offset))
@@ -279,7 +277,7 @@ impl Region {
 impl Drop for Region {
     fn drop(&mut self) {
         if self.fork.forked() {
-            // The descriptor that a child has inherited ends registrations of the parent's.
+            // Leak the registrations: ending them here would also end them for the parent.
             std::mem::forget(std::mem::take(self.registrations.get_mut()));
         }
     }
@@ -317,7 +315,7 @@ mod tests {
         assert!(region.close(Instant::now()));
     }
 
-    /// Runs `body` in a forked child; false when it says so or has not ended after ten seconds.
+    /// Runs `body` in a forked child. Returns its result, or false if it hangs for ten seconds.
     fn in_a_child(body: impl FnOnce() -> bool) -> bool {
         // SAFETY: the child only runs `body` and ends without unwinding or exit handlers; the
         // alarm ends it if it hangs.
@@ -343,7 +341,7 @@ mod tests {
             && matches!(region.acquire(), Err(ClientError::Forked { .. }))));
         drop(uses);
         region.acquire().expect("open");
-        // Nor one that would end the operation.
+        // The child also has no thread that would end the parent's operation.
         let later = Instant::now() + Duration::from_secs(60);
         assert!(in_a_child(|| !region.close(later) && !region.closed()));
         region.release();
@@ -352,7 +350,7 @@ mod tests {
         assert!(region.close(Instant::now()));
     }
 
-    /// What keeps memory registered with a device: notes its end.
+    /// A fake RDMA registration that sets a flag when it is dropped.
     struct Registered(Arc<AtomicBool>);
 
     impl Drop for Registered {
@@ -368,7 +366,7 @@ mod tests {
         let registered = Registered(Arc::clone(&has_ended));
         region.set_remote_key(1, 7, Box::new(|| drop(registered)));
         let seen = Arc::clone(&has_ended);
-        // The parent drops the region as well, with the closure that it does not run.
+        // The parent drops the closure without running it, and so drops its own copy of the region.
         assert!(in_a_child(move || {
             drop(region);
             !seen.load(Ordering::Relaxed)

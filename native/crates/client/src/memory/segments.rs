@@ -11,17 +11,17 @@ use crate::{ClientError, Region, SegmentsError};
 /// One part of every block of a batch: `runs` pieces of `run_bytes`, `run_stride` apart.
 #[derive(Clone)]
 pub struct Plane {
-    /// The memory.
+    /// The region that holds this part of the blocks.
     pub region: Arc<Region>,
-    /// Offset of index 0 in the region, bytes.
+    /// The byte offset in the region of the block with index 0.
     pub base: i64,
-    /// Distance of consecutive indices, bytes.
+    /// The distance in bytes between blocks with consecutive indices.
     pub block_stride: i64,
-    /// Pieces of one block.
+    /// The number of contiguous runs per block.
     pub runs: usize,
-    /// Distance of consecutive pieces, bytes.
+    /// The distance in bytes between consecutive runs of a block.
     pub run_stride: i64,
-    /// Bytes of one piece.
+    /// The length of one run in bytes.
     pub run_bytes: usize,
 }
 
@@ -31,15 +31,15 @@ pub struct Plane {
 /// `[base + indices[i] * block_stride + r * run_stride, + run_bytes)` of the plane's region.
 pub struct Segments {
     planes: Vec<Plane>,
-    /// Planes from this one on are addressed by a block's place in the batch, not by its index.
+    /// The first plane that is addressed by a block's position in the batch instead of its index.
     placed_from: usize,
     indices: Arc<[i64]>,
     block_bytes: usize,
-    /// One for each block, where any of its bytes lie on a device.
+    /// One checksum per block, present only if some plane is in GPU memory.
     device_checksums: Option<Box<[AtomicU32]>>,
 }
 
-/// How far the walk through one block has come.
+/// A position within one block, for iterating over its contiguous ranges.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct BlockCursor {
     plane: usize,
@@ -48,11 +48,11 @@ pub(crate) struct BlockCursor {
 }
 
 impl Segments {
-    /// Checks all bounds once, for the smallest and the largest index.
+    /// Creates the layout, and checks its bounds for the smallest and the largest index.
     ///
     /// # Errors
-    /// [`SegmentsError`] when a plane has no bytes, a block is too large, or a run lies outside
-    /// its region.
+    /// [`SegmentsError`] when a plane has no bytes, a block is too large, or a run lies outside its
+    /// region.
     pub fn new(planes: Vec<Plane>, indices: Vec<i64>) -> Result<Self, SegmentsError> {
         let mut block_bytes = 0u64;
         for (number, plane) in planes.iter().enumerate() {
@@ -86,8 +86,8 @@ impl Segments {
         })
     }
 
-    /// The bytes `[begin, end)` of every block, followed by `placed`: planes that are addressed by
-    /// a block's place in the batch and lie inside their regions.
+    /// Returns a layout with bytes `[begin, end)` of every block, followed by the `placed` planes.
+    /// Those are addressed by a block's position in the batch, and must be within bounds.
     pub(crate) fn window(&self, begin: usize, end: usize, placed: Vec<Plane>) -> Self {
         let mut planes = Vec::new();
         let mut plane_begin = 0;
@@ -113,7 +113,7 @@ impl Segments {
         }
     }
 
-    /// By what a block is addressed in a plane.
+    /// Returns the index that addresses a block in the given plane.
     fn index(&self, plane: usize, block: usize) -> i64 {
         match plane < self.placed_from {
             true => self.indices[block],
@@ -121,21 +121,21 @@ impl Segments {
         }
     }
 
-    /// Blocks described.
+    /// Returns the number of blocks.
     #[must_use]
     pub fn blocks(&self) -> usize {
         self.indices.len()
     }
 
-    /// Bytes of each block.
+    /// Returns the size of each block in bytes.
     #[must_use]
     pub fn block_bytes(&self) -> usize {
         self.block_bytes
     }
 
-    /// CRC-32C of each block, where they lie on a device ([`Region::on_device`]). The caller stores
-    /// them before a put. A get stores what its hits must have: they are none until the caller has
-    /// compared that with the bytes.
+    /// Returns the CRC-32C of each block if the blocks are in GPU memory ([`Region::on_device`]).
+    /// The caller sets them before a put. A get sets them to the expected values, and the caller
+    /// must verify each hit against them.
     #[must_use]
     pub fn device_checksums(&self) -> Option<&[AtomicU32]> {
         self.device_checksums.as_deref()
@@ -149,7 +149,7 @@ impl Segments {
         &self.planes
     }
 
-    /// Contiguous pieces of each block.
+    /// Returns the number of contiguous runs per block.
     pub(crate) fn pieces(&self) -> usize {
         self.planes.iter().map(|plane| plane.runs).sum()
     }
@@ -159,7 +159,7 @@ impl Segments {
         self.planes.iter().position(|plane| plane.region.readonly())
     }
 
-    /// Counts an operation on every region, or on none.
+    /// Marks every region as in use by one more operation. On failure, no region is marked.
     pub fn acquire(&self) -> Result<(), ClientError> {
         for (position, plane) in self.planes.iter().enumerate() {
             if let Err(error) = plane.region.acquire() {
@@ -179,7 +179,7 @@ impl Segments {
         }
     }
 
-    /// The next contiguous bytes of a block, at most `most` of them; `None` at its end.
+    /// Returns a block's next contiguous range, of at most `most` bytes, or `None` at its end.
     pub(crate) fn next(
         &self,
         block: usize,
@@ -205,19 +205,19 @@ impl Segments {
         Some(((plane.region.address() + begin) as *mut u8, bytes))
     }
 
-    /// Whether a walk through a block has come to its end.
+    /// Whether the cursor has reached the end of its block.
     pub(crate) fn is_at_end(&self, cursor: &BlockCursor) -> bool {
         cursor.plane == self.planes.len()
     }
 
-    /// Whether a node of this host could read all of it through memory files.
+    /// Whether every region is backed by a memory file, so that a local node can read it directly.
     pub(crate) fn offerable(&self) -> bool {
         self.planes
             .iter()
             .all(|plane| plane.region.file().is_some())
     }
 
-    /// CRC-32C of a block. The regions must be held.
+    /// Returns the CRC-32C of a block. The caller must have acquired the regions.
     pub(crate) fn checksum(&self, block: usize) -> u32 {
         if let Some(given) = self.device_checksums() {
             return given[block].load(Ordering::Relaxed);
@@ -225,7 +225,7 @@ impl Segments {
         let mut digest = Crc32c::new();
         let mut cursor = BlockCursor::default();
         while let Some((address, bytes)) = self.next(block, &mut cursor, usize::MAX) {
-            // SAFETY: the region's memory, in bounds, and not let go while it is held.
+            // SAFETY: the range is within a region, which stays mapped while it is acquired.
             digest.update(unsafe { std::slice::from_raw_parts(address, bytes) });
         }
         digest.value()
@@ -244,16 +244,16 @@ impl Segments {
 }
 
 impl Plane {
-    /// Offset in the region; within its bounds as [`Segments::new`] has checked.
+    /// Returns a run's offset in the region. [`Segments::new`] has checked that it is in bounds.
     fn offset(&self, index: i64, run: usize) -> usize {
-        // Wrapping, because a product may pass the range although the sum is within it.
+        // Wrapping arithmetic is needed because a product may overflow even though the sum fits.
         self.base
             .wrapping_add(index.wrapping_mul(self.block_stride))
             .wrapping_add((run as i64).wrapping_mul(self.run_stride)) as usize
     }
 
-    /// Appends planes for the bytes `[begin, end)` of what this one has of every block: the rest
-    /// of a run, whole runs, and the beginning of one.
+    /// Appends planes that cover bytes `[begin, end)` of this plane's part of each block. There are
+    /// at most three: the end of a run, whole runs, and the start of a run.
     fn cut(&self, begin: usize, end: usize, planes: &mut Vec<Self>) {
         let mut at = begin;
         while at < end {
@@ -274,7 +274,7 @@ impl Plane {
         }
     }
 
-    /// Base of a plane that begins inside one of this one's runs.
+    /// Returns the `base` for a plane that starts `within` bytes into run `run` of this plane.
     fn offset_of(&self, run: usize, within: usize) -> i64 {
         self.base
             .wrapping_add((run as i64).wrapping_mul(self.run_stride))
@@ -282,7 +282,7 @@ impl Plane {
     }
 }
 
-/// A plane whose runs touch each other is one run.
+/// Merges a plane's runs into one if they are adjacent in memory.
 fn joined(mut plane: Plane) -> Plane {
     if plane.runs > 1 && plane.run_stride == plane.run_bytes as i64 {
         plane.run_bytes *= plane.runs;

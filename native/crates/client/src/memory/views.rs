@@ -9,7 +9,7 @@ use holdfast_wire::ViewAnnounce;
 
 use crate::connection::ConnectionFailure;
 
-/// Views that one connection may have mapped; a node with more extents answers the rest over TCP.
+/// The maximum number of shared memory views that one connection may have mapped.
 const VIEWS_MAX: usize = 1 << 16;
 
 /// Read-only views of node memory that were announced on one connection.
@@ -19,8 +19,8 @@ pub(crate) struct Views {
 }
 
 impl Views {
-    /// Maps a view, or forgets one. Memory that could shrink is never mapped: the node could
-    /// otherwise end this process with SIGBUS.
+    /// Maps an announced view, or removes it if its size is 0. Memory that is not sealed against
+    /// shrinking is rejected, because the node could then kill this process with SIGBUS.
     pub(crate) fn announce(
         &mut self,
         announce: ViewAnnounce,
@@ -51,7 +51,7 @@ impl Views {
         Ok(())
     }
 
-    /// The view, if `bytes` from `offset` on lie inside it.
+    /// Returns the view's mapping if it contains `bytes` bytes at `offset`.
     pub(crate) fn find(&self, view: u32, offset: u64, bytes: usize) -> Option<Arc<Mapping>> {
         let mapping = self.mapped.get(&view)?;
         let end = offset.checked_add(bytes as u64)?;

@@ -15,13 +15,13 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// Its number, unique on its client.
+    /// Returns the operation's number, which is unique within its client.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.shared.token
     }
 
-    /// Whether it has ended. Moves what can be moved without waiting.
+    /// Drives the I/O without blocking, and returns whether the operation has ended.
     pub fn done(&self) -> Result<bool, ClientError> {
         self.client.fork.check()?;
         if !self.shared.done() {
@@ -30,7 +30,7 @@ impl Operation {
         Ok(self.shared.done())
     }
 
-    /// Drives the I/O until it has ended (true) or `until`.
+    /// Drives the I/O until the operation ends or `until` passes. Returns whether it has ended.
     pub fn wait(&self, until: Instant) -> Result<bool, ClientError> {
         self.client.fork.check()?;
         if self.shared.done() {
@@ -39,14 +39,14 @@ impl Operation {
         Ok(self.client.wait(&self.shared, until))
     }
 
-    /// Ends it now; once this returns nothing touches its segments.
+    /// Cancels the operation. Once this returns, nothing accesses the operation's memory.
     pub fn cancel(&self) -> Result<(), ClientError> {
         self.client.fork.check()?;
         self.client.cancel(&self.shared);
         Ok(())
     }
 
-    /// Has its end told through the event descriptor from now on. False when it has ended.
+    /// Requests a completion event on the event descriptor. Returns false if already complete.
     pub fn notify(&self) -> Result<bool, ClientError> {
         self.client.fork.check()?;
         let mut state = self.client.state.lock();
@@ -57,10 +57,10 @@ impl Operation {
         Ok(true)
     }
 
-    /// What became of it.
+    /// Returns the result of the operation.
     ///
     /// # Errors
-    /// [`ClientError::NotDone`] before it has ended.
+    /// [`ClientError::NotDone`] if the operation has not ended yet.
     pub fn result(&self) -> Result<&OperationResult, ClientError> {
         self.shared.result()
     }

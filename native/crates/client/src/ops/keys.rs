@@ -7,11 +7,11 @@ use crate::ClientError;
 /// Opaque keys of a call.
 #[derive(Clone, Copy)]
 pub enum Keys<'a> {
-    /// Keys of equal length, one behind the other.
+    /// Keys of equal length, concatenated.
     Packed {
-        /// All of them.
+        /// The bytes of all keys.
         bytes: &'a [u8],
-        /// Bytes of one, at least 1.
+        /// The length of one key, at least 1.
         key_bytes: usize,
     },
     /// Keys of any length.
@@ -25,7 +25,7 @@ pub enum Keys<'a> {
 }
 
 impl Keys<'_> {
-    /// Number of keys.
+    /// Returns the number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
         match self {
@@ -35,7 +35,7 @@ impl Keys<'_> {
         }
     }
 
-    /// Whether there are none.
+    /// Whether there are no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -51,7 +51,7 @@ impl Keys<'_> {
         }
     }
 
-    /// The keys as write keys.
+    /// Parses the keys as write keys, which fails if one has the wrong length.
     pub(crate) fn write_keys(&self) -> Result<Vec<WriteKey>, ClientError> {
         let parse = |key: &[u8]| {
             WriteKey::try_from(key).map_err(|_| ClientError::WriteKey { found: key.len() })

@@ -1,26 +1,25 @@
 //! Merges the responses of several nodes into the status of one key of a cache space.
 //!
-//! **Reads** (get, exists, stat, pin): one hit is a hit. Otherwise the most severe of what was
-//! seen, so that *miss* is said only when every node that may hold the block said so: cancelled,
-//! timed out, unreachable, not owner, busy, refused, corrupt, miss.
+//! **Reads** (get, exists, stat, pin): any hit makes the key a hit. Otherwise the most severe
+//! status wins, in this order: cancelled, timed out, unreachable, not owner, busy, refused,
+//! corrupt, miss. A key is thus a *miss* only if every node that may hold the block reported one.
 //!
-//! **Puts** go to every node that shall hold a copy. Copies that could not be tried (the node is
-//! down, does not own the group any more, or time was over before anything was sent) are *lost*;
-//! the others were *tried*.
+//! **Puts** go to every owner. A replica is *lost* if it could not be tried: the node is down, no
+//! longer owns the group, or the deadline passed before anything was sent. The others were *tried*.
 //!
-//! | tried copies | result |
+//! | tried replicas | result |
 //! |---|---|
 //! | none | most severe of: cancelled, timed out, unreachable, not owner |
-//! | all stored or present, at least one stored | stored, even if copies were lost |
+//! | all stored or present, at least one stored | stored, even if replicas were lost |
 //! | all present | present |
-//! | any other | most severe of: unknown, corrupt, busy, refused |
+//! | any other | most severe of: full, unknown, corrupt, busy, refused |
 //!
-//! So *stored* and *present* promise a block on every copy that could be tried; *busy* and
-//! *refused* may leave the block on some copies, and *unknown* says nothing about any.
+//! *Stored* and *present* thus guarantee the block on every replica that was tried. *Busy* and
+//! *refused* may leave it on some replicas, and *unknown* guarantees nothing.
 //!
-//! **Deletes** go everywhere. A node that could not be asked may still hold the block, so what
-//! went wrong outweighs success: cancelled, timed out, unreachable, busy, refused, hit, miss. A
-//! node that is not owner any more answers nothing about the block and is passed over.
+//! **Deletes** go to all current and previous owners. A node that was not reached may still hold
+//! the block, so failures outrank success: cancelled, timed out, unreachable, busy, refused, hit,
+//! miss. A response of *not owner* says nothing about the block, and ranks last.
 
 use holdfast_wire::KeyStatus;
 
@@ -37,12 +36,12 @@ impl Seen {
         self.0 & (1 << status as u8) != 0
     }
 
-    /// What stays true when every node is asked once more: a copy was stored, or removed.
+    /// Keeps only the statuses that stay true across a retry: a replica was stored or deleted.
     pub(crate) fn done(self) -> Self {
         Self(self.0 & (1 << KeyStatus::Stored as u8 | 1 << KeyStatus::Hit as u8))
     }
 
-    /// Whether nobody said anything but that a block is not there.
+    /// Whether no node has reported anything other than a miss.
     pub(crate) fn only_misses(self) -> bool {
         self.0 & !(1 << KeyStatus::Miss as u8) == 0
     }
@@ -55,7 +54,7 @@ impl Seen {
             .unwrap_or(otherwise)
     }
 
-    /// Of a get, exists, stat or pin.
+    /// Returns the merged status for a get, exists, stat or pin.
     pub(crate) fn read(self) -> KeyStatus {
         use KeyStatus::{
             Busy, Cancelled, Corrupt, Hit, Miss, NotOwner, Refused, TimedOut, Unreachable,
@@ -74,7 +73,7 @@ impl Seen {
         self.most_severe(&order, Unreachable)
     }
 
-    /// Of a put.
+    /// Returns the merged status for a put.
     pub(crate) fn put(self) -> KeyStatus {
         use KeyStatus::{
             Busy, Cancelled, Corrupt, Full, NotOwner, Present, Refused, Stored, TimedOut, Unknown,
@@ -96,7 +95,7 @@ impl Seen {
         self.most_severe(&order, Unreachable)
     }
 
-    /// Of a delete.
+    /// Returns the merged status for a delete.
     pub(crate) fn delete(self) -> KeyStatus {
         use KeyStatus::{Busy, Cancelled, Hit, Miss, NotOwner, Refused, TimedOut, Unreachable};
         let order = [
@@ -112,7 +111,7 @@ impl Seen {
         self.most_severe(&order, Unreachable)
     }
 
-    /// Whether a put was answered stored or present by some copies and not tried on others.
+    /// Whether a put succeeded on some replicas but could not be tried on others.
     pub(crate) fn degraded(self) -> bool {
         use KeyStatus::{NotOwner, Present, Stored, TimedOut, Unreachable};
         (self.has(Stored) || self.has(Present))

@@ -19,7 +19,7 @@ use crate::{ClientError, Segments};
 /// What a call does with its keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OperationKind {
-    /// Which keys are stored.
+    /// Check which keys are stored.
     Exists,
     /// Read blocks into segments.
     Get,
@@ -27,14 +27,14 @@ pub enum OperationKind {
     Put,
     /// Remove blocks.
     Delete,
-    /// Keep blocks for a while.
+    /// Protect blocks from eviction for a time.
     Pin,
-    /// Facts about blocks.
+    /// Fetch the metadata of blocks.
     Stat,
 }
 
 impl OperationKind {
-    /// Whether every node that may hold a key is asked, not one after the other.
+    /// Whether all nodes that may hold a key are asked at once, instead of one at a time.
     pub(crate) fn asks_all(self) -> bool {
         !matches!(self, Self::Exists | Self::Get)
     }
@@ -58,23 +58,23 @@ impl OperationKind {
     }
 }
 
-/// What became of an operation.
+/// The result of an operation that has ended.
 #[derive(Debug, Default)]
 pub struct OperationResult {
-    /// One status a key.
+    /// The status of each key.
     pub statuses: Vec<KeyStatus>,
-    /// Why keys were not served, counted; `copy_lost` counts keys stored on fewer nodes than
-    /// the space asks for.
+    /// The number of unserved keys by reason. `copy_lost` counts the keys that were stored on fewer
+    /// nodes than the space requires.
     pub reasons: BTreeMap<&'static str, u64>,
-    /// Of a stat: the node that holds each key, and its facts.
+    /// For a stat, the node that holds each key's block, and the block's metadata.
     pub stats: Vec<Option<(u64, StatEntry)>>,
 }
 
-/// The part of an operation that its owner holds.
+/// The part of an operation that is shared with the caller's handle.
 pub(crate) struct OperationShared {
     pub token: u64,
     pub result: OnceLock<OperationResult>,
-    /// Signalled when it ends, when its owner must drive, or when a copy has stopped.
+    /// Signalled when the operation ends, its waiter must drive the I/O, or a copy step finishes.
     pub changed: Condvar,
 }
 
@@ -91,18 +91,18 @@ impl OperationShared {
 /// What is known of one key of a running operation.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct KeyState {
-    /// Next candidate to ask.
+    /// The ordinal of the next candidate node to ask.
     pub next: u8,
-    /// Answers that are still out.
+    /// The number of outstanding responses.
     pub open: u8,
     pub decided: bool,
-    /// An owner declined it by another map than the operation's.
+    /// Whether an owner has rejected the key because its map differs from the operation's.
     pub declined: bool,
-    /// That map is newer than the operation's.
+    /// Whether the key must wait for a newer cluster map before it is retried.
     pub awaits_map: bool,
-    /// A node that says busy of it may soon not any more: its put was on a connection that this
-    /// client has closed, which the node has not noticed yet. Of striped blocks: a node that was
-    /// busy or did not complete the handshake is worth another try.
+    /// Whether a busy or unreachable result is probably transient, and worth a retry. It is set if
+    /// the client closed the connection of the key's put, which the node may not have noticed yet,
+    /// or if an owner of a striped block was busy or did not complete its handshake.
     pub cut: bool,
     pub seen: Seen,
 }
@@ -112,9 +112,9 @@ pub(crate) struct CopyBatch {
     pub node: u64,
     pub request: Box<Request>,
     pub blocks: VecDeque<CopyBlock>,
-    /// Places in the request whose copy did not match.
+    /// The indices in the request of the blocks that failed their checksum.
     pub mismatched: Vec<usize>,
-    /// The write that each of them was of.
+    /// The id and the write id of each block in `mismatched`.
     pub corrupt: Vec<(BlockId, u32)>,
 }
 
@@ -147,62 +147,62 @@ impl Call {
     }
 }
 
-/// An operation under way.
+/// The state of an operation in flight.
 pub(crate) struct Running {
     pub shared: Arc<OperationShared>,
     pub kind: OperationKind,
     pub space: u32,
     pub copies: usize,
-    /// Of a call on a durable space.
+    /// The state of the quorum protocol, if the space is durable.
     pub durable: Option<Box<DurableCall>>,
     /// See [`crate::ClientConfig::spare_chunks`].
     pub spare_chunks: usize,
     pub block_bytes: usize,
     pub ids: Vec<BlockId>,
-    /// Of a put whose ticket needs them: its requests carry these instead of `ids`.
+    /// The write keys, if the ticket requires them for puts. Requests carry them instead of `ids`.
     pub write_keys: Vec<WriteKey>,
     pub segments: Option<Arc<Segments>>,
-    /// Put whose checksums are known before it is sent: one a key, of striped blocks one a chunk,
-    /// all keys of a slot together.
+    /// A put's precomputed checksums, if any. There is one per key, or for striped blocks one per
+    /// chunk, ordered by slot and then by key.
     pub checksums: Vec<u32>,
-    /// Pin: duration, ms. Put: write id. Exists: what the node does besides.
+    /// A pin's duration in milliseconds, a put's write id, or the mode of an exists call.
     pub argument: u32,
-    /// Pin: who retains or releases the blocks.
+    /// For a pin, the KV lease that retains or releases the blocks, or 0.
     pub holder: u32,
     pub first_position: u32,
     pub deadline: Instant,
-    /// When a silent node is given up for the next candidate.
+    /// When a read stops waiting for a silent node and asks the next candidate.
     pub hedge_at: Option<Instant>,
     pub map: Arc<ClusterMap>,
     pub keys: Vec<KeyState>,
     pub statuses: Vec<KeyStatus>,
     pub stats: Vec<Option<(u64, StatEntry)>>,
-    /// Keys that are asked for again later, by a timer or when a newer map comes.
+    /// The keys that will be retried after a backoff, or when a newer map arrives.
     pub deferred: Vec<u32>,
-    /// Whether a timer is set for that.
+    /// Whether a timer is set to retry the deferred keys.
     pub is_retry_scheduled: bool,
-    /// How often keys were deferred.
+    /// The number of retry rounds that have been scheduled.
     pub tries: u32,
-    /// Newest map by which an owner has declined a key.
+    /// The newest map epoch with which an owner has rejected a key.
     pub awaited_epoch: u64,
-    /// Keys without a status.
+    /// The number of keys that have no final status yet.
     pub undecided: usize,
-    /// Connections that carry or carried its requests.
+    /// The connections that carry or have carried the operation's requests.
     pub connections: Vec<u64>,
     pub copy_batches: VecDeque<CopyBatch>,
-    /// Of a space whose blocks are striped.
+    /// The erasure coding state, if the space is striped.
     pub stripes: Option<Box<Stripes>>,
-    /// Stripes that wait to be computed.
+    /// The stripes that wait to be decoded.
     pub decode: Option<DecodeBatch>,
-    /// Threads that copy or compute for it right now.
+    /// The number of threads that are copying or decoding for this operation right now.
     pub copying: usize,
-    /// It was ended from outside; it is finished when nobody copies any more.
+    /// The status with which the operation was ended early. It finishes once `copying` is 0.
     pub ending: Option<KeyStatus>,
     pub notify: bool,
-    /// Nobody holds it any more.
+    /// Whether the caller has dropped its handle.
     pub orphaned: bool,
     pub payload_bytes: u64,
-    /// Duplicates of a put: (place, place of the first).
+    /// A put's duplicate keys, each as (its index, the index of the first occurrence).
     pub duplicates: Vec<(u32, u32)>,
 }
 
@@ -269,7 +269,7 @@ impl Running {
         running
     }
 
-    /// Duplicate keys of a put are not sent. They share the result of the first.
+    /// Excludes a put's duplicate keys from sending. They get the result of the first occurrence.
     fn set_duplicates_aside(&mut self) {
         let mut first: HashMap<BlockId, u32> = HashMap::with_capacity(self.ids.len());
         for key in 0..self.ids.len() as u32 {
@@ -310,18 +310,18 @@ impl Running {
         self.decide(key, self.merged(key));
     }
 
-    /// Whether nobody may be waiting for it, so that the background thread drives it.
+    /// Whether the operation may have no waiter, so that the background thread must drive it.
     pub(crate) fn in_background(&self) -> bool {
         self.notify || self.orphaned
     }
 
-    /// Whether each key has one node that may have it: what that lacks is nowhere.
+    /// Whether only one node can have each key, so that a miss there is final.
     #[inline]
     pub(crate) fn has_one_candidate(&self) -> bool {
         self.copies == 1 && !self.map.has_previous() && self.durable.is_none()
     }
 
-    /// The nodes to ask for a key, as [`ClusterMap::candidate`] counts them.
+    /// Returns candidate number `ordinal` for a key, in the form of [`ClusterMap::candidate`].
     #[inline]
     pub(crate) fn candidate(&self, key: u32, ordinal: usize) -> Option<Option<u64>> {
         match &self.durable {
@@ -346,8 +346,8 @@ impl Running {
         self.undecided -= 1;
     }
 
-    /// One answer for a key of an operation that asks all; decides or puts off when it was the
-    /// last.
+    /// Records one response for a key that was sent to all its nodes. After the last response, the
+    /// key is decided or deferred.
     pub(crate) fn count_response(&mut self, key: u32, status: KeyStatus) {
         let state = &mut self.keys[key as usize];
         state.seen.add(status);
@@ -362,7 +362,7 @@ impl Running {
         }
     }
 
-    /// What the answers so far make of a key.
+    /// Returns the status that a key's responses so far merge into.
     pub(crate) fn merged(&self, key: u32) -> KeyStatus {
         if let Some(status) = self.durable_status(key).or_else(|| self.stored_status(key)) {
             return status;
@@ -381,7 +381,7 @@ impl Running {
             self.statuses[*place as usize] = self.statuses[*first as usize];
         }
         let mut reasons = BTreeMap::new();
-        // A few different ones at most, and often hundreds of keys.
+        // A vector beats a map here: there are few distinct statuses, but often hundreds of keys.
         let mut unserved: Vec<(KeyStatus, u64)> = Vec::new();
         for (key, status) in self.statuses.iter().enumerate() {
             if !self.kind.served(*status) {

@@ -24,28 +24,28 @@ pub(crate) enum RequestKind {
     Stat,
     /// Asks for the records of durable keys.
     Probe,
-    /// The same before a write, with the promise of its stamp.
+    /// Like `Probe`, but precedes a write, and asks the node to promise the write's stamp.
     Prepare,
     /// Gives stored durable blocks the promised stamp.
     Confirm,
-    /// The client's own: tells a node of bytes that do not match.
+    /// Reports blocks that failed their checksum. No operation waits for this or the kinds below.
     Report,
-    /// The client's own: tells a node of blocks that were read from others.
+    /// Marks a node's chunks as used when their block was read from other nodes.
     Touch,
-    /// The client's own: makes a space usable; `space` says which.
+    /// Presents the ticket of the request's `space`.
     Bind,
-    /// The client's own: offers a region; `argument` is its number on the connection.
+    /// Offers a region to the node. `argument` is the region's number on the connection.
     Offer,
-    /// The client's own: takes a region back.
+    /// Withdraws an offered region.
     Withdraw,
-    /// The client's own: opens a queue pair.
+    /// Exchanges the endpoints of a new queue pair.
     Connect,
-    /// The client's own: tries it.
+    /// Tests a newly connected queue pair.
     Ping,
 }
 
 impl RequestKind {
-    /// Kinds of the frames that answer it, besides the payload's own.
+    /// Returns the frame kinds that are valid responses to this kind of request.
     pub(crate) fn response_kinds(self) -> &'static [Kind] {
         match self {
             Self::Exists | Self::Touch => &[Kind::ExistsAnswer],
@@ -66,20 +66,20 @@ impl RequestKind {
         }
     }
 
-    /// Whether it changes what is stored, so that a lost answer leaves its keys unknown.
+    /// Whether the request stores blocks, so that a lost response leaves its keys unknown.
     pub(crate) fn writes(self) -> bool {
         matches!(self, Self::Put)
     }
 }
 
-/// How far a put has come.
+/// The progress of a put request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PutStage {
-    /// Not answered yet.
+    /// The node has not granted the put yet.
     Asked,
-    /// Granted; the payload waits behind others or is being sent.
+    /// The node has granted the put, and its payload is queued or being sent.
     Granted,
-    /// Its payload is wholly in the kernel's hands, or there was none to send.
+    /// The whole payload has been written to the socket, or there was none to send.
     Sent,
 }
 
@@ -91,7 +91,7 @@ pub(crate) struct Probed {
 }
 
 impl Probed {
-    /// What the facts of a node without stamps amount to.
+    /// Converts the stat response of a node without stamps into the equivalent probe response.
     pub(crate) fn of_stats(stats: &[StatEntry]) -> Self {
         let entry = |stat: &StatEntry| ProbeEntry {
             is_granted: true,
@@ -117,80 +117,81 @@ impl Probed {
 
 /// One request to one node on behalf of one operation (or of the client itself).
 pub(crate) struct Request {
-    /// Its number on its connection; 0 until it is sent.
+    /// The request's number on its connection, or 0 until it is sent.
     pub number: u32,
-    /// The queue pair that carries it; 0 on the stream.
+    /// The queue pair that carries the request, or 0 if it uses the stream.
     pub pair: u64,
-    /// The operation; 0 for the client's own.
+    /// The token of the request's operation, or 0 for a control request.
     pub operation: u64,
     pub kind: RequestKind,
     pub space: u32,
-    /// Pin: duration, ms. Put and report: write id. Offer: the region's number.
+    /// A pin's milliseconds, the write id of a put or report, or an offer's region number.
     pub argument: u32,
-    /// Pin: who retains or releases the blocks.
+    /// For a pin, the KV lease that retains or releases the blocks, or 0.
     pub holder: u32,
-    /// Places of the keys in the operation.
+    /// The indices of the request's keys in the operation.
     pub keys: Vec<u32>,
     /// Block ids, or write keys if the operation has them.
     pub ids: Vec<BlockId>,
-    /// Put: position of the operation's first key.
+    /// For a put, the prefix position of the operation's first key.
     pub first_position: u32,
-    /// The attempt of a durable call that it probes or writes for; otherwise zero.
+    /// The stamp of the durable attempt that this probe or write belongs to, or zero.
     pub stamp: Stamp,
-    /// Durable put: the digest of each block, which is sent in place of its position.
+    /// For a durable put, the digest of each block, which is sent in place of its position.
     pub digests: Vec<u32>,
-    /// Probe: what was answered.
+    /// For a probe, the node's response.
     pub probed: Option<Box<Probed>>,
     pub block_bytes: usize,
     pub segments: Option<Arc<Segments>>,
-    /// Of striped blocks: the slot whose chunks it moves.
+    /// For striped blocks, the slot of the stripe whose chunks this request transfers.
     pub slot: Option<u8>,
-    /// Get of chunks by RDMA: where they arrive. Kept until they are copied or the pair is closed.
+    /// The buffer that RDMA writes chunks into. It is held until they are copied or the pair
+    /// closes.
     pub bounce: Option<Bounce>,
-    /// Get of chunks: CRC-32C of each, as its node says.
+    /// For a get of chunks, the CRC-32C that the node reported for each.
     pub sums: Vec<u32>,
-    /// Put: the caller's checksum of each of the keys, if they are known already.
+    /// For a put, the checksum of each block, or empty if they were not precomputed.
     pub checksums: Vec<u32>,
-    /// One entry a key, `None` until the node has answered for it.
+    /// The status of each key, or `None` until the node has answered for it.
     pub results: Vec<Option<KeyStatus>>,
-    /// Stat: what was answered.
+    /// For a stat, the node's response.
     pub stats: Vec<StatEntry>,
-    /// Get: blocks whose bytes did not match, and the write that stored them.
+    /// For a get, the id and write id of each block that failed its checksum.
     pub corrupt: Vec<(BlockId, u32)>,
-    /// Epoch of the map that its node was chosen by.
+    /// The epoch of the map by which the request was routed.
     pub map_epoch: u64,
-    /// Epoch that the node has answered with.
+    /// The map epoch in the node's response.
     pub response_epoch: u64,
-    /// When the operation ends.
+    /// The deadline of the operation.
     pub deadline: Instant,
-    /// When it was handed to a connection.
+    /// When the request was queued on a connection.
     pub queued_at: Option<Instant>,
-    /// When it was written to the connection.
+    /// When the request was moved to the connection's outbound queue.
     pub sent_at: Option<Instant>,
     pub stage: PutStage,
-    /// Put: the kernel may read the caller's memory until the node has answered.
+    /// Whether the kernel may read this put's memory until the node has answered.
     pub is_zero_copy: bool,
-    /// Its connection has seen to the ticket of its space.
+    /// Whether the connection has already sent the space's ticket, if this request needed it.
     pub is_bound: bool,
-    /// Get by RDMA: it takes so long that its bytes no longer count against the window.
+    /// Whether this RDMA get has taken so long that it no longer counts against the RDMA window.
     pub is_overdue: bool,
-    /// Its operation has ended: whatever still comes is thrown away.
+    /// Whether the operation has ended, so that the response is to be discarded.
     pub abandoned: bool,
-    /// A second look for blocks whose copy out of shared memory did not match.
+    /// Whether this get repeats one whose copy out of shared memory failed its checksum.
     pub is_reread: bool,
-    /// Sent once more to the same node because its connection broke.
+    /// Whether the request has used its one resend to the same node after a broken connection.
     pub retried: bool,
 }
 
 impl Request {
-    /// Whether only a queue pair can move its payload.
+    /// Whether the payload is in GPU memory, which only RDMA can transfer.
     pub(crate) fn is_on_device(&self) -> bool {
         self.segments.as_ref().is_some_and(|it| it.is_on_device())
     }
 
-    /// The capacity of the pipe through which a put of so many of its blocks is sent without a
-    /// copy, or `None` if it is copied. Ending such a put early costs the connection, so durable
-    /// puts, which often end without a node whose flash is slow, are copied.
+    /// Returns the pipe capacity for sending `blocks` blocks zero-copy, or `None` to copy them.
+    /// Ending a zero-copy put early closes the connection. Durable puts are therefore copied,
+    /// because they often finish without waiting for a node whose flash is slow.
     pub(crate) fn pipe_bytes(&self, blocks: usize) -> Option<usize> {
         const RUN_BYTES_MIN: usize = 16 << 10;
         const PIPEFULS_MIN: usize = 4;
@@ -210,13 +211,13 @@ impl Request {
         self.kind == RequestKind::Get && self.slot.is_some()
     }
 
-    /// The memory that it names to a node which moves the payload itself.
+    /// Returns the memory that the node accesses directly: the bounce buffer, or else the caller's.
     pub(crate) fn offered(&self) -> Option<&Arc<Segments>> {
         let bounce = self.bounce.as_ref().map(|it| &it.segments);
         bounce.or(self.segments.as_ref())
     }
 
-    /// A request of the client itself: no operation waits for it.
+    /// Creates a control request, which no operation waits for.
     pub(crate) fn own(kind: RequestKind, space: u32, deadline: Instant) -> Self {
         Self {
             number: 0,
@@ -275,17 +276,17 @@ impl Request {
         self.kind.writes() && self.sent_at.is_some()
     }
 
-    /// Since when its node may be expected to answer.
+    /// Returns when the request was sent, or else when it was queued.
     pub(crate) fn asked_at(&self, now: Instant) -> Instant {
         self.sent_at.or(self.queued_at).unwrap_or(now)
     }
 
-    /// The sum of a chunk that it brought, 0 when nothing is known of it.
+    /// Returns the checksum that the node reported for chunk `at`, or 0 if there is none.
     pub(crate) fn sum(&self, at: usize) -> u32 {
         self.sums.get(at).copied().unwrap_or(0)
     }
 
-    /// Payload that it moves at most, bytes.
+    /// Returns the most payload bytes that the request can transfer.
     pub(crate) fn payload_bytes(&self) -> u64 {
         match self.kind {
             RequestKind::Get | RequestKind::Put => self.ids.len() as u64 * self.block_bytes as u64,
@@ -293,13 +294,13 @@ impl Request {
         }
     }
 
-    /// Whether it gets a few whole blocks, and not a part of a striped read.
+    /// Whether this is a get of a few whole blocks, as opposed to a bulk or striped read.
     pub(crate) fn is_small_get(&self) -> bool {
         let is_small = self.payload_bytes() <= holdfast_qos::SMALL_BYTES_MAX;
         self.kind == RequestKind::Get && self.slot.is_none() && is_small
     }
 
-    /// What it counts for against the payload that its node grants, bytes.
+    /// Returns the bytes that the request counts against the node's grant limit.
     pub(crate) fn charged_bytes(&self) -> u64 {
         let block_bytes = (self.block_bytes as u64).max(BLOCK_CHARGE_BYTES_MIN);
         match self.kind {
@@ -308,7 +309,7 @@ impl Request {
         }
     }
 
-    /// What of it an RDMA device writes into the caller's memory, bytes.
+    /// Returns the bytes that RDMA would write directly into the caller's memory for this request.
     pub(crate) fn written_bytes(&self) -> u64 {
         match self.kind {
             RequestKind::Get if self.bounce.is_none() => self.payload_bytes(),
@@ -372,8 +373,8 @@ impl Request {
         .encode(out);
     }
 
-    /// Appends the body of a `PutOffered` or `GetOffered` and returns which it is; `region_of`
-    /// gives the number of a region on the connection, and where in it its memory begins.
+    /// Appends the body of a `PutOffered` or `GetOffered`, and returns which it is. `region_of`
+    /// returns a region's number on the connection and the region's offset in its memory file.
     pub(crate) fn encode_pieces(
         &self,
         region_of: impl Fn(&Region) -> (u32, u64),
@@ -427,13 +428,13 @@ impl Request {
 /// How a request ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Its results are filled in.
+    /// The node has answered, and the request's results are set.
     Answered,
-    /// Refused as a whole, with the node's words.
+    /// The node refused the whole request, with this status and message.
     Refused(AnswerStatus, String),
 }
 
-/// What a request's status as a whole means for each of its keys.
+/// Converts the status of a whole request into the status of each of its keys.
 pub(crate) fn status_of_refusal(status: AnswerStatus) -> KeyStatus {
     match status {
         AnswerStatus::Ok => KeyStatus::Miss,
@@ -453,7 +454,7 @@ pub(crate) fn status_of_refusal(status: AnswerStatus) -> KeyStatus {
     }
 }
 
-/// A block that arrives or has arrived: its place in the request and the node's word on it.
+/// A hit whose payload is expected: its index in the request, and the node's answer for it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Expected {
     pub at: usize,

@@ -14,12 +14,12 @@ use super::operation::Running;
 use super::request::Request;
 use crate::cluster::view::ClusterView;
 
-/// Pause before the first further try, milliseconds; it doubles with every one.
+/// The backoff before the first retry, in milliseconds. It doubles with each retry.
 const PAUSE_MS_MIN: u64 = 2;
-/// How often it doubles: up to 128 ms, so that a node which stays behind is not kept busy.
+/// The backoff doubles this many times, up to 128 ms, so that a lagging node is not flooded.
 const PAUSE_DOUBLINGS_MAX: u32 = 6;
-/// Tries, about a second in all, after which a put that this client has cut off is busy with
-/// somebody else's, and nodes that do not complete the handshake are down.
+/// The limit on retries of keys with `KeyState::cut` set, which take about a second. After that,
+/// busy is taken to mean another writer, and unreachable to mean that the node is down.
 const BUSY_TRIES_MAX: u32 = 12;
 
 impl Running {
@@ -71,12 +71,12 @@ impl Running {
         true
     }
 
-    /// Notes that a node said of a key that it does not own it, where that may be cured.
+    /// Records a `NotOwner` response, and marks the key for a retry if differing maps caused it.
     pub(crate) fn note_not_owner(&mut self, node: u64, key: u32, request: &Request) {
         let (asked, answered) = (request.map_epoch, request.response_epoch);
         let id = self.ids[key as usize];
         if asked == answered
-            // A previous owner, told of a delete for what it may still hold.
+            // The node is a previous owner, which got the delete only because it may hold a copy.
             || (asked == self.map.epoch && !self.map.is_owner(&id, self.copies, node))
         {
             return;
@@ -89,18 +89,18 @@ impl Running {
         }
     }
 
-    /// Whether a key with all its answers is to be asked for once more.
+    /// Whether a key that has all its responses should be retried.
     pub(crate) fn should_defer(&self, key: u32, merged: KeyStatus) -> bool {
         use KeyStatus::{Busy, Hit, Miss, NotOwner, Present, Stored, Unreachable};
         let state = &self.keys[key as usize];
         let again = match merged {
-            // Busy with its own put, most likely: the node has not seen the old connection's end
-            // yet.
+            // The node is probably busy with this client's own interrupted put, because it has not
+            // yet noticed that the old connection was closed.
             Busy => state.cut && self.tries < BUSY_TRIES_MAX,
-            // Enough of several nodes may reconnect in a moment.
+            // Enough owners of the stripe may reconnect shortly.
             Unreachable if state.cut => self.tries < BUSY_TRIES_MAX,
             Hit | Miss | NotOwner | Present | Stored | Unreachable => state.declined,
-            // Anything graver stays what it is, whatever one more copy would say.
+            // A retry cannot change a more severe status, whatever one more replica answers.
             _ => false,
         };
         again && self.ending.is_none()
@@ -110,7 +110,7 @@ impl Running {
         !self.keys[key as usize].awaits_map || epoch >= self.awaited_epoch
     }
 
-    /// Every owner is asked once more; what was stored or removed already counts.
+    /// Resets a key so that every owner is asked again. Earlier stores and deletes still count.
     fn start_over(&mut self, key: u32) {
         let state = &mut self.keys[key as usize];
         state.seen = state.seen.done();

@@ -12,13 +12,13 @@ use crate::connection::pool::ConnectionPool;
 
 /// The largest payload of one request, after which another operation gets its turn.
 pub(crate) const REQUEST_BYTES_MAX: usize = 64 << 20;
-/// The limit for a get of whole blocks from a node with flash. It responds only when all blocks of a
-/// request are read, so several requests let the disk and the network work at the same time.
+/// The payload limit for a get of whole blocks from a node with flash. The node responds only after
+/// reading all blocks of a request, so several requests let disk and network overlap.
 const GET_BYTES_MAX: usize = 4 << 20;
-/// The limit for a get of chunks. Many nodes send at once, and none should get far ahead.
+/// The payload limit for a get of chunks. It is small so that no node gets far ahead of the rest.
 const GET_CHUNKS_BYTES_MAX: usize = 640 << 10;
 
-/// What the keys of one request have in common.
+/// The destination that all keys of one request share.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Target {
     pub node: u64,
@@ -79,7 +79,7 @@ impl Running {
             capacity: keys.len(),
             ..Batches::default()
         };
-        // Most keys go to the same node as the one before, which saves the lookup.
+        // Cache the last usable node: most keys go to the same node as the previous key.
         let mut last_usable = None;
         let mut is_usable = |node| {
             let is_usable = last_usable == Some(node) || pool.usable(node);
@@ -149,8 +149,8 @@ impl Running {
         }
     }
 
-    /// Starts over with a newer map if one has arrived and a node has disowned this key, which has
-    /// no candidate left. A durable operation changes maps by probing again instead.
+    /// Restarts routing with a newer map if one has arrived and this key ended as `NotOwner`.
+    /// Returns whether it did. A durable operation changes maps by probing again instead.
     pub(crate) fn restart_with_newer_map(&mut self, key: u32, cluster: &mut ClusterView) -> bool {
         let restarts = self.merged(key) == KeyStatus::NotOwner
             && self.durable.is_none()
@@ -180,8 +180,8 @@ impl Running {
             .collect()
     }
 
-    /// The most keys that one request to a target may have. `has_pairs` says whether the client
-    /// has queue pairs, whose messages are a further limit.
+    /// Returns the most keys that one request to `target` may have. If `has_pairs`, the request
+    /// must also fit in one RDMA message.
     pub(crate) fn keys_per_request(
         &self,
         target: Target,

@@ -14,15 +14,15 @@ use crate::runtime::timer_queue::TimerQueue;
 use crate::stripe::DecodeBatch;
 use crate::{ClientConfig, ClientError, ClusterMap, Numbered};
 
-/// The timers of finished operations are dropped once there are this many timers.
+/// The timers of finished operations are pruned only once the queue has at least this many.
 const TIMERS_MIN: usize = 1024;
 
 /// The timers of an operation, which is identified by its token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum OperationTimer {
-    /// Its deadline, or its next check for slow nodes.
+    /// The operation's deadline, or its next check for slow nodes.
     Deadline,
-    /// Its deferred keys are due.
+    /// The operation's deferred keys are due for a retry.
     Retry,
     /// A durable operation may continue without slow nodes.
     Quorum,
@@ -34,7 +34,7 @@ pub(crate) enum Job {
     Decode(DecodeBatch),
 }
 
-/// Events that the table counts for its callers.
+/// Counters of events that other modules report through `OperationTable::count`.
 #[derive(Default)]
 pub(crate) struct EventCounts {
     pub timed_out: u64,
@@ -143,7 +143,7 @@ impl OperationTable {
         let running = Running::new(token, call, space, map, self.spare_chunks);
         self.bytes_in_flight += payload_bytes;
         self.in_background += usize::from(running.in_background());
-        // Most operations finish long before their deadline.
+        // Prune old timers, which pile up because most operations end long before their deadline.
         let threshold = TIMERS_MIN.max(4 * self.running.len());
         (self.timers).prune(threshold, |(token, _)| self.running.contains_key(token));
         let (now, next) = (Instant::now(), running.hedge_at.unwrap_or(running.deadline));
@@ -156,7 +156,7 @@ impl OperationTable {
         self.running.get(&token).map(Box::as_ref)
     }
 
-    /// Takes an operation out to change it. It must go to [`Self::insert`] or [`Self::finish`].
+    /// Removes an operation for changing. Pass it to [`Self::insert`] or [`Self::finish`] later.
     pub(crate) fn take(&mut self, token: u64) -> Option<Box<Running>> {
         self.running.remove(&token)
     }

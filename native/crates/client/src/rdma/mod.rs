@@ -27,7 +27,7 @@ use crate::runtime::timer_queue::TimerQueue;
 use crate::stripe::{Bounce, BufferPools};
 use crate::{ClientConfig, ClientError, Numbered, TransportChoice};
 
-/// The two ends of a stream to a node.
+/// The local and remote addresses of a TCP connection to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route {
     /// This machine's address.
@@ -38,68 +38,68 @@ pub struct Route {
     pub is_standby: bool,
 }
 
-/// What the thread that drives the device's library is to do.
+/// A command for the thread that drives the verbs library.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RdmaCommand {
-    /// Make a queue pair on a port for this route; answered by [`crate::Client::rdma_opened`].
+    /// Create a queue pair for a route, and confirm with [`crate::Client::rdma_opened`].
     Open {
-        /// Its number here.
+        /// The client's number for the queue pair.
         pair: u64,
-        /// That of the connection's stream.
+        /// The route of the connection's TCP stream, which selects the RDMA port.
         route: Route,
     },
-    /// Connect it; answered by [`crate::Client::rdma_connected`].
+    /// Connect a queue pair to the node's, and confirm with [`crate::Client::rdma_connected`].
     Connect {
-        /// Its number here.
+        /// The client's number for the queue pair.
         pair: u64,
-        /// The node's side.
+        /// The endpoint of the node's queue pair.
         peer: Endpoint,
     },
-    /// Register memory with a device; answered by [`crate::Client::rdma_registered`]. That may take
-    /// minutes, for which other commands must not wait. A device has one at a time.
+    /// Register memory, and confirm with [`crate::Client::rdma_registered`]. This may take minutes
+    /// and must not block other commands. Each device gets one such command at a time.
     Register {
         /// The device, as [`crate::Client::rdma_opened`] numbered it.
         domain: u64,
-        /// Its first byte.
+        /// The address of the memory's first byte.
         address: usize,
-        /// Its size, bytes.
+        /// The size of the memory in bytes.
         nbytes: usize,
-        /// Whether nodes may only read it.
+        /// Whether nodes may only read the memory.
         readonly: bool,
-        /// Whether it is a GPU's memory.
+        /// Whether the memory is on a GPU.
         on_device: bool,
     },
     /// Send a message.
     Send {
-        /// The queue pair's number here.
+        /// The client's number for the queue pair.
         pair: u64,
-        /// Its bytes, one whole frame.
+        /// The message, which is one whole frame.
         message: Vec<u8>,
     },
-    /// Close a queue pair, so that nothing writes to this process through it any more; answered by
+    /// Close a queue pair, so that it can no longer write to this process, and confirm with
     /// [`crate::Client::rdma_closed`].
     Close {
-        /// Its number here.
+        /// The client's number for the queue pair.
         pair: u64,
     },
-    /// Tell the user why payload does not move by RDMA; not answered.
+    /// Warn the user that payload cannot use RDMA. This needs no confirmation.
     Warn {
-        /// In words.
+        /// The reason, as text for the user.
         why: String,
     },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RdmaTimer {
-    /// This queue pair must have completed a round trip.
+    /// The deadline for the queue pair with this number to complete its first round trip.
     Open(u64),
-    /// This connection may get a new queue pair.
+    /// The time at which the connection with this number may open a new queue pair.
     Reopen(u64),
-    /// Connections are waiting for room in the window.
+    /// The next check for overdue gets, while connections wait for room in the RDMA window.
     Window,
 }
 
-/// A queue pair that is being closed. Until then, the device may still write to this memory.
+/// The gets and buffers of a closing queue pair, which the device may still write to.
 struct Closing {
     gets: Vec<Interrupted>,
     _bounces: Vec<Bounce>,
@@ -153,7 +153,7 @@ impl RdmaState {
         })
     }
 
-    /// Opens and registers nothing more, and wakes the device thread so that it can end.
+    /// Stops opening pairs and registering memory, and wakes the device thread so that it can exit.
     pub(crate) fn close(&mut self) {
         self.is_closed = true;
         self.timers.clear();

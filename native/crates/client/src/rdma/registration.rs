@@ -11,21 +11,21 @@ use holdfast_wire::TransportKind;
 use super::RdmaState;
 use crate::{Client, ClientError, Deregister, RdmaCommand, Region, Route};
 
-/// How long memory goes without a device that would not register it.
+/// How long a device that refused to register a region is not asked again.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
-/// What one device is to register, one region at a time.
+/// The registration queue of one device, which registers one region at a time.
 pub(crate) struct Registering {
-    /// Counts as a use, so that its memory stays what it is until the device has taken note of it.
+    /// The region being registered. It counts as in use, so that it cannot be freed meanwhile.
     under_way: Arc<Region>,
     waiting: Waiting,
 }
 
-/// By their numbers. They may be closed or dropped meanwhile.
+/// The regions that wait to be registered, by region number. They may be closed or dropped first.
 type Waiting = BTreeMap<u64, Weak<Region>>;
 
 impl RdmaState {
-    /// Sees to it that a region is registered with a device; true while that is to come.
+    /// Queues a region for registration with a device if needed. Returns whether that is pending.
     pub(crate) fn register(&mut self, domain: u64, region: &Arc<Region>) -> bool {
         if !region.is_new_to(domain) || region.is_over() {
             return false;
@@ -73,8 +73,8 @@ impl Client {
         Ok(nodes.into_iter().filter_map(route_to).collect())
     }
 
-    /// Has memory registered with a device, and the pools if blocks are striped, unless that was
-    /// done or tried. True while it is under way; [`Client::rdma_registered`] ends it.
+    /// Starts to register a region with a device, and the buffer pools too if a space is striped.
+    /// Returns whether any registration is pending; [`Client::rdma_registered`] completes it.
     pub fn rdma_register(&self, domain: u64, region: &Arc<Region>) -> Result<bool, ClientError> {
         let mut state = self.lock()?;
         let mut regions = vec![Arc::clone(region)];
@@ -85,8 +85,8 @@ impl Client {
         Ok(!regions.is_empty())
     }
 
-    /// A device has registered what it was asked to, and `key` opens that to nodes. Without a key
-    /// it could not, and that payload goes over streams for a while.
+    /// Reports the result of a [`RdmaCommand::Register`]: the remote key, or an error. After an
+    /// error, the region's payload uses the TCP stream for a while.
     pub fn rdma_registered(
         &self,
         domain: u64,
@@ -107,13 +107,13 @@ impl Client {
         }
         under_way.end_pinning();
         state.rdma.register_next(domain, waiting);
-        // The driver of a closed client may have waited for this alone.
+        // Wake the device thread: if the client is closed, it may now be able to exit.
         state.rdma.event.set();
         Ok(())
     }
 }
 
-/// Connecting a datagram socket sends nothing, and has the kernel choose the route.
+/// Asks the kernel for the route to a node by connecting a UDP socket, which sends no packet.
 fn route_to(node: SocketAddr) -> Option<Route> {
     let any: IpAddr = match node {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),

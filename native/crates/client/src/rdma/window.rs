@@ -6,8 +6,8 @@ use std::time::Instant;
 use super::{RdmaState, RdmaTimer};
 use crate::connection::Connection;
 
-/// A get counts as stuck after this fraction of the connect timeout. The default gives 62 ms, in
-/// which 10 Gb/s move the largest request.
+/// A get counts as overdue after 1/N of the connect timeout. By default that is 62 ms, which is
+/// enough to transfer the largest request at 10 Gb/s.
 const OVERDUE_DIVISOR: u32 = 16;
 
 #[derive(Default)]

@@ -16,22 +16,22 @@ use crate::ops::table::Job;
 use crate::stripe::Buffers;
 use crate::{ClientConfig, ClientError};
 
-/// How often the background thread looks whether anything is left undone.
+/// The interval at which the background thread checks for work that no other thread is doing.
 const TICK: Duration = Duration::from_millis(50);
-/// After this long without work the background thread sleeps until it is told.
+/// After this long without work, the background thread sleeps until it is notified.
 const REST_AFTER: Duration = Duration::from_secs(1);
-/// Longest single wait for the kernel.
+/// The longest time that one poll may block.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// Slices of one look that does not wait.
+/// The maximum number of I/O turns or jobs that one non-blocking poll performs.
 const LOOK_SLICES: usize = 8;
 
 /// The state of the background thread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Background {
-    /// It has not been started.
+    /// The thread has not been started.
     None,
     Awake,
-    /// It sleeps until it is notified.
+    /// The thread sleeps until it is notified.
     Asleep,
     Ended,
 }
@@ -41,7 +41,7 @@ pub(crate) struct DriverState {
     poller: Arc<Poller>,
     /// Whether a thread is polling.
     driving: bool,
-    /// Whether that is the background thread.
+    /// Whether the polling thread is the background thread.
     background_driving: bool,
     /// When the current poll times out.
     driving_until: Instant,
@@ -79,14 +79,14 @@ impl DriverState {
     }
 }
 
-/// What all handles of one client share.
+/// The state that a client shares with its operations and its background thread.
 pub(crate) struct Shared {
     pub state: Mutex<State>,
     poller: Arc<Poller>,
-    /// Wakes the background thread, and whoever waits for its end.
+    /// Wakes the background thread, and any thread that waits for it to exit.
     background: Condvar,
     pub fork: ForkGuard,
-    /// Memory for what callers have no room for.
+    /// Reusable buffers for the parity and tails of striped blocks.
     pub buffers: Arc<Buffers>,
 }
 
@@ -102,7 +102,7 @@ impl Shared {
         })
     }
 
-    /// Drives until the operation is done (true) or `until`.
+    /// Drives the I/O until the operation is done or `until` passes. Returns whether it is done.
     pub(crate) fn wait(&self, operation: &Arc<OperationShared>, until: Instant) -> bool {
         let mut state = self.state.lock();
         while !operation.done() {
@@ -143,7 +143,7 @@ impl Shared {
         operation.done()
     }
 
-    /// Waits for the kernel without the lock, as the only thread that does.
+    /// Polls the sockets with the lock released. Only one thread does this at a time.
     fn drive(&self, state: &mut MutexGuard<'_, State>, until: Instant, background: bool) {
         let now = Instant::now();
         let until = until.min(now + WAIT_MAX);
@@ -165,7 +165,7 @@ impl Shared {
         state.pool.mark_ready(&ready);
     }
 
-    /// Runs a job without the lock. A copy takes the lock again after each slice.
+    /// Runs a job with the lock released. A copy retakes the lock after each step.
     fn run(state: &mut MutexGuard<'_, State>, job: Job) {
         match job {
             Job::Copy(batch) => {
@@ -182,14 +182,14 @@ impl Shared {
         }
     }
 
-    /// Wakes the background thread for copies and stripes that nobody else will see to.
+    /// Wakes the background thread if a copy or decode job was queued for it.
     fn tell_background(&self, state: &mut State) {
         if state.operations.take_background_wakeup() {
             self.background.notify_one();
         }
     }
 
-    /// Gives the driver's role, when it is free, to somebody who waits.
+    /// If no thread is polling, wakes a waiting thread or the background thread to take over.
     pub(crate) fn hand_over(&self, state: &State) {
         if state.driver.driving {
             return;
@@ -201,7 +201,7 @@ impl Shared {
         }
     }
 
-    /// Moves what can be moved without waiting.
+    /// Makes progress on the I/O and on the operation's jobs, without blocking.
     pub(crate) fn look(&self, operation: &Arc<OperationShared>) {
         let mut state = self.state.lock();
         if !state.driver.driving {
@@ -219,8 +219,8 @@ impl Shared {
         self.hand_over(&state);
     }
 
-    /// Moves what other calls have under way, unless somebody does already: for a thread that
-    /// computes long before it waits for anything. Nodes would run dry meanwhile.
+    /// Makes progress on other calls' I/O, unless another thread is polling. A thread calls this
+    /// during a long computation, so that the nodes do not sit idle meanwhile.
     pub(crate) fn keep_moving(&self) {
         let Some(mut state) = self.state.try_lock() else {
             return;
@@ -238,7 +238,7 @@ impl Shared {
         self.hand_over(&state);
     }
 
-    /// Ends an operation now. Once this returns nothing touches its memory.
+    /// Cancels an operation. Once this returns, nothing accesses the operation's memory.
     pub(crate) fn cancel(&self, operation: &Arc<OperationShared>) {
         let mut state = self.state.lock();
         if operation.done() {
@@ -248,13 +248,13 @@ impl Shared {
         state.end(operation.token, holdfast_wire::KeyStatus::Cancelled);
         state.settle();
         while !operation.done() {
-            // A copy is under way; its thread stops at the end of its slice.
+            // Another thread is copying for the operation, and stops after its current step.
             operation.changed.wait_for(&mut state, TICK);
         }
         self.hand_over(&state);
     }
 
-    /// Makes sure that somebody will drive what was just started.
+    /// Ensures that a thread will drive a new operation, starting the background thread if needed.
     pub(crate) fn after_start(self: &Arc<Self>, state: &mut State, notify: bool) {
         match state.driver.background {
             Background::None => {
@@ -264,7 +264,7 @@ impl Shared {
                     .name("holdfast-client".to_owned())
                     .spawn(move || shared.run_background());
                 if started.is_err() {
-                    // Out of threads: those who wait drive; a later start tries again.
+                    // Without the thread, waiters drive the I/O. The next call tries again.
                     state.driver.background = Background::None;
                 }
             }
@@ -357,7 +357,7 @@ impl Shared {
         self.hand_over(state);
     }
 
-    /// Operations that were started and left alone, and nodes that are to be tried again.
+    /// Drives operations that no thread waits for, and reconnects, if no thread has polled lately.
     fn tick(&self, state: &mut MutexGuard<'_, State>) {
         if state.driver.driving
             || !state.driver.waiting.is_empty()
@@ -381,10 +381,9 @@ fn is_idle(state: &State) -> bool {
     state.operations.is_empty() && !state.pool.has_pending_work(Instant::now())
 }
 
-/// Signals are for the threads of the program.
+/// Blocks all signals on the calling thread, so that they go to the application's own threads.
 pub(crate) fn block_signals() {
-    // SAFETY: the set is owned by this frame, and blocking all signals of a thread of our own
-    // cannot fail.
+    // SAFETY: the signal set is a local variable, and these calls cannot fail with valid arguments.
     unsafe {
         let mut all: libc::sigset_t = std::mem::zeroed();
         libc::sigfillset(&raw mut all);

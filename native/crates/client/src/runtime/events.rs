@@ -13,11 +13,11 @@ use crate::ops::request::{Outcome, Request, RequestKind, status_of_refusal};
 use crate::ops::routing::Target;
 use crate::stripe::DecodeBatch;
 
-/// The most slices that [`State::drain`] reads. They hold more than a socket buffer does.
+/// The most turns that [`State::drain`] reads for. They cover more than a full socket buffer.
 const DRAIN_SLICES: usize = 64;
 
 impl State {
-    /// Serves one ready connection for one slice. Returns false if none is ready.
+    /// Gives one ready connection a turn to receive and send. Returns false if none is ready.
     pub(crate) fn work(&mut self) -> bool {
         let number = self.pool.pop_ready();
         number.inspect(|number| self.serve(*number)).is_some()
@@ -134,7 +134,7 @@ impl State {
         self.put_back(running);
     }
 
-    /// Resumes the requests that the pool has set aside. No operation may be out of the table.
+    /// Resumes the pool's interrupted requests. Every operation must be in the table at this point.
     pub(super) fn resume_interrupted(&mut self) {
         while let Some(interrupted) = self.pool.pop_interrupted() {
             self.resume(interrupted);
@@ -176,7 +176,7 @@ impl State {
         self.settle();
     }
 
-    /// Handles a copied slice. Returns the batch if the caller is to copy another.
+    /// Handles the end of one copy step. Returns the batch if it has more blocks to copy.
     pub(crate) fn on_copied(&mut self, mut batch: CopyBatch) -> Option<CopyBatch> {
         let (node, token) = (batch.node, batch.request.operation);
         let ending = self.operations.ending(token);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::ClientError;
 
-/// How often this process image was forked, counted in the child.
+/// The number of forks that led to this process. A child increments its own copy.
 static FORKS: AtomicU64 = AtomicU64::new(0);
 static HANDLER: Once = Once::new();
 
@@ -13,7 +13,7 @@ extern "C" fn count_fork() {
     FORKS.fetch_add(1, Ordering::Relaxed);
 }
 
-/// Tells the process that made something from its forked children, without a system call.
+/// Detects, without a system call, that the process was forked since the guard was created.
 pub(crate) struct ForkGuard {
     forks: u64,
     process: u32,
@@ -21,8 +21,8 @@ pub(crate) struct ForkGuard {
 
 impl ForkGuard {
     pub(crate) fn new() -> Self {
-        // SAFETY: the handler only adds to an atomic number. Registering fails only when memory
-        // is out; then a fork is not noticed, which is what every program without it lives with.
+        // SAFETY: the handler only increments an atomic. Registering it fails only if memory is
+        // exhausted, in which case forks go undetected.
         HANDLER.call_once(|| unsafe {
             libc::pthread_atfork(None, None, Some(count_fork));
         });
@@ -32,8 +32,8 @@ impl ForkGuard {
         }
     }
 
-    /// Whether this is a child of the process that made it: then no lock and no descriptor of
-    /// the guarded object may be touched, they may be held or shared.
+    /// Whether this is a forked child. A child must not touch the guarded object's locks, which may
+    /// be held, or its descriptors, which are shared with the parent.
     pub(crate) fn forked(&self) -> bool {
         FORKS.load(Ordering::Relaxed) != self.forks
     }

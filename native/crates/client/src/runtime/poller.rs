@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use crate::ClientError;
 
-/// Events taken at once.
+/// The maximum number of events that one `epoll_wait` returns.
 const EVENTS_MAX: usize = 64;
-/// Token of the poller's own wake-up.
+/// The token of the eventfd that wakes the poller.
 const WAKE: u64 = u64::MAX;
 
 /// What one descriptor is ready for.
@@ -17,11 +17,11 @@ pub(crate) struct Readiness {
     pub token: u64,
     pub readable: bool,
     pub writable: bool,
-    /// The other side is closed, or everything is broken.
+    /// Whether the peer has closed its side, or the socket has an error.
     pub hung_up: bool,
 }
 
-/// An event counter of the kernel that threads and event loops can wait for.
+/// An `eventfd`, which threads and event loops can wait on.
 pub(crate) struct EventDescriptor {
     descriptor: OwnedFd,
 }
@@ -38,31 +38,31 @@ fn owned(call: &'static str, result: libc::c_int) -> Result<OwnedFd, ClientError
         let source = io::Error::last_os_error();
         return Err(ClientError::System { call, source });
     }
-    // SAFETY: the kernel just made this descriptor for nobody else.
+    // SAFETY: the kernel has just created this descriptor, so nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(result) })
 }
 
 impl EventDescriptor {
     pub(crate) fn new() -> Result<Self, ClientError> {
-        // SAFETY: a plain call.
+        // SAFETY: the call takes no pointers.
         let result = unsafe { libc::eventfd(0, libc::EFD_NONBLOCK | libc::EFD_CLOEXEC) };
         Ok(Self {
             descriptor: owned("eventfd", result)?,
         })
     }
 
-    /// Makes it readable.
+    /// Makes the descriptor readable.
     pub(crate) fn set(&self) {
         let one = 1u64.to_ne_bytes();
-        // SAFETY: eight bytes of this frame. It fails only when it is as full as can be, and
-        // then it is readable already.
+        // SAFETY: the buffer is a local array of eight bytes. The write fails only if the counter
+        // is full, in which case the descriptor is already readable.
         unsafe { libc::write(self.raw(), one.as_ptr().cast(), one.len()) };
     }
 
-    /// Makes it unreadable until it is set again.
+    /// Makes the descriptor unreadable until it is set again.
     pub(crate) fn clear(&self) {
         let mut count = [0u8; 8];
-        // SAFETY: eight bytes of this frame. It fails only when it was not set.
+        // SAFETY: the buffer is a local array of eight bytes. A failure means that it was not set.
         unsafe { libc::read(self.raw(), count.as_mut_ptr().cast(), count.len()) };
     }
 
@@ -73,7 +73,7 @@ impl EventDescriptor {
 
 impl Poller {
     pub(crate) fn new() -> Result<Self, ClientError> {
-        // SAFETY: a plain call.
+        // SAFETY: the call takes no pointers.
         let result = unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) };
         let poller = Self {
             descriptor: owned("epoll_create1", result)?,
@@ -88,7 +88,7 @@ impl Poller {
         Ok(poller)
     }
 
-    /// Watches a connection for everything. It is forgotten when its descriptor is closed.
+    /// Watches a socket for input, output and hang-up, until its descriptor is closed.
     pub(crate) fn add(&self, descriptor: RawFd, token: u64) -> io::Result<()> {
         let events = libc::EPOLLIN | libc::EPOLLOUT | libc::EPOLLRDHUP | libc::EPOLLET;
         self.control(descriptor, token, events)
@@ -99,7 +99,7 @@ impl Poller {
             events: events as u32,
             u64: token,
         };
-        // SAFETY: the event is owned by this frame.
+        // SAFETY: `event` is a local variable that outlives the call.
         let result = unsafe {
             libc::epoll_ctl(
                 self.descriptor.as_raw_fd(),
@@ -114,13 +114,13 @@ impl Poller {
         Ok(())
     }
 
-    /// Ends a wait of another thread.
+    /// Interrupts another thread's `wait`.
     pub(crate) fn wake(&self) {
         self.wake.set();
     }
 
-    /// Waits until something is ready, somebody wakes it, a signal comes, or `until`. Polls
-    /// without blocking for the first `spin`, and returns how long that took.
+    /// Waits for a ready descriptor, a wake-up, a signal or `until`. It first polls without
+    /// blocking for up to `spin`, and returns the time that it spent spinning.
     pub(crate) fn wait(
         &self,
         spin: Duration,
@@ -134,22 +134,22 @@ impl Poller {
             if self.poll(0, ready) {
                 return now - began;
             }
-            // The node may be waiting for this very core.
+            // Yield, because a local data node may be waiting for this core.
             std::thread::yield_now();
             now = Instant::now();
         }
         let left = until.saturating_duration_since(now);
-        // Rounded up, so that a short rest does not become a busy loop.
+        // Round up, so that less than a millisecond left does not become a busy loop.
         let timeout_ms = left.as_micros().div_ceil(1000).min(60_000) as libc::c_int;
         self.poll(timeout_ms, ready);
         now - began
     }
 
-    /// True when something happened.
+    /// Polls once and appends the ready descriptors. Returns false if the timeout expired.
     pub(crate) fn poll(&self, timeout_ms: libc::c_int, ready: &mut Vec<Readiness>) -> bool {
         let mut events = [libc::epoll_event { events: 0, u64: 0 }; EVENTS_MAX];
-        // SAFETY: the array is owned by this frame and its length is given. A failure can only
-        // be a signal: the wait ends early then.
+        // SAFETY: `events` is a local array of the given length. The call fails only if a signal
+        // interrupts it, which just ends the wait early.
         let count = unsafe {
             libc::epoll_wait(
                 self.descriptor.as_raw_fd(),

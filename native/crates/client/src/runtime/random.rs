@@ -3,7 +3,7 @@
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
-/// One seed gives one sequence. Not for secrets.
+/// A deterministic random number generator. It is not suitable for secrets.
 pub(crate) struct Random(SplitMix64);
 
 impl Random {
@@ -15,12 +15,12 @@ impl Random {
         self.0.next_u64()
     }
 
-    /// A write id: never 0.
+    /// Returns a random write id, which is never 0.
     pub(crate) fn write_id(&mut self) -> u32 {
         (self.next() as u32).max(1)
     }
 
-    /// Between half of `value` and all of it.
+    /// Returns a random number from `value / 2` to `value`.
     pub(crate) fn jitter(&mut self, value: u64) -> u64 {
         value / 2 + self.next() % (value / 2 + 1)
     }

@@ -76,7 +76,7 @@ impl State {
     pub(crate) fn start(&mut self, call: Call) -> Result<Arc<OperationShared>, ClientError> {
         let mut running = self.operations.admit(call, &self.cluster)?;
         let shared = Arc::clone(&running.shared);
-        // Nodes close idle streams. A put through the queue pair beside one would end as unknown.
+        // Handle hang-ups first: an RDMA put on a connection closed for idleness would end unknown.
         if running.kind == OperationKind::Put && self.rdma.has_pairs() && !self.driver.is_polling()
         {
             for closed in self.pool.poll_now().iter().filter(|it| it.hung_up) {
@@ -158,7 +158,7 @@ impl State {
         }
     }
 
-    /// Passes a request's results to every part. Returns the keys that need another request.
+    /// Records a request's results in the pool and the operation. Returns the unfinished keys.
     pub(super) fn record(
         &mut self,
         running: &mut Running,

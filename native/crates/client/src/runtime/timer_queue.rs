@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::Instant;
 
-/// Timers cannot be cancelled, so a handler must ignore a timer whose subject is gone.
+/// A timer heap. Timers cannot be cancelled, so a handler must ignore one whose subject is gone.
 pub(crate) struct TimerQueue<T>(BinaryHeap<Reverse<(Instant, T)>>);
 
 impl<T: Ord> Default for TimerQueue<T> {

@@ -10,7 +10,7 @@ use crate::ops::durable::POLL_INTERVAL;
 use crate::ops::table::OperationTimer;
 
 impl State {
-    /// When the next timer of any part expires.
+    /// Returns when the earliest operation, pool or RDMA timer expires.
     pub(crate) fn next_timer(&self) -> Option<Instant> {
         let timers = [
             self.operations.next_timer(),
@@ -64,8 +64,8 @@ impl State {
         };
         let (deadline, is_striped) = (running.deadline, running.stripes.is_some());
         let next = running.hedge_at.unwrap_or(deadline);
-        // This also runs once before the first check. Bytes below the low-water mark that were read
-        // only at the check would make a long silent node look as if it had just sent them.
+        // The timer also fires once ahead of the first check, only to read. Otherwise, old bytes
+        // below the low-water mark would be read at the check and make a silent node look active.
         self.catch_up(token);
         if now < next {
             self.operations

@@ -9,22 +9,22 @@ use holdfast_sync::Mutex;
 use super::buffers::{Pages, plane};
 use crate::{Region, Segments};
 
-/// Parity of the puts under way, bytes: that of 256 MiB with `ec:4+2`.
+/// The size of the pool for the parity of puts in flight, enough for 256 MiB with `ec:4+2`.
 const PARITY_BYTES: usize = 128 << 20;
-/// Of bounce buffers however large the window is, bytes.
+/// The maximum size of the bounce buffer pool, however large the RDMA window is.
 const BOUNCE_BYTES_MAX: u64 = 1 << 30;
 const ALIGN_BYTES: usize = 4096;
 
-/// The pools of a client.
+/// A client's pools of memory for striped RDMA transfers.
 pub(crate) struct BufferPools {
-    /// Where chunks arrive.
+    /// The pool that nodes write chunks into for gets.
     pub bounce: Arc<BufferPool>,
-    /// What nodes read parity and tails from.
+    /// The pool that nodes read parity and tails from for puts.
     pub parity: Arc<BufferPool>,
 }
 
 impl BufferPools {
-    /// Their memory, as far as the kernel gives it.
+    /// Returns the region of each pool, mapping it if needed. A pool that fails to map is skipped.
     pub(crate) fn regions(&self) -> impl Iterator<Item = Arc<Region>> {
         let pools = [&self.bounce, &self.parity].into_iter();
         pools.filter_map(|pool| pool.state.lock().region(pool.bytes))
@@ -38,7 +38,7 @@ impl BufferPools {
     }
 }
 
-/// Mapped when it is first needed.
+/// One region that is divided into buffers on demand. It is mapped when it is first needed.
 pub(crate) struct BufferPool {
     bytes: usize,
     state: Mutex<PoolState>,
@@ -47,9 +47,9 @@ pub(crate) struct BufferPool {
 #[derive(Default)]
 struct PoolState {
     region: Option<Arc<Region>>,
-    /// Begin and end of each buffer in use.
+    /// The start and end offsets of each buffer in use.
     in_use: BTreeMap<usize, usize>,
-    /// Buffers that wait for this process alone.
+    /// The number of buffers whose data has arrived, and which only wait to be copied out.
     arrived: usize,
     has_freed: bool,
 }
@@ -63,16 +63,16 @@ impl PoolState {
     }
 }
 
-/// Part of a pool, until it is dropped. No device may be writing there by then.
+/// A range that is borrowed from a pool. It must not be dropped while a device may write to it.
 pub(crate) struct PooledBuffer {
     pool: Arc<BufferPool>,
     pub region: Arc<Region>,
-    /// First byte in the region.
+    /// The buffer's offset in the region.
     pub at: usize,
     has_arrived: bool,
 }
 
-/// A bounce buffer: the chunks of one get, one behind the other.
+/// A bounce buffer, which receives the chunks of one get back to back.
 pub(crate) struct Bounce {
     pooled: PooledBuffer,
     pub segments: Arc<Segments>,
@@ -86,7 +86,7 @@ impl BufferPool {
         })
     }
 
-    /// The first gap that is large enough, which the caches know best; `None` without one.
+    /// Allocates the first gap that fits, which is likeliest to be in the CPU caches, if any does.
     pub(crate) fn take(self: &Arc<Self>, bytes: usize) -> Option<PooledBuffer> {
         let bytes = bytes.max(1).next_multiple_of(ALIGN_BYTES);
         let mut state = self.state.lock();
@@ -110,7 +110,7 @@ impl BufferPool {
         })
     }
 
-    /// Room for `count` chunks.
+    /// Allocates a bounce buffer for `count` chunks.
     pub(crate) fn bounce(self: &Arc<Self>, count: usize, chunk_bytes: usize) -> Option<Bounce> {
         let pooled = self.take(count * chunk_bytes)?;
         let plane = plane(&pooled.region, pooled.at, chunk_bytes, chunk_bytes);
@@ -121,26 +121,26 @@ impl BufferPool {
         })
     }
 
-    /// Whether waiting for room is of use whatever nodes do.
+    /// Whether the size fits the pool, and a buffer will be freed without any node's help.
     pub(crate) fn frees_soon(&self, wanted_bytes: usize) -> bool {
         wanted_bytes <= self.bytes && self.state.lock().arrived > 0
     }
 
-    /// Whether a buffer was returned since this was asked last.
+    /// Whether a buffer has been freed since the last call.
     pub(crate) fn take_freed(&self) -> bool {
         std::mem::take(&mut self.state.lock().has_freed)
     }
 }
 
 impl Bounce {
-    /// The node has answered: its chunks are copied out next.
+    /// Records that the node has written the chunks, so that the buffer will be freed soon.
     pub(crate) fn note_arrived(&mut self) {
         if !std::mem::replace(&mut self.pooled.has_arrived, true) {
             self.pooled.pool.state.lock().arrived += 1;
         }
     }
 
-    /// First byte of the chunk at a place of its request.
+    /// Returns the address of the chunk with index `at` in the request.
     pub(crate) fn chunk(&self, at: usize) -> *const u8 {
         assert!(at < self.segments.blocks());
         (self.pooled.region.address() + self.pooled.at + at * self.segments.block_bytes())

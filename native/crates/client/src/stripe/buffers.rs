@@ -5,13 +5,13 @@ use holdfast_sync::Mutex;
 
 use crate::{ClientError, Plane, Region};
 
-/// Idle memory that a client keeps for its next calls, bytes.
+/// The most idle buffer memory that a client keeps for later calls.
 const IDLE_BYTES_MAX: usize = 128 << 20;
-/// Buffers have at least this size and a power of two of bytes, so that they fit again.
+/// The minimum buffer size. Sizes are rounded up to powers of two, so that buffers can be reused.
 const BUFFER_BYTES_MIN: usize = 64 << 10;
 
-/// Memory of the client's own for parity shards and tails. Pages that were touched once are kept
-/// for the next call: the kernel clears each new one, which costs as much as the code itself.
+/// A cache of buffers for parity shards and tails. Buffers are reused because the kernel zeroes
+/// every new page, which costs as much as the erasure coding itself.
 #[derive(Default)]
 pub(crate) struct Buffers {
     idle: Mutex<Vec<Pages>>,
@@ -23,17 +23,17 @@ pub(super) struct Pages {
     bytes: usize,
 }
 
-// SAFETY: plain memory; who may touch which bytes is decided by the operation that holds it.
+// SAFETY: this is plain memory, and the operation that holds it coordinates all access.
 unsafe impl Send for Pages {}
 
-/// A buffer on loan: it goes back when its region goes.
+/// The owner of a borrowed buffer, which returns it to `Buffers` when its region is dropped.
 struct Loan {
     pages: Option<Pages>,
     lender: Weak<Buffers>,
 }
 
 impl Buffers {
-    /// A region of at least `bytes` bytes. What lies in it is unspecified.
+    /// Returns a region of at least `bytes` bytes, with unspecified contents.
     pub(crate) fn lend(self: &Arc<Self>, bytes: usize) -> Result<Arc<Region>, ClientError> {
         let bytes = bytes.max(BUFFER_BYTES_MIN).next_power_of_two();
         let pages = match self.take(bytes) {
@@ -67,14 +67,14 @@ impl Buffers {
 }
 
 impl Pages {
-    /// A region that owns them.
+    /// Converts the mapping into a region that owns it.
     pub(super) fn into_region(self) -> Region {
         let (start, bytes) = (self.start.as_ptr(), self.bytes);
-        // SAFETY: mapped and writable until the region drops its owner.
+        // SAFETY: the pages stay mapped and writable until the region drops its owner.
         unsafe { Region::new(start as usize, bytes, false, Box::new(self), None) }
     }
 
-    /// Asks for huge pages, which are cheaper to send by reference and for a device to translate.
+    /// Maps memory and asks for huge pages, which make zero-copy sends and RDMA cheaper.
     pub(super) fn map(bytes: usize) -> Result<Self, ClientError> {
         // SAFETY: a fresh anonymous mapping, at an address of the kernel's choice.
         let start = unsafe {
@@ -103,7 +103,7 @@ impl Pages {
 
 impl Drop for Pages {
     fn drop(&mut self) {
-        // SAFETY: mapped by `Pages::map` with this size, and nobody holds it any more.
+        // SAFETY: `Pages::map` mapped this range, and nothing uses it any more.
         unsafe { libc::munmap(self.start.as_ptr().cast(), self.bytes) };
     }
 }
@@ -116,7 +116,7 @@ impl Drop for Loan {
     }
 }
 
-/// A plane of `bytes` bytes at `base` in `region`, `stride` from one place to the next.
+/// Returns a plane with one run of `bytes` bytes per block, from `base` on and `stride` apart.
 pub(crate) fn plane(region: &Arc<Region>, base: usize, stride: usize, bytes: usize) -> Plane {
     Plane {
         region: Arc::clone(region),

@@ -6,14 +6,14 @@ use super::{StripeMemory, Stripes};
 use crate::Segments;
 use crate::memory::segments::BlockCursor;
 
-/// Blocks whose missing data shards are computed from others. It runs on a thread of the caller,
-/// without the client's lock: nothing else touches the operation's memory any more.
+/// A job that reconstructs the missing data shards of some blocks. It runs without the client's
+/// lock, which is safe because nothing else touches the operation's memory by then.
 pub(crate) struct DecodeBatch {
     pub token: u64,
     memory: Arc<StripeMemory>,
     segments: Arc<Segments>,
     blocks: Vec<DecodeBlock>,
-    /// For each key whether it is the block that was written.
+    /// Each decoded key, and whether its block matches the checksum that it was written with.
     pub results: Vec<(u32, bool)>,
 }
 
@@ -31,7 +31,7 @@ struct HeldShard {
 }
 
 impl DecodeBatch {
-    /// The blocks of `stripes` that are to be computed; `None` for an operation without memory.
+    /// Builds the job for the keys in `stripes.computing`. Returns `None` if there is no memory.
     pub(super) fn new(token: u64, stripes: &Stripes, segments: &Arc<Segments>) -> Option<Self> {
         let blocks = stripes.computing.iter().filter_map(|key| {
             let (version, _) = stripes.best_version(*key)?;
@@ -50,7 +50,7 @@ impl DecodeBatch {
         })
     }
 
-    /// Computes all of them.
+    /// Decodes every block and fills in `results`.
     pub(crate) fn compute(&mut self) {
         let mut workspace = Workspace::new();
         for block in &self.blocks {
@@ -62,7 +62,7 @@ impl DecodeBatch {
     fn compute_block(&self, workspace: &mut Workspace, block: &DecodeBlock) -> bool {
         let scheme = self.memory.scheme();
         let number = block.key as usize;
-        // A shard that lies in the place of another must not be overwritten before it is read.
+        // Copy any shard that arrived in another data shard's slot, which decoding overwrites.
         let strays: Vec<Vec<u8>> = block
             .shards
             .iter()
@@ -86,8 +86,8 @@ impl DecodeBatch {
             })
             .collect();
         let runs = block_runs(&self.segments, number);
-        // SAFETY: the operation holds the caller's memory until it ends, which waits for this
-        // batch; nobody owes it anything any more, so nothing else is written meanwhile.
+        // SAFETY: the operation holds the caller's memory and cannot end before this job does. No
+        // response is outstanding, so nothing else writes to that memory.
         let rebuilt =
             unsafe { Decoder::of(scheme).rebuild_block(workspace, &block.version, runs, &present) };
         rebuilt.is_ok()
@@ -95,13 +95,13 @@ impl DecodeBatch {
 }
 
 impl HeldShard {
-    /// Whether it lies in the place of another data shard.
+    /// Whether the shard arrived in the slot of a different data shard.
     fn is_astray(&self, data: usize) -> bool {
         self.slot < data && usize::from(self.tail.index) != self.slot
     }
 }
 
-/// The pieces of the caller's memory that a block consists of.
+/// Returns the contiguous ranges of the caller's memory that make up a block.
 pub(super) fn block_runs(segments: &Segments, block: usize) -> Vec<Run> {
     let mut cursor = BlockCursor::default();
     let next = || segments.next(block, &mut cursor, usize::MAX);
@@ -111,7 +111,7 @@ pub(super) fn block_runs(segments: &Segments, block: usize) -> Vec<Run> {
 }
 
 impl Stripes {
-    /// Shards of a version that have arrived, one of each index.
+    /// Returns the received shards of one version of a block, without duplicates.
     fn shards_of(&self, key: u32, version: &StripeVersion) -> Vec<HeldShard> {
         let mut shards: Vec<HeldShard> = Vec::new();
         for slot in self.keys[key as usize].held_slots() {
@@ -124,7 +124,7 @@ impl Stripes {
             let sum = self.shard_checksum(slot, key, &tail);
             let shard = HeldShard { slot, tail, sum };
             match known {
-                // The one that needs no copying is preferred.
+                // Prefer the duplicate that is in its own slot, because it needs no copy.
                 Some(at) if usize::from(tail.index) == slot => shards[at] = shard,
                 Some(_) => {}
                 None => shards.push(shard),

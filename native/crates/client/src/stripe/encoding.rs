@@ -8,13 +8,12 @@ use crate::client::{Client, Request};
 use crate::ops::operation::OperationKind;
 use crate::{ClientError, Segments, SegmentsError};
 
-/// Encoded between two looks at what other calls move, bytes.
+/// The number of bytes that are encoded between two turns of driving other calls' I/O.
 const LOOK_BYTES: usize = 4 << 20;
 
 impl Client {
-    /// What a call on a space of striped blocks needs beside its segments, and the checksums of a
-    /// put's chunks. A put's parity is made here, on the caller's thread and without the client's
-    /// lock.
+    /// Prepares the stripe state of a call, and returns it with the checksums of a put's chunks. A
+    /// put's parity is computed here, on the caller's thread and without holding the client's lock.
     pub(crate) fn stripes(
         &self,
         request: &Request<'_>,
@@ -53,8 +52,8 @@ impl Client {
 }
 
 impl StripeMemory {
-    /// Makes parity and tails of every block; returns the checksums of all chunks, those of a slot
-    /// together. The caller's regions must be held. `meanwhile` is called now and then.
+    /// Computes every block's parity and tails, and returns the chunks' checksums, slot by slot.
+    /// The caller must have acquired the regions. `meanwhile` is called about every `LOOK_BYTES`.
     fn encode(&self, segments: &Segments, meanwhile: impl Fn()) -> Vec<u32> {
         let scheme = self.scheme();
         let encoder = Encoder::of(scheme);
@@ -68,7 +67,7 @@ impl StripeMemory {
             let mut parity: Vec<&mut [u8]> = (scheme.data()..scheme.shards())
                 .map(|slot| self.parity_mut(slot, block))
                 .collect();
-            // SAFETY: the regions are held, and the buffer is apart from them.
+            // SAFETY: the regions are acquired, and the parity buffer does not overlap them.
             let sums = unsafe {
                 encoder.encode_block(&mut workspace, block_runs(segments, block), &mut parity)
             };
@@ -88,12 +87,12 @@ impl StripeMemory {
         chunk_sums
     }
 
-    /// A parity shard to be filled.
+    /// Returns the memory for writing one parity shard of a block.
     #[allow(clippy::mut_from_ref)]
     fn parity_mut(&self, slot: usize, block: usize) -> &mut [u8] {
         let address = self.parity_address(slot, block);
-        // SAFETY: inside the buffer, which no connection knows yet; each shard is asked for once at
-        // a time.
+        // SAFETY: the shard is inside the buffer, which no connection uses yet, and `encode`
+        // borrows each shard only once.
         unsafe { std::slice::from_raw_parts_mut(address, self.shard_bytes()) }
     }
 }

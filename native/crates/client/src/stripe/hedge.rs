@@ -105,8 +105,8 @@ impl Running {
         slow
     }
 
-    /// Fails stalled nodes that this read does not need. If more nodes are silent than a block has
-    /// parity chunks, the stall is probably on this side.
+    /// Fails the stalled nodes that this read does not need. It does nothing if more nodes are
+    /// silent than a block has parity chunks, because the client itself has then probably stalled.
     pub(crate) fn fail_stalled_nodes(&self, pool: &mut ConnectionPool, now: Instant) {
         let silent = pool.silent_nodes(self.token(), &self.connections, now, SILENT_HALF);
         let has_enough_parity = |it: &&Stripes| silent.len() <= it.scheme.parity();
@@ -133,7 +133,7 @@ impl Running {
         }
     }
 
-    /// Notes when enough chunks of every key of a put were stored first.
+    /// Records the first time at which every key of a put had enough chunks stored.
     pub(crate) fn note_counted(&mut self) {
         let is_noted = |stripes: &Stripes| stripes.counted_at.is_some();
         if self.kind != OperationKind::Put || self.stripes.as_deref().is_none_or(is_noted) {
@@ -148,8 +148,8 @@ impl Running {
         }
     }
 
-    /// Since when a connection owes the answer to a request, and its payload. For a put nobody is
-    /// late before it counts as stored.
+    /// Returns when the wait for a request's response began, and the awaited payload. For a put,
+    /// the wait begins only once enough chunks of every key are stored.
     fn pending_since(
         &self,
         connection: &Connection,

@@ -1,18 +1,18 @@
-/// What is known of the chunks of one key.
+/// The state of one key's chunks, as bitmaps.
 ///
-/// A *slot* is one of the k + m places where a chunk's bytes come to lie. A *candidate* is a node
-/// to ask, by its ordinal in the map's order: owners first, then previous owners.
+/// A *slot* is one of the k + m memory locations for the key's chunks. A *candidate* is a node to
+/// ask, identified by its ordinal in the map's order: owners first, then previous owners.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct StripeKey {
-    /// Candidates that were asked or passed over.
+    /// The candidates that have been asked or skipped.
     asked: u128,
-    /// Slots whose answer is still out.
+    /// The slots whose response is outstanding.
     open: u64,
-    /// Open slots whose node takes longer than it usually does.
+    /// The open slots whose node is slower than usual.
     slow: u64,
-    /// Reads: slots whose chunk is there. Puts: slots whose node stored it, or has it.
+    /// For a read, the slots whose chunk has arrived. For a put, those whose node has the chunk.
     held: u64,
-    /// Puts: slots whose node has stored it, in this try or one before.
+    /// For a put, the slots whose chunk this call has stored, in this or an earlier try.
     stored: u64,
 }
 
@@ -21,45 +21,45 @@ impl StripeKey {
         self.asked & (1 << ordinal) != 0
     }
 
-    /// Nothing comes of this candidate.
+    /// Skips a candidate, so that it is not asked.
     pub(crate) fn pass_over(&mut self, ordinal: usize) {
         self.asked |= 1 << ordinal;
     }
 
-    /// A candidate is asked for the chunk of a slot.
+    /// Records that a candidate was asked for the chunk of a slot.
     pub(crate) fn ask(&mut self, ordinal: usize, slot: usize) {
         self.asked |= 1 << ordinal;
         self.open |= 1 << slot;
     }
 
-    /// Whether a chunk may be asked for into a slot.
+    /// Whether a slot neither holds a chunk nor awaits one.
     pub(crate) fn is_free(&self, slot: usize) -> bool {
         (self.open | self.held) & (1 << slot) == 0
     }
 
-    /// The answer for a slot is there; `held` says that its chunk is.
+    /// Records the response for a slot. `held` says whether the node has the chunk.
     pub(crate) fn answered(&mut self, slot: usize, held: bool) {
         self.open &= !(1 << slot);
         self.slow &= !(1 << slot);
         self.held |= u64::from(held) << slot;
     }
 
-    /// A put's chunk was stored.
+    /// Records that a put has stored the chunk of a slot.
     pub(crate) fn note_stored(&mut self, slot: usize) {
         self.stored |= 1 << slot;
     }
 
-    /// The node of a slot takes long: others are asked as if it would not answer.
+    /// Marks an open slot as slow, so that other nodes are asked as if it will never answer.
     pub(crate) fn mark_slow(&mut self, slot: usize) {
         self.slow |= self.open & (1 << slot);
     }
 
-    /// Whether the answer for a slot is out and its node not known to be late.
+    /// Whether a slot awaits a response from a node that is not marked as slow.
     pub(crate) fn is_expected(&self, slot: usize) -> bool {
         self.open & !self.slow & (1 << slot) != 0
     }
 
-    /// Chunks that may be expected soon.
+    /// Returns the number of outstanding chunks whose nodes are not marked as slow.
     pub(crate) fn expected(&self) -> usize {
         (self.open & !self.slow).count_ones() as usize
     }
@@ -80,17 +80,17 @@ impl StripeKey {
         bits(self.stored)
     }
 
-    /// No answer is waited for any more.
+    /// Stops waiting for all outstanding responses.
     pub(crate) fn close(&mut self) {
         (self.open, self.slow) = (0, 0);
     }
 
-    /// A read by a newer map: everybody may be asked again for what is not there.
+    /// Allows every candidate to be asked again, after a read has switched to a newer map.
     pub(crate) fn reset_candidates(&mut self) {
         self.asked = 0;
     }
 
-    /// Owners whose chunk is not there are asked once more.
+    /// Resets the key for a retry, which asks only the owners that do not have their chunk yet.
     pub(crate) fn start_over(&mut self) {
         *self = Self {
             held: self.held,

@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-/// Durations that are remembered of each size of request.
+/// The number of latency samples that are kept per size class.
 const SAMPLES: usize = 32;
-/// Sizes: up to 64 KiB, then by factors of four.
+/// The number of request size classes. The first ends at 64 KiB, and each is 4 times the last.
 const SIZES: usize = 8;
 const SMALLEST_BYTES: u64 = 64 << 10;
-/// Fewer samples than these say nothing.
+/// The minimum number of samples for estimating a latency.
 const SAMPLES_MIN: usize = 8;
-/// How long a node may take of which nothing is known.
+/// The hedge delay for a node with too few samples.
 const UNKNOWN: Duration = Duration::from_millis(30);
-/// Nobody is late before this: a thread that is scheduled late must not look like a slow node.
+/// The minimum hedge delay, which keeps local scheduling delays from looking like a slow node.
 const SHORTEST: Duration = Duration::from_millis(2);
 
-/// How long a node took lately to answer reads, by their size.
+/// A node's recent read latencies, by request size.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LatencyTracker {
     durations_us: [Vec<u32>; SIZES],
@@ -22,7 +22,7 @@ pub(crate) struct LatencyTracker {
 }
 
 impl LatencyTracker {
-    /// A request that asked for so many bytes was answered.
+    /// Records the latency of a request for `bytes` bytes.
     pub(crate) fn note(&mut self, bytes: u64, duration: Duration) {
         let size = size_of(bytes);
         let duration_us = u32::try_from(duration.as_micros()).unwrap_or(u32::MAX);
@@ -35,8 +35,8 @@ impl LatencyTracker {
         self.next[size] = (self.next[size] + 1) % SAMPLES;
     }
 
-    /// How long a request of so many bytes may take before its node is slow: half as long again as
-    /// 95 of 100 lately took.
+    /// Returns how long a request of this size may take before it is hedged: 1.5 times the 95th
+    /// percentile of recent latencies.
     pub(crate) fn hedge_delay(&self, bytes: u64) -> Duration {
         let mut known = self.durations_us[size_of(bytes)].clone();
         if known.len() < SAMPLES_MIN {

@@ -7,28 +7,27 @@ use super::buffers::{Buffers, plane};
 use crate::memory::segments::BlockCursor;
 use crate::{ClientError, Region, Segments};
 
-/// Where the chunks of a batch lie: data shards in the caller's memory, everything else in a
-/// buffer of the client's own.
+/// The memory layout of a batch's chunks. Data shards are in the caller's memory, and everything
+/// else is in one buffer of the client's.
 ///
-/// The buffer holds, one behind the other: for each parity slot the shards of all blocks, for each
-/// slot the tails of all blocks, and for each block the padding behind its last byte. (A shard that
-/// lies in the slot of another has its own bytes there.)
+/// That buffer holds, in order: the parity shards by slot and block, the tails by slot and block,
+/// and each block's padding. If a shard arrives in another's slot, it puts data in that padding.
 pub(crate) struct StripeMemory {
     scheme: Scheme,
     shard_bytes: usize,
     blocks: usize,
     buffer: Arc<Region>,
-    /// Where the buffer is part of a pool. Nodes only read there, and compare checksums.
+    /// Holds the buffer if it comes from the RDMA pool. Nodes only read it, and verify checksums.
     _pooled: Option<PooledBuffer>,
     parity_at: usize,
     tails_at: usize,
-    /// Of each slot, the chunks of all blocks.
+    /// For each slot, the layout of that slot's chunk of every block.
     chunks: Vec<Arc<Segments>>,
 }
 
 impl StripeMemory {
-    /// Memory for the chunks of `segments`; a buffer is lent for what the caller has no room for,
-    /// out of `pool` if it fits there.
+    /// Lays out the chunks of `segments`. The buffer for parity, tails and padding comes from
+    /// `pool` if it fits there, and otherwise from `buffers`.
     pub(crate) fn new(
         scheme: Scheme,
         segments: &Segments,
@@ -86,9 +85,9 @@ impl StripeMemory {
         Ok(memory)
     }
 
-    /// Padding is stored as zeros.
+    /// Zeroes a range of the buffer, because padding is stored as zeros.
     fn clear(&self, at: usize, bytes: usize) {
-        // SAFETY: inside the buffer, which nobody else knows yet.
+        // SAFETY: the range is inside the buffer, which nothing else uses yet.
         unsafe { std::ptr::write_bytes((self.buffer.address() + at) as *mut u8, 0, bytes) };
     }
 
@@ -104,7 +103,7 @@ impl StripeMemory {
         self.blocks
     }
 
-    /// The chunks of a slot.
+    /// Returns the layout of one slot's chunk of every block.
     pub(crate) fn chunks(&self, slot: usize) -> &Arc<Segments> {
         &self.chunks[slot]
     }
@@ -118,21 +117,21 @@ impl StripeMemory {
 
     /// The tail of a chunk that has arrived.
     pub(crate) fn tail(&self, slot: usize, block: usize) -> [u8; SHARD_TAIL_BYTES] {
-        // SAFETY: inside the buffer; a connection wrote it under the lock and does not write it
-        // again.
+        // SAFETY: the tail is inside the buffer. A connection wrote it under the client's lock, and
+        // does not write it again.
         unsafe { self.tail_address(slot, block).read() }
     }
 
     /// Writes a tail before anything is sent.
     pub(crate) fn set_tail(&self, slot: usize, block: usize, tail: [u8; SHARD_TAIL_BYTES]) {
-        // SAFETY: inside the buffer, which no connection knows yet.
+        // SAFETY: the tail is inside the buffer, which no connection uses yet.
         unsafe { self.tail_address(slot, block).write(tail) };
     }
 
     /// A block's parity shard.
     pub(crate) fn parity(&self, slot: usize, block: usize) -> &[u8] {
         let address = self.parity_address(slot, block);
-        // SAFETY: inside the buffer; what arrives there has arrived when somebody looks.
+        // SAFETY: the shard is inside the buffer, and is read only after it has fully arrived.
         unsafe { std::slice::from_raw_parts(address, self.shard_bytes) }
     }
 
@@ -144,7 +143,7 @@ impl StripeMemory {
         (self.buffer.address() + at) as *mut u8
     }
 
-    /// A copy of what lies in a slot, padding included.
+    /// Returns a copy of the shard in a slot, including its padding.
     pub(crate) fn copy_of_shard(&self, slot: usize, block: usize) -> Vec<u8> {
         let chunks = &self.chunks[slot];
         let mut cursor = BlockCursor::default();
@@ -153,7 +152,7 @@ impl StripeMemory {
             && let Some((address, bytes)) =
                 chunks.next(block, &mut cursor, self.shard_bytes - shard.len())
         {
-            // SAFETY: memory that the operation holds; nothing is written there any more.
+            // SAFETY: the operation holds this memory, and nothing writes to it any more.
             shard.extend_from_slice(unsafe { std::slice::from_raw_parts(address, bytes) });
         }
         shard

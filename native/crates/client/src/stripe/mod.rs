@@ -1,14 +1,14 @@
-//! Blocks of erasure-coded spaces: each is k data shards and m parity shards on as many nodes.
+//! Blocks of erasure-coded spaces. Each has k data shards and m parity shards, one per node.
 //!
-//! A shard is stored as a *chunk*, an ordinary block of the same id: the shard's bytes and a tail
-//! that says which shard of which version of the block it is (docs/reference/formats.md,
-//! "Stripes"). Nodes know nothing of stripes. An operation asks for chunks with ordinary requests
-//! whose segments name the caller's memory for data shards and a buffer of the client's for the
-//! rest, so data shards arrive where they belong and parity costs nothing unless it is needed.
+//! A shard is stored as a *chunk*: an ordinary block with the same id, which holds the shard and a
+//! tail that identifies the shard and the block's version (docs/reference/formats.md, "Stripes").
+//! Chunks are transferred by ordinary requests. Their segments point to the caller's memory for
+//! data shards and to a client buffer for the rest, so data shards arrive in place, and parity
+//! costs nothing unless it is needed.
 //!
-//! **Reads** ask for k chunks, and for one more for each that does not come or takes longer than
-//! its node usually does; the first k of one version win, whatever else is under way is let go.
-//! **Puts** go to all k + m nodes and count as stored when one chunk more than k is.
+//! **Reads** request k chunks, plus one for each that is missing or slower than usual. The first k
+//! of one version are used, and the other requests are cancelled. **Puts** go to all k + m nodes,
+//! and succeed once k + `spare_chunks` chunks are stored.
 
 mod buffer_pool;
 mod buffers;
@@ -38,32 +38,31 @@ pub(crate) use latency::LatencyTracker;
 pub(crate) use memory::StripeMemory;
 pub(crate) use scheduler::StripeScheduler;
 
-/// The stripes of one operation.
+/// The erasure coding state of one operation.
 pub(crate) struct Stripes {
     pub scheme: Scheme,
-    /// Bytes of a block.
     block_bytes: usize,
-    /// Where chunks lie, of calls that move them.
+    /// The memory of the chunks, if the call is a get or a put.
     pub memory: Option<Arc<StripeMemory>>,
     /// One entry for each key.
     pub keys: Vec<StripeKey>,
-    /// Of a put or a pin: for each key the node of each slot, all slots of a key together. Who has
-    /// a chunk stays there whatever a newer map says, so that no node is counted in two slots.
+    /// For a put or pin, the node of each slot, key by key. A node that has a chunk keeps its slot
+    /// even if a newer map differs, so that no node is counted in two slots.
     nodes: Vec<Option<u64>>,
-    /// Of a get: CRC-32C of each chunk that has arrived, all keys of a slot together.
+    /// For a get, the CRC-32C of each chunk that has arrived, ordered by slot and then by key.
     chunk_sums: Vec<u32>,
-    /// Keys whose shards are there, with some to be computed from the others.
+    /// The keys that have enough shards but need decoding.
     computable: Vec<u32>,
-    /// Keys that are being computed, or wait for it; in order.
+    /// The keys of the decode job that is queued or running, sorted.
     computing: Vec<u32>,
-    /// How often late nodes were looked for.
+    /// The number of checks for slow nodes that have been scheduled.
     hedge_checks: u32,
-    /// Of a put: when every key counted as stored first.
+    /// For a put, when every key first had enough chunks stored.
     counted_at: Option<Instant>,
 }
 
-/// Memory that a block of a call takes, the client's own included. A read's parity is counted in
-/// full, though most reads touch none of it.
+/// Returns the memory that one block of a call needs, including the client's buffer. A read's
+/// parity is counted in full, although most reads touch none of it.
 pub(crate) fn stripe_bytes(scheme: Scheme, block_bytes: usize, kind: OperationKind) -> u64 {
     match kind {
         OperationKind::Put | OperationKind::Get => {
@@ -77,11 +76,11 @@ pub(crate) fn stripe_bytes(scheme: Scheme, block_bytes: usize, kind: OperationKi
 /// What a read still needs for a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ReadProgress {
-    /// So many chunks more than are expected.
+    /// The key needs this many more chunks than it has or expects.
     Short(usize),
     /// The chunks that are expected may suffice.
     Expecting,
-    /// Every data shard lies where it belongs, or nothing has to lie anywhere.
+    /// Every data shard is in its own slot, or the call transfers no payload and found enough.
     Whole,
     /// The missing data shards can be computed.
     Computable,
@@ -111,7 +110,7 @@ impl Stripes {
         }
     }
 
-    /// The tail in a slot, if it is one of this space's blocks.
+    /// Decodes the tail in a slot, if it is valid and matches this space's scheme and block size.
     fn tail(&self, slot: usize, key: u32) -> Option<ShardTail> {
         let bytes = self.memory.as_ref()?.tail(slot, key as usize);
         let tail = ShardTail::decode(&bytes).ok()?;
@@ -121,7 +120,7 @@ impl Stripes {
         ours.then_some(tail)
     }
 
-    /// Remembers the sum of a chunk that has arrived.
+    /// Records the checksum of a chunk that has arrived.
     fn note_sum(&mut self, slot: usize, key: u32, sum: u32) {
         let keys = self.keys.len();
         if let Some(known) = self.chunk_sums.get_mut(slot * keys + key as usize) {
@@ -139,7 +138,7 @@ impl Stripes {
         self.memory.is_none() || self.tail(slot, key).is_some()
     }
 
-    /// The version of which most shards are there, and how many unlike ones.
+    /// Returns the version with the most distinct shards received, and their number.
     fn best_version(&self, key: u32) -> Option<(StripeVersion, usize)> {
         self.versions(key)
             .into_iter()
@@ -147,7 +146,7 @@ impl Stripes {
             .max_by_key(|(_, shards)| *shards)
     }
 
-    /// The versions of which shards are there, and which shards of each.
+    /// Returns each version that has shards here, with a bitmap of their indices.
     fn versions(&self, key: u32) -> Vec<(StripeVersion, u64)> {
         let mut versions: Vec<(StripeVersion, u64)> = Vec::new();
         for slot in self.keys[key as usize].held_slots() {
@@ -166,17 +165,17 @@ impl Stripes {
         versions
     }
 
-    /// Shards of one version that are there.
+    /// Returns the number of received shards that can be decoded together.
     fn usable_shards(&self, key: u32) -> usize {
         let held = self.keys[key as usize].held();
         if self.memory.is_none() || held < self.scheme.data() {
-            // With fewer than k it makes no difference yet of which version they are.
+            // Fewer than k shards cannot be decoded anyway, so their versions do not matter yet.
             return held;
         }
         self.best_version(key).map_or(0, |(_, shards)| shards)
     }
 
-    /// How a read stands for a key.
+    /// Returns what a read still needs for a key.
     fn progress(&self, key: u32) -> ReadProgress {
         let (data, shards) = (self.scheme.data(), self.usable_shards(key));
         if shards < data {

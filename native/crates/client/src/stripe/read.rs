@@ -36,7 +36,7 @@ impl Running {
                 break;
             };
             let state = &mut stripes.keys[key as usize];
-            // Nothing is requested if all that is left cannot be enough.
+            // Request chunks only if they, or responses still outstanding, could complete the key.
             if found.len() == lacking || state.is_open() {
                 for (node, ordinal, slot) in found {
                     state.ask(ordinal, slot);
@@ -57,9 +57,9 @@ impl Running {
         true
     }
 
-    /// Up to `most` usable nodes that were not asked yet: node, ordinal and slot of each. An owner
-    /// is asked for its own slot; a previous owner for that of its successor, if nothing came of
-    /// that one: they may have the same shard, and only one of them is to count.
+    /// Returns (node, ordinal, slot) for up to `most` usable nodes that were not asked yet. An
+    /// owner gets its own slot. A previous owner gets its successor's, once the successor has not
+    /// delivered, because both may have the same shard and only one of them may count.
     fn find_candidates(
         &mut self,
         key: u32,
@@ -89,7 +89,7 @@ impl Running {
                 state.is_free(*slot) && found.iter().all(|(_, _, other)| other != slot)
             };
             let slot = match candidate {
-                // The probe has shown that its shard is one that no other source has.
+                // Any free slot will do: the probe showed that no other source has this shard.
                 Some(_) if ordinal >= owners && self.durable.is_some() => {
                     (0..shards).rev().find(is_free).unwrap_or(0)
                 }
@@ -113,9 +113,9 @@ impl Running {
         found
     }
 
-    /// Records that a key has too few shards of one version. Returns whether its chunks are useless
-    /// for good, because two puts raced and neither is complete. That is not so for a durable
-    /// block, which was replaced while it was read.
+    /// Records that a key has too few shards of one version. Returns whether its chunks can never
+    /// be decoded, because two puts raced and neither completed. For a durable block it returns
+    /// false, because mixed versions there mean that the block was replaced during the read.
     pub(super) fn note_too_few_shards(&mut self, key: u32) -> bool {
         let has_enough_chunks = |it: &&Stripes| it.keys[key as usize].held() >= it.scheme.data();
         let Some(stripes) = self.stripes.as_deref().filter(has_enough_chunks) else {
@@ -127,7 +127,7 @@ impl Running {
         have_all_responded && stripes.versions(key).len() > 1 && self.durable.is_none()
     }
 
-    /// The answer for one chunk of a read. True when the key needs further chunks.
+    /// Records the response for one chunk of a read. Returns whether the key needs more chunks.
     pub(crate) fn record_chunk(
         &mut self,
         (slot, key): (usize, u32),
@@ -173,7 +173,7 @@ impl Running {
             .is_some_and(|keys| keys >= self.undecided)
     }
 
-    /// Returns the number of decodable keys, if there are any and no job is in the way.
+    /// Returns the number of decodable keys, if there are any and no copy or decode is running.
     fn can_begin_decode(&mut self) -> Option<usize> {
         let stripes = self.stripes.as_mut()?;
         (stripes.computable).retain(|key| !self.keys[*key as usize].decided);
@@ -230,7 +230,7 @@ impl Running {
 }
 
 impl Stripes {
-    /// Whether the data shards in their slots are together the block that was written.
+    /// Whether the checksums of the data shards combine to the checksum of the written block.
     fn is_block(&self, key: u32) -> bool {
         if self.memory.is_none() {
             return true;

@@ -4,8 +4,8 @@
 //! chunks, and each owner that left is replaced by one of those that joined. Data nodes use the
 //! same rule.
 
-/// The place of the successor of whoever stood at `place` among `before`, and is no owner any more
-/// or was nobody. `nobody` stands for a place without a node.
+/// Returns the index in `owners` of the node that replaces `before[place]`, which has left or was
+/// empty. `nobody` is the value that marks an empty entry.
 pub(super) fn replacement_index<T: PartialEq>(
     place: usize,
     before: &[T],
@@ -18,7 +18,7 @@ pub(super) fn replacement_index<T: PartialEq>(
         if stands_there == nobody {
             break;
         }
-        // Who only went to another place has its own chunk, and left that place to somebody.
+        // A node that only changed its index keeps its chunk, so look at the index that it vacated.
         match before.iter().position(|node| node == stands_there) {
             Some(left) => place = left,
             None => break,
@@ -33,7 +33,7 @@ mod tests {
 
     #[test]
     fn who_left_has_a_successor_of_its_own() {
-        // Before, owners, and for each that left the node at its successor's place; 0 is nobody.
+        // (previous owners, current owners, pairs of departed node and successor); 0 is no node.
         type Case = (&'static [i32], &'static [i32], &'static [(i32, i32)]);
         let cases: &[Case] = &[
             (&[1, 2, 3], &[1, 2, 9], &[(3, 9)]),

@@ -19,12 +19,12 @@ use crate::ops::routing::Batches;
 /// The share of the bytes read that may be spent on hedging against slow but responsive nodes.
 const HEDGE_SHARE: f64 = 0.05;
 const HEDGE_BUDGET_BYTES_MAX: f64 = (64u64 << 20) as f64;
-/// A node is told about this many blocks at once.
+/// The number of block ids that are collected for a node before a touch request is sent.
 const TOUCH_KEYS: usize = 256;
-/// A smaller batch is sent with the first read that finishes after this delay.
+/// A smaller batch of touches is sent when the first read finishes after this delay.
 const TOUCH_AFTER: Duration = Duration::from_millis(100);
 
-/// Blocks of one space that were read without the chunk on one node.
+/// Blocks of one space that were read without using one node's chunk, which is to be touched.
 struct Touches {
     node: u64,
     space: u32,

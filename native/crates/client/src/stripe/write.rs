@@ -13,7 +13,7 @@ use crate::ops::request::{Request, RequestKind};
 use crate::ops::routing::{Batches, Target};
 
 impl Running {
-    /// Asks all owners of keys, of a put with their chunks.
+    /// Routes keys to all their usable owners that do not have their chunk yet.
     pub(crate) fn route_to_owners(&mut self, keys: &[u32], pool: &mut ConnectionPool) -> Batches {
         let mut batches = Batches::default();
         for key in keys {
@@ -23,7 +23,7 @@ impl Running {
                 break;
             };
             let state = &mut stripes.keys[*key as usize];
-            // Where too few can be asked nothing is sent that would only be removed again.
+            // Send nothing if too few owners are usable: the chunks would only be removed again.
             if state.held() + owners.len() >= needed {
                 for (slot, node) in owners {
                     state.ask(slot, slot);
@@ -35,7 +35,7 @@ impl Running {
         batches
     }
 
-    /// Owners whose chunk is not there and that may be asked: slot and node of each.
+    /// Returns the slot and node of each usable owner that does not have its chunk yet.
     fn usable_owners(&mut self, key: u32, pool: &ConnectionPool) -> Vec<(usize, u64)> {
         let map = Arc::clone(&self.map);
         let id = self.ids[key as usize];
@@ -59,7 +59,7 @@ impl Running {
         usable
     }
 
-    /// The answer of one owner.
+    /// Records one owner's response for its chunk of a key.
     pub(crate) fn record_at_owner(
         &mut self,
         (node, request): (u64, &Request),
@@ -85,14 +85,14 @@ impl Running {
         if !held {
             self.keys[key as usize].seen.add(status);
         }
-        // Busy: somebody else stores the same block, most likely, and its chunk will do as well.
-        // Were both to give way, none would be stored.
+        // Busy probably means that another client is storing the same block, whose chunk is just as
+        // good. Retry, because if both clients gave up, neither would store the block.
         let may_change = matches!(status, KeyStatus::Busy | KeyStatus::Unreachable);
         self.keys[key as usize].cut |= may_change;
         self.settle_key(key, pool);
     }
 
-    /// Decides a key once all its answers are there, or puts it off.
+    /// Decides or defers a key once it has all its responses.
     fn settle_key(&mut self, key: u32, pool: &mut ConnectionPool) {
         let Some(stripes) = &self.stripes else {
             return;
@@ -128,8 +128,8 @@ impl Running {
         self.deferred.clear();
     }
 
-    /// Takes back the chunks that a put has stored of a block which it could not store: they would
-    /// only take room. Nobody waits for it; what it misses ages like every block.
+    /// Deletes the chunks of a block that cannot be read, because they would only waste space. No
+    /// operation waits for the deletes, and any chunk that they miss is evicted eventually.
     pub(super) fn remove_chunks(&self, key: u32, pool: &mut ConnectionPool) {
         let Some(stripes) = &self.stripes else {
             return;
@@ -155,8 +155,8 @@ impl Running {
         }
     }
 
-    /// Of a put or a pin of striped blocks: stored, present or pinned, when as many chunks are
-    /// there as make it count.
+    /// Returns the success status of a striped put or pin for a key, or `None` if too few of its
+    /// chunks are stored or pinned.
     pub(crate) fn stored_status(&self, key: u32) -> Option<KeyStatus> {
         let stripes = self.stripes.as_ref().filter(|_| self.kind.asks_all())?;
         let state = stripes.keys[key as usize];
@@ -170,7 +170,7 @@ impl Running {
         })
     }
 
-    /// Chunks of a key that make a put or a pin count.
+    /// Returns the number of a key's chunks that a put or pin needs to succeed.
     fn chunks_needed(&self, key: u32) -> usize {
         let Some(stripes) = &self.stripes else {
             return 0;
@@ -181,16 +181,16 @@ impl Running {
         }
     }
 
-    /// Whether a key that was put is stored on fewer nodes than it should be. A duplicate has no
-    /// chunks of its own, and lacks none.
+    /// Whether a put has stored some but not all chunks of a key. A duplicate key has no chunks of
+    /// its own, so it lacks none.
     pub(crate) fn lacks_chunks(&self, key: usize) -> bool {
         let lacks =
             |stripes: &Stripes| (1..stripes.scheme.shards()).contains(&stripes.keys[key].held());
         self.stripes.as_deref().is_some_and(lacks)
     }
 
-    /// Whether a put has failed for good and left chunks that nobody can read. Where it is not
-    /// known what became of it they stay: another put of the same bytes may count on them.
+    /// Whether a put has definitely failed and left too few chunks to read. If its outcome is
+    /// unknown, the chunks are kept, because another put of the same block may rely on them.
     fn leaves_rest(&self, key: u32, merged: KeyStatus) -> bool {
         let few = |stripes: &Stripes| stripes.keys[key as usize].held() < stripes.scheme.data();
         self.kind == OperationKind::Put
@@ -198,7 +198,7 @@ impl Running {
             && self.stripes.as_deref().is_some_and(few)
     }
 
-    /// Owners that the map names for a key's chunks.
+    /// Returns the number of owners that the map assigns to a key's chunks.
     fn owners_of(&self, key: u32) -> usize {
         let Some(stripes) = &self.stripes else {
             return 0;
@@ -212,14 +212,14 @@ impl Running {
 }
 
 impl Stripes {
-    /// The node of each slot of a key of a put or a pin.
+    /// Returns the node of each of a key's slots, in a put or pin.
     fn nodes_of(&self, key: u32) -> &[Option<u64>] {
         let shards = self.scheme.shards();
         &self.nodes[key as usize * shards..][..shards]
     }
 
-    /// Slots of a key without a chunk, and whom to ask for each where `owners` are the owners: the
-    /// same node as before as long as it is one, then its successor.
+    /// Returns each of a key's slots that has no chunk, with the node to ask. That is the slot's
+    /// earlier node if it is still among `owners`, and otherwise that node's successor.
     fn nodes_to_ask(&mut self, key: u32, owners: &[Option<u64>]) -> Vec<(usize, u64)> {
         let shards = self.scheme.shards();
         if self.nodes.is_empty() {
@@ -243,8 +243,8 @@ impl Stripes {
         asked
     }
 
-    /// Chunks that make a put count as stored where the map names so many owners: `spare` more than
-    /// are needed to read it, so that it survives as many failures.
+    /// Returns the number of chunks that a put must store: k plus `spare`, so that the block
+    /// survives `spare` failures, but no more than there are `owners` and at least k.
     fn chunks_to_store(&self, owners: usize, spare: usize) -> usize {
         (self.scheme.data() + spare).min(owners.max(self.scheme.data()))
     }

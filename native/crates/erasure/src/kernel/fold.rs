@@ -11,32 +11,32 @@ use holdfast_checksum::{ORDER_OF_X, power_of_x};
 pub(super) const LANE_BYTES: usize = 64;
 pub(super) const LANES: usize = 4;
 pub(super) const STRIDE_BYTES: usize = LANES * LANE_BYTES;
-/// What the two halves of 16 bytes are multiplied with to stand one stride further on.
+/// The factors that fold the low and the high half of a 16-byte value forward by one stride.
 const AHEAD_LOW: i64 = factor(8 * STRIDE_BYTES as u64 + 32);
 const AHEAD_HIGH: i64 = factor(8 * STRIDE_BYTES as u64 - 32);
 
-/// The same one stride back.
+/// The factor that shifts the low half of a 16-byte value back by one stride.
 const BACK_LOW: i64 = factor(ORDER_OF_X - 8 * STRIDE_BYTES as u64 + 32);
 
-/// x to the given power, times x because the product of two such numbers comes out one bit short.
+/// Returns x^exponent, shifted by one bit to make up for the bit that a carry-less product loses.
 const fn factor(exponent: u64) -> i64 {
     (power_of_x(exponent) as i64) << 1
 }
 
-/// What the strides of one shard were folded into: as many bytes, with the same remainder as all
-/// that went into them.
+/// A CRC accumulator of one stride. It has the same remainder modulo the polynomial as all the
+/// bytes of the shard that were folded into it.
 #[derive(Clone, Copy)]
 pub(super) struct Fold {
     lanes: [__m512i; LANES],
 }
 
 impl Fold {
-    /// Goes on after the sum of what came before.
+    /// Starts an accumulator that resumes from `sum`, the checksum of the preceding bytes.
     #[inline]
     #[target_feature(enable = "avx512f,vpclmulqdq")]
     pub(super) fn after(sum: u32) -> Self {
-        // A sum's register, its complement, belongs to the first bytes that follow. The next
-        // stride moves it there.
+        // The CRC register (the complement of `sum`) must be XORed into the next bytes. It is
+        // shifted back one stride here, because the next `add` shifts it forward.
         let register = _mm512_zextsi128_si512(_mm_cvtsi32_si128(!sum as i32));
         let back = _mm512_set4_epi64(0, BACK_LOW, 0, BACK_LOW);
         let mut lanes = [_mm512_setzero_si512(); LANES];
@@ -59,16 +59,16 @@ impl Fold {
         }
     }
 
-    /// The sum, with the last bytes added: fewer than a stride, whole lanes.
+    /// Returns the checksum after the remaining `bytes`, which are whole lanes short of a stride.
     ///
     /// # Safety
-    /// There are so many bytes at `from`.
+    /// `from` must point to `bytes` readable bytes.
     #[inline]
     #[target_feature(enable = "avx512f,sse4.2")]
     pub(super) unsafe fn finish(&self, from: *const u8, bytes: usize) -> u32 {
         let mut words = [0u64; STRIDE_BYTES / 8];
         for (lane, value) in self.lanes.iter().enumerate() {
-            // SAFETY: eight words of the array, which has a lane for each.
+            // SAFETY: `words` has eight words, or 64 bytes, for each lane.
             unsafe { _mm512_storeu_si512(words.as_mut_ptr().add(8 * lane).cast(), *value) };
         }
         let mut register = 0;
@@ -76,7 +76,7 @@ impl Fold {
             register = _mm_crc32_u64(register, word);
         }
         for at in (0..bytes).step_by(8) {
-            // SAFETY: inside of the bytes.
+            // SAFETY: the word lies within the `bytes` bytes at `from`.
             let word = unsafe { from.add(at).cast::<u64>().read_unaligned() };
             register = _mm_crc32_u64(register, word);
         }

@@ -1,10 +1,10 @@
-//! Multiplication, addition and CRC-32C in one pass: each 64 bytes of an input are loaded once,
-//! multiplied into up to four outputs in registers, and folded into the input's sum; outputs are
-//! folded when they are stored. One after the other the two take half as long again, because they
-//! wait for unlike parts of the processor.
+//! A kernel that multiplies, adds and computes CRC-32C in one pass. Each 64 input bytes are loaded
+//! once, multiplied into up to four outputs in registers, and folded into the input's checksum.
+//! Outputs are folded as they are stored. Separate passes take 50% longer, because coding and
+//! checksumming use different execution units and so can overlap.
 //!
-//! A multiplication by a factor is linear in the bits, so it is one `vgf2p8affineqb` with a matrix
-//! of its own, whatever the field's polynomial.
+//! Multiplying by a constant is linear over the bits, so it takes one `vgf2p8affineqb` with that
+//! constant's bit matrix, whatever the field's polynomial.
 
 use std::arch::x86_64::{
     __m512i, _mm512_gf2p8affine_epi64_epi8, _mm512_loadu_si512, _mm512_set1_epi64,
@@ -17,11 +17,11 @@ use super::{Factors, Piece, Sums};
 use crate::DATA_SHARDS_MAX;
 
 const INPUTS_MAX: usize = DATA_SHARDS_MAX as usize;
-/// Outputs that are made in one pass; their parts of a stride have to fit into the registers.
+/// The most outputs that one pass computes. A stride of each must fit in the registers.
 const OUTPUTS_MAX: usize = 4;
 
 /// # Safety
-/// As [`super::apply`]; the processor has AVX-512, GFNI, VPCLMULQDQ and SSE 4.2.
+/// [`super::apply`]'s requirements apply. The CPU must have AVX-512, GFNI, VPCLMULQDQ and SSE 4.2.
 pub(super) unsafe fn apply(factors: &Factors, piece: &Piece<'_>, sums: &mut Sums<'_>) {
     for first in (0..piece.outputs.len()).step_by(OUTPUTS_MAX) {
         let last = piece.outputs.len().min(first + OUTPUTS_MAX);
@@ -31,13 +31,13 @@ pub(super) unsafe fn apply(factors: &Factors, piece: &Piece<'_>, sums: &mut Sums
             inputs: piece.inputs,
             outputs: &piece.outputs[first..last],
         };
-        // Inputs pass more than once when there are many outputs; they are summed the first time.
+        // Many outputs take several passes over the inputs. Only the first pass checksums them.
         let input_sums = sums.inputs.as_deref_mut().filter(|_| first == 0);
         let output_sums = sums
             .outputs
             .as_deref_mut()
             .map(|sums| &mut sums[first..last]);
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller guarantees the piece's memory and the CPU features.
         unsafe {
             match last - first {
                 1 => part.make::<1, 8>(piece.bytes, input_sums, output_sums),
@@ -50,33 +50,33 @@ pub(super) unsafe fn apply(factors: &Factors, piece: &Piece<'_>, sums: &mut Sums
     }
 }
 
-/// Some of the outputs, and all inputs.
+/// The operands of one pass: all inputs, and up to `OUTPUTS_MAX` of the outputs.
 struct Part<'a> {
     bits: &'a [u64],
-    /// Factors of one input to those of the next.
+    /// The distance in `bits` from one input's factors to the next input's.
     pitch: usize,
     inputs: &'a [*const u8],
     outputs: &'a [*mut u8],
 }
 
-/// What the bytes so far were folded into.
+/// The CRC accumulators of a pass's inputs and outputs.
 struct Folds<'a, const O: usize> {
     inputs: &'a mut [Fold],
     outputs: [Fold; O],
 }
 
 impl Part<'_> {
-    /// Makes `O` outputs, `L` lanes at a time.
+    /// Computes `O` outputs, `L` lanes at a time.
     ///
     /// # Safety
-    /// As [`apply`].
+    /// The requirements of [`apply`] apply.
     unsafe fn make<const O: usize, const L: usize>(
         &self,
         bytes: usize,
         input_sums: Option<&mut [u32]>,
         output_sums: Option<&mut [u32]>,
     ) {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller guarantees the memory, and `IN` and `OUT` match the given checksums.
         unsafe {
             match (input_sums, output_sums) {
                 (None, None) => self.walk::<O, L, false, false>(bytes, &mut [], &mut []),
@@ -90,7 +90,7 @@ impl Part<'_> {
     }
 
     /// # Safety
-    /// As [`apply`]; sums of inputs where `IN`, sums of outputs where `OUT`.
+    /// [`apply`]'s requirements apply. `IN` needs a checksum per input, and `OUT` one per output.
     #[target_feature(enable = "avx512f,gfni,vpclmulqdq,sse4.2")]
     unsafe fn walk<const O: usize, const L: usize, const IN: bool, const OUT: bool>(
         &self,
@@ -98,14 +98,14 @@ impl Part<'_> {
         input_sums: &mut [u32],
         output_sums: &mut [u32],
     ) {
-        // Room for all would take as long to fill as some kilobytes take to pass.
+        // Initialize only the accumulators in use: filling all costs as much as coding several KiB.
         let mut room = [const { MaybeUninit::<Fold>::uninit() }; INPUTS_MAX];
         let room = &mut room[..self.inputs.len()];
         for (input, fold) in room.iter_mut().enumerate() {
             fold.write(Fold::after(input_sums.get(input).copied().unwrap_or(0)));
         }
         let mut folds = Folds {
-            // SAFETY: the slice was written from end to end.
+            // SAFETY: the loop above has initialized every element of the slice.
             inputs: unsafe { room.assume_init_mut() },
             outputs: [Fold::after(0); O],
         };
@@ -113,7 +113,7 @@ impl Part<'_> {
             *fold = Fold::after(*sum);
         }
         let mut at = 0;
-        // SAFETY: inside of the piece.
+        // SAFETY: every offset stays within the `bytes` bytes of each input and output.
         unsafe {
             while bytes - at >= L * LANE_BYTES {
                 self.step::<O, L, IN, OUT>(at, &mut folds);
@@ -138,7 +138,7 @@ impl Part<'_> {
     }
 
     /// # Safety
-    /// As [`Self::walk`], for `L` lanes at offset `at`.
+    /// The requirements of [`Self::walk`] apply, and `L` lanes from offset `at` must be in bounds.
     #[inline]
     #[target_feature(enable = "avx512f,gfni,vpclmulqdq")]
     unsafe fn step<const O: usize, const L: usize, const IN: bool, const OUT: bool>(
@@ -148,7 +148,7 @@ impl Part<'_> {
     ) {
         let mut made: [[__m512i; L]; O] = [[_mm512_setzero_si512(); L]; O];
         for (input, (from, fold)) in self.inputs.iter().zip(&mut *folds.inputs).enumerate() {
-            // SAFETY: inside of the input.
+            // SAFETY: the caller guarantees that these lanes lie within the input.
             let lanes: [__m512i; L] = std::array::from_fn(|lane| unsafe {
                 _mm512_loadu_si512(from.add(at + lane * LANE_BYTES).cast())
             });
@@ -167,7 +167,7 @@ impl Part<'_> {
         }
         for ((to, lanes), fold) in self.outputs.iter().zip(&made).zip(&mut folds.outputs) {
             for (lane, value) in lanes.iter().enumerate() {
-                // SAFETY: inside of the output.
+                // SAFETY: the caller guarantees that these lanes lie within the output.
                 unsafe { _mm512_storeu_si512(to.add(at + lane * LANE_BYTES).cast(), *value) };
             }
             if OUT {

@@ -1,4 +1,4 @@
-//! Where all bytes pass: outputs are made from inputs by a matrix, and summed on the way.
+//! The kernels that multiply input shards by a matrix, and checksum the bytes in the same pass.
 
 #[cfg(target_arch = "x86_64")]
 mod fold;
@@ -16,32 +16,32 @@ use holdfast_checksum::Crc32c;
 
 use crate::matrix::Matrix;
 
-/// A matrix as the kernels want it: factors of one input side by side.
+/// A matrix in the forms that the kernels use. The factors of one input are adjacent.
 #[derive(Debug)]
 pub(crate) struct Factors {
     inputs: usize,
     outputs: usize,
-    /// The factors themselves.
+    /// Each factor as a field element, for the portable kernel.
     factors: Vec<u8>,
-    /// Each as the matrix of bits that multiplies by it.
+    /// Each factor as an 8x8 bit matrix, for the GFNI kernel.
     #[cfg_attr(not(target_arch = "x86_64"), allow(dead_code))]
     bits: Vec<u64>,
-    /// What each gives with the lower and with the upper half of a byte.
+    /// Each factor as lookup tables for the two nibbles of a byte, for the shuffle kernel.
     #[cfg_attr(not(target_arch = "x86_64"), allow(dead_code))]
     halves: Vec<Halves>,
 }
 
-/// Products with 0 to 15, and with 16 times 0 to 15.
+/// A factor's products with each value of the low nibble, and with each value of the high nibble.
 type Halves = [[u8; 16]; 2];
 
-/// Bytes of every input and every output, from one offset on.
+/// A range of the same length in every input and output shard.
 pub(crate) struct Piece<'a> {
     pub inputs: &'a [*const u8],
     pub outputs: &'a [*mut u8],
     pub bytes: usize,
 }
 
-/// CRC-32C of each input and output so far; left out where nobody asks.
+/// The running CRC-32C of each input and output, or `None` where they are not wanted.
 pub(crate) struct Sums<'a> {
     pub inputs: Option<&'a mut [u32]>,
     pub outputs: Option<&'a mut [u32]>,
@@ -65,10 +65,10 @@ impl Factors {
     }
 }
 
-/// A way to do what [`apply`] does.
+/// An implementation of [`apply`].
 type Kernel = unsafe fn(&Factors, &Piece<'_>, &mut Sums<'_>);
 
-/// Those that this processor can run, the fastest first.
+/// Returns the kernels that this processor supports, fastest first.
 fn kernels() -> impl Iterator<Item = (&'static str, Kernel)> {
     special_kernels()
         .into_iter()
@@ -102,32 +102,32 @@ fn special_kernels() -> [(bool, &'static str, Kernel); 0] {
     []
 }
 
-/// The fastest one.
+/// Returns the fastest supported kernel and its name.
 fn fastest() -> &'static (&'static str, Kernel) {
     static KERNEL: OnceBox<(&str, Kernel)> = OnceBox::new();
     KERNEL.get_or_init(|| Box::new(kernels().next().expect("one runs anywhere")))
 }
 
-/// Which kernel this processor gets, for figures and logs.
+/// Returns the name of the kernel in use, for benchmarks and logs.
 #[must_use]
 pub fn name() -> &'static str {
     fastest().0
 }
 
-/// Makes the outputs from the inputs, and goes on with the sums.
+/// Computes the outputs from the inputs, and updates the running checksums.
 ///
 /// # Safety
-/// As many inputs and outputs as the factors have; all have the piece's bytes, a multiple of 64,
-/// and no output overlaps anything else. Others may write to inputs meanwhile: then the outputs
-/// are of no use, and the sums say so.
+/// Every input and output must have `piece.bytes` bytes, a multiple of 64, and no output may
+/// overlap anything else. Inputs may be written concurrently; the outputs are then useless, which
+/// the checksums reveal.
 pub(crate) unsafe fn apply(factors: &Factors, piece: &Piece<'_>, sums: &mut Sums<'_>) {
     assert_eq!(piece.inputs.len(), factors.inputs);
     assert_eq!(piece.outputs.len(), factors.outputs);
-    // SAFETY: as the caller promises; the processor was asked.
+    // SAFETY: the caller guarantees the memory, and `fastest` has checked the CPU features.
     unsafe { fastest().1(factors, piece, sums) }
 }
 
-/// Goes on with a sum.
+/// Extends a running checksum by `bytes`.
 fn add(sum: &mut u32, bytes: &[u8]) {
     let mut digest = Crc32c::after(*sum);
     digest.update(bytes);
@@ -139,8 +139,8 @@ fn halves_of(factor: u8) -> Halves {
     [0, 4].map(|shift| std::array::from_fn(|half| product((half as u8) << shift)))
 }
 
-/// Multiplication by a factor as the instruction `vgf2p8affineqb` takes it: bit b of an input byte
-/// stands for x^b, row i of the matrix is byte 7 - i.
+/// Returns the bit matrix with which `vgf2p8affineqb` multiplies by `factor`. Bit b of an input
+/// byte stands for x^b, and row i of the matrix is byte 7 - i.
 fn bits_of(factor: u8) -> u64 {
     let mut bits = 0;
     for bit in 0..8 {

@@ -10,52 +10,52 @@ use std::arch::x86_64::{
 
 const LOW_BITS: i8 = 0x0F;
 
-/// Bytes that are multiplied side by side.
+/// A SIMD register whose bytes are multiplied in parallel.
 ///
 /// # Safety
-/// For all functions: the processor has the instructions, and they are called out of a function
-/// that enables them, into which they are compiled. (So no closures, as `map` takes them: what
-/// calls those is a function of its own.)
+/// The processor must support the instructions, and each method must be inlined into a function
+/// that enables them. Do not call them from closures, such as those of `map`, which may be compiled
+/// into a separate function.
 pub(super) trait Register: Copy {
     unsafe fn zero() -> Self;
     unsafe fn load(from: *const u8) -> Self;
     unsafe fn store(self, to: *mut u8);
-    /// 16 products, again in each 16 bytes.
+    /// Broadcasts a table of 16 products to every 16 bytes of the register.
     unsafe fn table(products: &[u8; 16]) -> Self;
-    /// The lower and the upper half of each byte.
+    /// Splits each byte into its low and its high nibble.
     unsafe fn halves(self) -> [Self; 2];
-    /// The sum with the products that `tables` have for the two halves of each byte.
+    /// Looks up the products for both nibbles of each byte in `tables`, and XORs them into `self`.
     unsafe fn add(self, tables: [Self; 2], halves: [Self; 2]) -> Self;
 }
 
 impl Register for __m256i {
     #[inline(always)]
     unsafe fn zero() -> Self {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX2.
         unsafe { _mm256_setzero_si256() }
     }
 
     #[inline(always)]
     unsafe fn load(from: *const u8) -> Self {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX2 and passes 32 readable bytes.
         unsafe { _mm256_loadu_si256(from.cast()) }
     }
 
     #[inline(always)]
     unsafe fn store(self, to: *mut u8) {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX2 and passes 32 writable bytes.
         unsafe { _mm256_storeu_si256(to.cast(), self) }
     }
 
     #[inline(always)]
     unsafe fn table(products: &[u8; 16]) -> Self {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX2, and `products` has 16 bytes.
         unsafe { _mm256_broadcastsi128_si256(_mm_loadu_si128(products.as_ptr().cast())) }
     }
 
     #[inline(always)]
     unsafe fn halves(self) -> [Self; 2] {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX2.
         unsafe {
             let low_bits = _mm256_set1_epi8(LOW_BITS);
             [
@@ -67,7 +67,7 @@ impl Register for __m256i {
 
     #[inline(always)]
     unsafe fn add(self, [of_low, of_high]: [Self; 2], [low, high]: [Self; 2]) -> Self {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX2.
         unsafe {
             let low = _mm256_shuffle_epi8(of_low, low);
             let high = _mm256_shuffle_epi8(of_high, high);
@@ -79,31 +79,31 @@ impl Register for __m256i {
 impl Register for __m512i {
     #[inline(always)]
     unsafe fn zero() -> Self {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX-512.
         unsafe { _mm512_setzero_si512() }
     }
 
     #[inline(always)]
     unsafe fn load(from: *const u8) -> Self {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX-512 and passes 64 readable bytes.
         unsafe { _mm512_loadu_si512(from.cast()) }
     }
 
     #[inline(always)]
     unsafe fn store(self, to: *mut u8) {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX-512 and passes 64 writable bytes.
         unsafe { _mm512_storeu_si512(to.cast(), self) }
     }
 
     #[inline(always)]
     unsafe fn table(products: &[u8; 16]) -> Self {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX-512, and `products` has 16 bytes.
         unsafe { _mm512_broadcast_i32x4(_mm_loadu_si128(products.as_ptr().cast())) }
     }
 
     #[inline(always)]
     unsafe fn halves(self) -> [Self; 2] {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX-512.
         unsafe {
             let low_bits = _mm512_set1_epi8(LOW_BITS);
             [
@@ -116,7 +116,7 @@ impl Register for __m512i {
     #[inline(always)]
     unsafe fn add(self, [of_low, of_high]: [Self; 2], [low, high]: [Self; 2]) -> Self {
         const ADD_ALL_THREE: i32 = 0x96;
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller enables AVX-512BW.
         unsafe {
             let low = _mm512_shuffle_epi8(of_low, low);
             let high = _mm512_shuffle_epi8(of_high, high);

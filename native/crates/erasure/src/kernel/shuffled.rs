@@ -1,40 +1,40 @@
-//! For processors with AVX2 or AVX-512 but without all that the fused kernel needs. A product is
-//! made by two shuffles, which look up what the halves of each byte give (Plank et al., "Screaming
-//! Fast Galois Field Arithmetic Using Intel SIMD Instructions", 2013). Each byte of an input is
-//! loaded once for up to four outputs; sums are made of what is still in the second-level cache.
+//! The kernel for processors that have AVX2 or AVX-512 but cannot run the fused kernel. A product
+//! takes two shuffles, one table lookup per nibble (Plank et al., "Screaming Fast Galois Field
+//! Arithmetic Using Intel SIMD Instructions", 2013). Each input byte is loaded once for up to four
+//! outputs. Checksums are computed afterwards, while the data is still in the L2 cache.
 
 use std::arch::x86_64::{__m256i, __m512i, _MM_HINT_T1, _mm_prefetch};
 
 use super::register::Register;
 use super::{Factors, Halves, Piece, Sums, add};
 
-/// Outputs that are made in one pass: they and their tables have to fit into the registers.
+/// The most outputs that one pass computes. They and their tables must fit in the registers.
 const OUTPUTS_MAX: usize = 4;
-/// What is worked on at once, bytes of each shard.
+/// The bytes of each shard that are processed in one step.
 const STEP_BYTES: usize = 16 << 10;
 /// How far ahead inputs are prefetched. The processor's own prefetcher stops at every 4 KiB.
 const PREFETCH_BYTES: usize = 2 << 10;
 
 /// # Safety
-/// As [`super::apply`]; the processor has AVX-512 with operations on bytes.
+/// The requirements of [`super::apply`] apply, and the processor must have AVX-512BW.
 #[target_feature(enable = "avx512f,avx512bw")]
 pub(super) unsafe fn apply_512(factors: &Factors, piece: &Piece<'_>, sums: &mut Sums<'_>) {
-    // SAFETY: as the caller promises; the instructions are enabled here.
+    // SAFETY: the caller guarantees the piece's memory, and this function enables AVX-512BW.
     unsafe { apply::<__m512i, 1>(factors, piece, sums) }
 }
 
 /// # Safety
-/// As [`super::apply`]; the processor has AVX2.
+/// The requirements of [`super::apply`] apply, and the processor must have AVX2.
 #[target_feature(enable = "avx2")]
 pub(super) unsafe fn apply_256(factors: &Factors, piece: &Piece<'_>, sums: &mut Sums<'_>) {
-    // SAFETY: as the caller promises; the instructions are enabled here.
+    // SAFETY: the caller guarantees the piece's memory, and this function enables AVX2.
     unsafe { apply::<__m256i, 2>(factors, piece, sums) }
 }
 
-/// Works with `L` registers of each shard at a time.
+/// Runs the kernel with `L` registers per shard at a time.
 ///
 /// # Safety
-/// As [`super::apply`] and [`Register`].
+/// The requirements of both [`super::apply`] and [`Register`] apply.
 #[inline(always)]
 unsafe fn apply<R: Register, const L: usize>(
     factors: &Factors,
@@ -51,13 +51,13 @@ unsafe fn apply<R: Register, const L: usize>(
                 inputs: piece.inputs,
                 outputs: &piece.outputs[first..last],
             };
-            // SAFETY: as the caller promises.
+            // SAFETY: this step lies within the piece, and the caller enables the instructions.
             unsafe {
                 match last - first {
                     1 => part.make::<R, 1, L>(at, bytes),
                     2 => part.make::<R, 2, L>(at, bytes),
                     3 => part.make::<R, 3, L>(at, bytes),
-                    // More at a time, and their tables, would not fit into the registers.
+                    // Four outputs and their tables leave room for only one register each.
                     4 => part.make::<R, 4, 1>(at, bytes),
                     outputs => unreachable!("{outputs} outputs in a pass"),
                 }
@@ -65,7 +65,7 @@ unsafe fn apply<R: Register, const L: usize>(
         }
         let inputs = piece.inputs.iter().copied();
         let outputs = piece.outputs.iter().map(|output| output.cast_const());
-        // SAFETY: inside of the piece.
+        // SAFETY: this step lies within every input and output of the piece.
         unsafe {
             add_all(sums.inputs.as_deref_mut(), inputs, at, bytes);
             add_all(sums.outputs.as_deref_mut(), outputs, at, bytes);
@@ -82,30 +82,31 @@ unsafe fn add_all(
     bytes: usize,
 ) {
     for (sum, shard) in sums.into_iter().flatten().zip(shards) {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller guarantees that every shard has this range.
         add(sum, unsafe {
             std::slice::from_raw_parts(shard.add(at), bytes)
         });
     }
 }
 
-/// Some of the outputs, and all inputs.
+/// The operands of one pass: all inputs, and up to `OUTPUTS_MAX` of the outputs.
 struct Part<'a> {
     halves: &'a [Halves],
-    /// Factors of one input to those of the next.
+    /// The distance in `halves` from one input's factors to the next input's.
     pitch: usize,
     inputs: &'a [*const u8],
     outputs: &'a [*mut u8],
 }
 
 impl Part<'_> {
-    /// Makes `O` outputs.
+    /// Computes `bytes` bytes of `O` outputs, from offset `at` on.
     ///
     /// # Safety
-    /// As [`apply`]; `bytes`, a multiple of 64, are inside of the piece from `at` on.
+    /// [`apply`]'s requirements apply. The range must be within the piece, and a multiple of 64
+    /// long.
     #[inline(always)]
     unsafe fn make<R: Register, const O: usize, const L: usize>(&self, at: usize, bytes: usize) {
-        // SAFETY: there is a factor for each input and output, and all bytes are inside.
+        // SAFETY: there is a factor for each input and output, and the range is within the piece.
         unsafe {
             for at in (at..at + bytes).step_by(L * size_of::<R>()) {
                 let mut made = [[R::zero(); L]; O];

@@ -11,7 +11,7 @@ pub enum Kind {
     Long,
     Float,
     Double,
-    /// With its precision and its scale.
+    /// A decimal with its precision and scale.
     Decimal(u8, u8),
     Date,
     Time,
@@ -54,7 +54,7 @@ impl Kind {
         }
     }
 
-    /// Returns its name, without parameters.
+    /// Returns the type's name, without parameters.
     pub fn name(self) -> &'static str {
         let is_same = |kind| std::mem::discriminant(&kind) == std::mem::discriminant(&self);
         NAMES.iter().find(|it| is_same(it.1)).map_or("", |it| it.0)
@@ -80,9 +80,9 @@ impl Kind {
 pub struct Column {
     /// The name of the field.
     pub name: String,
-    /// Its type.
+    /// The type of the field.
     pub kind: Kind,
-    /// Whether it takes no nulls.
+    /// Whether the field forbids nulls.
     pub is_required: bool,
     /// Whether each row has a value.
     pub valid: Vec<bool>,
@@ -92,11 +92,11 @@ pub struct Column {
     pub offsets: Vec<i32>,
     /// The fields of a struct, the elements of a list, or the keys and the values of a map.
     pub children: Vec<Column>,
-    /// The record that has added the column, unless the table has it.
+    /// The index of the record that added this column, or `None` if the table already had it.
     pub(super) added_by: Option<usize>,
-    /// The record from which its type was inferred.
+    /// The index of the record from which the column's type was inferred.
     pub(super) typed_by: Option<usize>,
-    /// The record that has turned its integers into doubles.
+    /// The index of the record that widened the column from integers to doubles.
     pub(super) widened_by: Option<usize>,
 }
 
@@ -121,12 +121,12 @@ impl Column {
         self.valid.len()
     }
 
-    /// Returns the number of columns that it consists of.
+    /// Returns the number of columns in this tree, including this one.
     pub(super) fn count(&self) -> usize {
         1 + self.children.iter().map(Self::count).sum::<usize>()
     }
 
-    /// Adds a value. That of a struct, list or map is empty, and follows its children.
+    /// Appends a value. For a struct, list or map, push to the children first and pass no bytes.
     pub(super) fn push(&mut self, value: &[u8]) {
         self.values.extend_from_slice(value);
         self.valid.push(true);
@@ -159,7 +159,7 @@ impl Column {
         self.children.iter_mut().for_each(|it| it.resize(end));
     }
 
-    /// Removes the columns and the types that come from a record which did not fit.
+    /// Undoes the schema changes of a rejected record: added columns, inferred and widened types.
     pub(super) fn forget(&mut self, record: usize) {
         if self.widened_by.take_if(|it| *it == record).is_some() {
             self.kind = Kind::Long;

@@ -7,7 +7,7 @@ use jiter::{Jiter, JiterError, Peek};
 use super::column::{Column, Kind};
 use super::scalars::{is_integer, push_number, push_text, widen};
 
-/// No field adds a column beyond this number. Nested ones count too.
+/// The maximum number of columns, including nested ones, up to which new fields add columns.
 const COLUMNS_MAX: usize = 1000;
 const DEPTH_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 255;
@@ -27,7 +27,7 @@ const RESERVED_NAMES: [&str; 11] = [
     "__fragment_index",
     "__last_in_fragment",
 ];
-/// What a null or a value counts as, besides its text.
+/// The bytes that each value or null is charged against the size limit, on top of its text.
 pub(super) const CELL_BYTES: usize = 8;
 
 /// Why a value was not read.
@@ -35,7 +35,7 @@ pub(super) enum Misfit {
     Syntax(JiterError),
     /// The path of a field, from the inside out, and what is wrong with it.
     Field(Vec<String>, String),
-    /// The columns have no room left.
+    /// The columns have reached their size limit.
     Full,
 }
 
@@ -79,8 +79,8 @@ struct Reader<'a> {
     has_new_types: bool,
 }
 
-/// Adds a row to `fields`, which has `columns` columns, and returns the room and the number of
-/// columns afterwards. After an error, `fields` holds a part of the row.
+/// Parses a JSON object into a new row of `fields`. Returns the updated `room` (bytes left) and
+/// `columns` (column count). After an error, `fields` holds a partial row.
 pub(super) fn read_object(
     fields: &mut Column,
     value: &[u8],
@@ -258,7 +258,7 @@ fn check_name(name: &str, depth: usize) -> Result<(), Misfit> {
     }
 }
 
-/// Iceberg joins nested names with dots, and cannot use a table in which two are then equal.
+/// Rejects columns whose dotted full names collide, because Iceberg cannot use such a table.
 fn check_names(parent: &Column, path: &str, seen: &mut HashSet<String>) -> Result<(), Misfit> {
     for child in &parent.children {
         let full = format!("{path}{}", child.name);

@@ -13,10 +13,10 @@ use crate::Error;
 use crate::batch::{Batch, Record};
 
 const BYTE_ORDER_MARK: &[u8] = b"\xEF\xBB\xBF";
-/// What the columns of a record take, besides its bytes.
+/// The bytes that each record is charged for its fixed columns, on top of its own size.
 const RECORD_BYTES: usize = 5 * CELL_BYTES;
 
-/// The records of any number of batches.
+/// Collects the records of any number of batches into columns.
 pub struct RecordColumns {
     partition: Column,
     offset: Column,
@@ -30,17 +30,17 @@ pub struct RecordColumns {
     field_count: usize,
     room: usize,
     expanded_bytes_max: usize,
-    /// It takes no more records than this.
+    /// The maximum number of records to collect.
     pub rows_max: usize,
-    /// If set, no value is read as JSON, and this is the error of each.
+    /// If set, no value is parsed as JSON, and every record gets this text as its error.
     pub refusal: Option<String>,
 }
 
 impl RecordColumns {
-    /// Returns columns that take about `bytes_max`, which must be below 1 GiB, or one record.
+    /// Creates columns that hold about `bytes_max` (below 1 GiB), and always at least one record.
     ///
-    /// With `fields`, a value that is a JSON object goes into these columns and into new ones, and
-    /// not into `value`. One that does not fit stays there, and `error` has the reason.
+    /// With `fields`, a value that is a JSON object is split into those columns and into new ones.
+    /// A value that does not fit them stays in `value`, and `error` has the reason.
     pub fn new(fields: Option<Column>, bytes_max: usize, expanded_bytes_max: usize) -> Self {
         let plain = |name, kind| Column::new(name, kind, Vec::new());
         let pair = vec![plain("key", Kind::String), plain("value", Kind::Binary)];

@@ -17,7 +17,7 @@ pub(super) fn is_integer(number: &[u8]) -> bool {
 /// Adds a number to a column. Returns `None` if it does not fit.
 pub(super) fn push_number(column: &mut Column, number: &[u8]) -> Option<()> {
     let text = std::str::from_utf8(number).ok()?;
-    // A fraction is rounded, as by every reader of JSON. An integer may be an id, and is not.
+    // Fractions are rounded, as in any JSON parser. Integers may be ids, so they must stay exact.
     let is_exact = |most| !is_integer(number) || magnitude(text).is_some_and(|it| it <= most);
     match column.kind {
         Kind::Int => column.push(&i32::try_from(scaled(text, 0)?).ok()?.to_le_bytes()),

@@ -30,7 +30,7 @@ impl ConnectionPool {
         let (stream, address) = match connected {
             Ok(connected) => connected,
             Err(error) => {
-                // The limit is on this side if the node responds on other connections.
+                // If the node responds on other connections, the error comes from a local limit.
                 if self.usable(node) && self.connections_to(node).any(|(_, it)| it.ready()) {
                     self.pause_opening(node, now);
                 } else {
@@ -133,7 +133,7 @@ impl ConnectionPool {
             rdma.open_pair(number, connection);
         }
         if needs_rdma || !standby.is_empty() {
-            // This rail may be a far one, or carry only TCP, in which case it never becomes usable.
+            // Open the other rails now, because this one may be a standby or lack RDMA.
             self.open_rails(welcome.node, Instant::now());
         }
         has_restarted

@@ -89,7 +89,7 @@ impl ConnectionPool {
                 ..
             }
         );
-        // A node that is being tried again is judged by the handshake alone.
+        // A failed node that is being retried must pass a handshake, whatever else it has sent.
         let is_heard = (is_node_full || matches!(failure, Handshake(_)))
             && (self.heard_at(node)).is_some_and(|at| is_node_full || at > opened_at);
         let may_be_path = !established || matches!(failure, Rdma(_) | Silent);
@@ -232,7 +232,8 @@ impl ConnectionPool {
                     self.interrupted.push_back(interrupted);
                 }
             } else if connection.is_read_in_vain() {
-                // The memory may be deregistered next, and the read would then fail the whole pair.
+                // An RDMA read for a cancelled put would fail the pair if its memory is
+                // deregistered.
                 self.close_pair(number, ConnectionFailure::MidPayload, true, rdma);
             }
             self.dirty.push(number);

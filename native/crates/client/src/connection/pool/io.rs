@@ -1,4 +1,4 @@
-//! Sends and receives on the pool's streams and queue pairs, one slice at a time.
+//! Sends and receives on the pool's streams and queue pairs, a limited amount per turn.
 
 use std::time::Instant;
 
@@ -14,7 +14,7 @@ use crate::runtime::poller::Readiness;
 /// The bytes that one connection may move before the next gets its turn.
 const SLICE_BYTES: usize = 1 << 20;
 
-/// What one connection has received.
+/// The events that one connection has received in one turn.
 pub(crate) struct Received {
     pub connection: u64,
     pub node: u64,
@@ -90,7 +90,7 @@ impl ConnectionPool {
         connection.is_some_and(|it| it.readable && it.expects_input())
     }
 
-    /// Receives one slice from a connection's stream.
+    /// Receives up to about `SLICE_BYTES` from a connection's stream.
     pub(crate) fn receive(&mut self, number: u64) -> Option<Received> {
         let connection = self.connections.get_mut(&number)?;
         let (mut events, before) = (Vec::new(), connection.bytes_received);
@@ -130,7 +130,8 @@ impl ConnectionPool {
         self.dirty.push(number);
     }
 
-    /// Sends one slice on a connection that has new requests. Returns false if none has any.
+    /// Sends up to about `SLICE_BYTES` on the next dirty connection. Returns false if there is
+    /// none.
     pub(crate) fn flush_next(&mut self, cluster: &ClusterView, rdma: &mut RdmaState) -> bool {
         if self.dirty.is_empty() && rdma.has_freed_bounce_buffer() {
             self.dirty.extend(rdma.take_window_waiters());
@@ -138,7 +139,7 @@ impl ConnectionPool {
         let Some(number) = self.dirty.pop() else {
             return false;
         };
-        // One event may have marked it several times.
+        // One event may have marked the connection as dirty several times.
         while self.dirty.last() == Some(&number) {
             self.dirty.pop();
         }
@@ -233,7 +234,7 @@ impl ConnectionPool {
         let Some(peer) = self.peers.get_mut(&node) else {
             return;
         };
-        // A refused bind explains more than the refusals that follow from it.
+        // Keep the error of a refused bind, which explains more than the refusals that follow it.
         let follows = matches!(
             status,
             AnswerStatus::UnknownSpace | AnswerStatus::StaleEpoch

@@ -10,7 +10,7 @@ use crate::rdma::RdmaState;
 pub(crate) const SILENCE_MIN: Duration = Duration::from_millis(50);
 /// A node that stops in mid-payload is silent once the pause exceeds half of the request's age.
 pub(crate) const SILENT_HALF: u32 = 2;
-/// A quarter is enough for a hedged read, which has little time left.
+/// The divisor for hedged reads, which treat a pause of a quarter of the request's age as silence.
 pub(crate) const SILENT_QUARTER: u32 = 4;
 
 impl ConnectionPool {

@@ -1,8 +1,8 @@
-//! The connection pool: every node's health and connections.
+//! The connection pool, which tracks every node's health and connections.
 //!
-//! Connections are opened on demand, served in slices and closed on failure. The pool knows
-//! requests but not operations. It returns the requests that it cannot complete as
-//! [`Interrupted`], and the caller decides what becomes of their keys.
+//! Connections are opened on demand, served in turns and closed on failure. The pool knows requests
+//! but not operations. It returns the requests that it cannot complete as [`Interrupted`], and the
+//! caller decides what becomes of their keys.
 
 mod connect;
 mod failures;
@@ -32,9 +32,9 @@ use crate::{ClientConfig, NodeEntry, Numbered};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PoolTimer {
-    /// This connection must have completed its handshake.
+    /// The handshake deadline of the connection with this number.
     Handshake(u64),
-    /// This failed node may be tried again.
+    /// The time at which the failed node with this id may be tried again.
     Reconnect(u64),
 }
 

@@ -75,8 +75,8 @@ impl ConnectionPool {
         Ok(number)
     }
 
-    /// Returns the connection of the request before, if this is the next part of the same get. Two
-    /// streams over one port are slower than one, and small requests need the other connection.
+    /// Returns the previous request's connection if `request` continues the same get. Two streams
+    /// over one port are slower than one, and small requests need the other connection.
     fn continued_get(&mut self, node: u64, request: &Request) -> Option<u64> {
         let last = self
             .last_get
@@ -110,9 +110,9 @@ impl ConnectionPool {
         }
     }
 
-    /// Returns the first connection with the least queued payload. Another one is opened when all
-    /// have some, so that small requests do not wait behind large ones. Over shared memory, only
-    /// requests that stream their payload count the queue.
+    /// Returns the connection with the least queued payload, or opens another if all are busy, so
+    /// that small requests do not wait behind large ones. Over shared memory, queued payload
+    /// matters only if the request `streams` its own.
     fn choose(&mut self, node: u64, streams: bool, now: Instant) -> Option<u64> {
         let peer = self.peers.get(&node)?;
         if !peer.rails.is_empty() {
@@ -126,7 +126,7 @@ impl ConnectionPool {
             .connections(peer.connections.iter().flatten())
             .map(|(number, connection)| (number, load(connection)))
             .min_by_key(|(_, load)| *load);
-        // The first handshake names the rails, of which the next connection may need one.
+        // Wait for the first handshake, which lists the rails that the next connection may use.
         let awaits_rails = |number: u64| {
             !self.config.near_subnets.0.is_empty() && !self.connections[&number].ready()
         };

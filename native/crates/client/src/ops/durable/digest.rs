@@ -20,7 +20,7 @@ pub(crate) fn digests(segments: &Segments) -> Result<Vec<u32>, ClientError> {
         hasher.reset();
         let mut cursor = BlockCursor::default();
         while let Some((address, bytes)) = segments.next(block, &mut cursor, usize::MAX) {
-            // SAFETY: the region's memory, in bounds, and not let go while it is held.
+            // SAFETY: the range is within a region, which stays mapped while it is acquired.
             hasher.update(unsafe { std::slice::from_raw_parts(address, bytes) });
         }
         (hasher.digest() as u32).max(1)

@@ -9,7 +9,7 @@ use crate::ops::merge::Seen;
 use crate::ops::operation::OperationKind;
 use crate::ops::request::{Probed, RequestKind};
 
-/// How far the key's present attempt has come.
+/// The phase of a key's current attempt.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Phase {
     /// Between two attempts.
@@ -20,46 +20,46 @@ pub(super) enum Phase {
     Reading,
 }
 
-/// What the present attempt has to do with one holder.
+/// The state of one holder (a current or previous owner) in the current attempt.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Asked {
     pub(super) node: u64,
-    /// Whether it owes an answer.
+    /// Whether a response from the holder is outstanding.
     pub(super) is_open: bool,
-    /// Why it takes no further part.
+    /// The failure that has taken the holder out of this attempt.
     pub(super) failure: Option<KeyStatus>,
-    /// Whether it runs a release without stamps.
+    /// Whether the holder runs an older release that does not support stamps.
     pub(super) is_unstamped: bool,
-    /// Whether it has acknowledged the write.
+    /// Whether the holder has acknowledged the write.
     pub(super) is_written: bool,
-    /// Whether the block is to be read from it.
+    /// Whether the block may be read from this holder.
     pub(super) is_source: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct DurableKey {
     pub(super) phase: Phase,
-    /// Of the present attempt. Reads have one too, which only tells their answers apart.
+    /// The stamp of the current attempt. A read uses it only to match responses to the attempt.
     pub(super) stamp: Stamp,
     pub(super) holders: Vec<Holder>,
-    /// One for each holder.
+    /// The attempt's state for each entry of `holders`.
     pub(super) asked: Vec<Asked>,
-    /// When the present phase began, and since when it could end without the open answers.
+    /// When the current phase began. `ready_at` is when it first had enough responses to end.
     pub(super) begun_at: Option<Instant>,
     pub(super) ready_at: Option<Instant>,
-    /// Nodes that it has gone on without, until the call has noted them.
+    /// The nodes that a phase stopped waiting for, until `fail_skipped_nodes` takes them.
     pub(super) skipped: Vec<u64>,
     /// Whether a node has promised a higher stamp to another writer.
     is_outbid: bool,
-    /// The newer cluster map that a node has shown; 0 for none.
+    /// The epoch of a newer cluster map that a node has reported, or 0.
     pub(super) awaited_epoch: u64,
     /// The digest that a put stores.
     pub(super) digest: u32,
     /// Whether the write must reach every owner that is up.
     pub(super) needs_witnesses: bool,
-    /// The remaining fields span all attempts.
+    /// The number of failed attempts. This field and those below persist across attempts.
     pub(super) failed_attempts: u8,
-    /// What the last attempt ended as.
+    /// The status with which the last attempt failed.
     last_failure: Option<KeyStatus>,
     /// Whether any holder has answered.
     was_heard: bool,
@@ -69,9 +69,9 @@ pub(super) struct DurableKey {
     pub(super) was_found: bool,
     /// Whether this call may have stored payload.
     pub(super) has_stored: bool,
-    /// As [`crate::Keys::Garbage`].
+    /// Whether the key was given as [`crate::Keys::Garbage`], whose delete needs no quorum.
     pub(super) is_garbage: bool,
-    /// As [`crate::Keys::Seen`].
+    /// The stamp given with [`crate::Keys::Seen`]. The delete is refused if the block is newer.
     pub(super) seen_stamp: Option<Stamp>,
 }
 
@@ -132,7 +132,7 @@ impl DurableKey {
         use KeyStatus::{Busy, Hit, Miss, Present, Stored, Unknown};
         self.has_stored |= kind == RequestKind::Put && matches!(status, Stored | Unknown);
         match (kind, status) {
-            // A node without stamps got some block in the meantime: the next probe tells which.
+            // A node without stamps has stored a block since the probe. The next probe shows which.
             (RequestKind::Put, Present) => self.note_failure(holder, Busy),
             (_, Stored | Present | Hit | Miss) => {
                 let asked = &mut self.asked[holder];
@@ -142,8 +142,8 @@ impl DurableKey {
         }
     }
 
-    /// Whether all holders have answered and no record has a digest. Chunks of two blocks then look
-    /// like one block to a probe, and only reading them shows that neither can be decoded.
+    /// Whether all holders have answered and no record has a digest. A probe then cannot tell
+    /// chunks of two different blocks apart, and only a read shows that they cannot be decoded.
     pub(super) fn may_be_unlike_chunks(&self) -> bool {
         let has_digest = |holder: &Holder| holder.content().is_some_and(|it| it.digest != 0);
         (self.holders.iter()).all(|holder| holder.reply.is_some() && !has_digest(holder))
@@ -154,7 +154,7 @@ impl DurableKey {
         all.filter(|(holder, _)| holder.place.is_some())
     }
 
-    /// Owners that have acknowledged the write.
+    /// Returns the number of owners that have acknowledged the write.
     pub(super) fn written(&self) -> usize {
         self.owners().filter(|(_, asked)| asked.is_written).count()
     }
@@ -166,7 +166,7 @@ impl DurableKey {
         missed.map(|(_, asked)| asked.node)
     }
 
-    /// Whether the owners of which `counts` holds are enough for a write to be acknowledged.
+    /// Whether enough owners satisfy `counts` for the write to be acknowledged.
     pub(super) fn is_enough(
         &self,
         (kind, rules): (OperationKind, Rules),
@@ -192,7 +192,7 @@ impl DurableKey {
         self.is_enough((kind, rules), |_, asked| asked.is_written)
     }
 
-    /// What an acknowledged write ends as.
+    /// Returns the status of a write that has been acknowledged.
     pub(super) fn success(&self, kind: OperationKind) -> KeyStatus {
         match kind {
             OperationKind::Put if self.has_stored => KeyStatus::Stored,
@@ -206,17 +206,16 @@ impl DurableKey {
         self.asked.iter().filter_map(|asked| asked.failure)
     }
 
-    /// Whether the attempt cannot succeed whatever else is answered: another writer or a newer map
-    /// is ahead of it.
+    /// Whether the attempt must fail because of another writer's higher stamp or a newer map.
     pub(super) fn is_overtaken(&self) -> bool {
         self.is_outbid || self.awaited_epoch > 0
     }
 
-    /// Whether something was in the way that passes by itself.
+    /// Whether the attempt met a transient obstacle, so that a retry may succeed.
     pub(super) fn is_contended(&self) -> bool {
         use KeyStatus::{Busy, NotOwner, Unknown};
         let passes = |status| matches!(status, Busy | NotOwner | Unknown);
-        // The cluster will mark an owner down that does not answer, and then it is no witness.
+        // An unresponsive owner will be marked down, and is then no longer needed as a witness.
         self.failures().any(passes) || (self.needs_witnesses && self.misses_node_that_is_up())
     }
 
@@ -240,12 +239,12 @@ impl DurableKey {
         self.owners().filter(refuses).count() > spare
     }
 
-    /// What a failed attempt ends as.
+    /// Returns the status of a failed attempt.
     pub(super) fn failure(&self, kind: OperationKind) -> KeyStatus {
         self.status_of(kind, self.failures())
     }
 
-    /// What the key ends as if the call ends now.
+    /// Returns the key's status if the call ends now.
     pub(super) fn interrupted(&self, kind: OperationKind, ending: Option<KeyStatus>) -> KeyStatus {
         let is_writing = self.phase == Phase::Writing && kind == OperationKind::Put;
         match (self.last_failure, ending) {

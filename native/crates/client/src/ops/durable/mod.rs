@@ -30,21 +30,21 @@ use crate::{Keys, Numbered};
 
 /// How often an operation checks whether to continue without nodes that have not responded.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// A node that calls have gone on without for so long is not asked until its next handshake.
+/// A node that calls have skipped for this long is marked as failed until its next handshake.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// Attempts, about a second in all, that may fail because a node which should be up is not.
+/// The limit on attempts that fail because a node that is up is unreachable. They take about 1 s.
 const UNREACHABLE_ATTEMPTS_MAX: u8 = 12;
-/// Attempts of a get that may find the block and then fail to read it.
+/// The limit on attempts in which a get finds the block but then fails to read it.
 const READ_ATTEMPTS_MAX: u8 = 8;
 
-/// What a call on a durable space has beside its [`Running`].
+/// The extra state that a [`Running`] operation has on a durable space.
 pub(crate) struct DurableCall {
     rules: Rules,
     keys: Vec<DurableKey>,
-    /// Of a put: the hash of each block.
+    /// For a put, the content hash of each block.
     digests: Vec<u32>,
-    /// Of a put: how many more blocks each node has room for, and how it refuses the next one. A
-    /// block for which too few owners have room is sent to none.
+    /// For a put, how many more blocks each node can store, and the status with which it refuses
+    /// further ones. A block is not sent at all if too few of its owners have room.
     rooms: Numbered<u64, (u32, KeyStatus)>,
 }
 
@@ -65,12 +65,12 @@ impl DurableCall {
         })
     }
 
-    /// Whether the ordinary read path has the key.
+    /// Whether the key has been passed to the ordinary read path.
     pub(crate) fn is_reading(&self, key: u32) -> bool {
         self.keys[key as usize].phase == Phase::Reading
     }
 
-    /// As [`crate::ClusterMap::candidate`], of the holders that have the key's newest block.
+    /// Like [`crate::ClusterMap::candidate`], but over the holders of the key's newest block.
     pub(crate) fn source(&self, key: u32, ordinal: usize) -> Option<Option<u64>> {
         let asked = self.keys[key as usize].asked.get(ordinal)?;
         Some(asked.is_source.then_some(asked.node))
@@ -94,8 +94,8 @@ impl DurableCoordinator {
     /// Returns a stamp above all that this client has used or seen in this epoch. The clock only
     /// makes it likely that no node has seen a higher one.
     ///
-    /// It counts only up to `latest_s`, because other writers must follow a stamp from the future,
-    /// and those without the delete right are refused then.
+    /// The clock is capped at `latest_s`, the ticket's expiry. Later writers would have to exceed a
+    /// stamp from the future, and nodes refuse such stamps from writers without the delete right.
     fn next_stamp(&mut self, epoch: u64, latest_s: u64) -> Stamp {
         let mut by_clock = Stamp::now(epoch);
         by_clock.counter = (by_clock.counter).min(latest_s.saturating_mul(Stamp::COUNTS_PER_S));
@@ -188,8 +188,8 @@ impl Running {
         &mut self.durable_call().keys[key as usize]
     }
 
-    /// Notes a node's answer to a probe or a write. Returns whether the key's attempt waited for
-    /// it.
+    /// Records a node's response to a probe or a write. Returns whether the key's current attempt
+    /// was waiting for it.
     pub(crate) fn note_durable(
         &mut self,
         (node, request): (u64, &Request),
@@ -227,7 +227,7 @@ impl Running {
         true
     }
 
-    /// Ends an attempt that has failed: the key is tried again later if that may help.
+    /// Ends a failed attempt, and defers the key for another attempt if one could succeed.
     fn fail_attempt(&mut self, key: u32) {
         let (kind, rules) = (self.kind, self.durable_call().rules);
         let state = self.durable_key(key);
@@ -248,7 +248,7 @@ impl Running {
         }
     }
 
-    /// What a key ends as if it ends now; `None` while the ordinary read path has it.
+    /// Returns a durable key's status if it ends now, or `None` while it is on the read path.
     pub(crate) fn durable_status(&self, key: u32) -> Option<KeyStatus> {
         let call = self.durable.as_ref()?;
         let state = &call.keys[key as usize];
@@ -261,8 +261,8 @@ impl Running {
         }
     }
 
-    /// Called before a key is given a status. A get that found the block by its probe does not say
-    /// "miss" because reading it failed: it probes again, and `None` is returned.
+    /// Checks a key's status before it becomes final. If a get's probe found the block but the read
+    /// failed, this schedules another attempt and returns `None`, instead of reporting a miss.
     pub(crate) fn check_durable_read(&mut self, key: u32, status: KeyStatus) -> Option<KeyStatus> {
         let is_open = (self.stripes.as_ref()).is_some_and(|it| it.keys[key as usize].is_open());
         let (kind, ending) = (self.kind, self.ending);
@@ -277,7 +277,7 @@ impl Running {
             KeyStatus::Miss => ending.unwrap_or(KeyStatus::Busy),
             other => other,
         };
-        // A chunk that is still on its way would share its slot with one of the next attempt.
+        // Do not retry while a chunk is in flight: the next attempt would use the same slot.
         if is_open || ending.is_some() || is_last {
             return Some(status);
         }

@@ -52,7 +52,7 @@ impl Running {
         (state.stamp, state.holders) = (stamp, found);
     }
 
-    /// Goes on with a key if its answers are all there, or are enough and the rest takes long.
+    /// Ends a key's probe once all holders have answered, or enough have and the rest are slow.
     pub(super) fn conclude_probe(&mut self, key: u32, outbox: &mut Outbox, now: Instant) {
         if self.durable_key(key).is_overtaken() {
             return self.fail_attempt(key);
@@ -89,7 +89,7 @@ impl Running {
         let state = self.durable_key(key);
         let (holders, mut shards) = (&state.holders, Vec::new());
         for (at, content) in (Poll { rules, holders }).having(block) {
-            // A second chunk of one shard would only take a slot.
+            // Read each shard from one holder only, because a duplicate would waste a slot.
             state.asked[at].is_source = rules.data == 0 || !shards.contains(&content.crc);
             shards.push(content.crc);
         }
@@ -102,8 +102,8 @@ impl Running {
 }
 
 impl DurableKey {
-    /// The block that a read is to return, or that there is none; `None` if the answers do not
-    /// tell.
+    /// Returns `Some(Some(block))` if the block is readable, `Some(None)` if it is absent, and
+    /// `None` if the responses are inconclusive.
     fn found(&self, rules: Rules) -> Option<Option<Content>> {
         let holders = &self.holders;
         let poll = Poll { rules, holders };
@@ -117,8 +117,8 @@ impl DurableKey {
         }
     }
 
-    /// Whether a read may go on without the open answers. A minority could share an outdated map
-    /// with this client, so it counts only once half of the time is over.
+    /// Whether a read may proceed without the outstanding responses. A minority of holders could
+    /// share this client's outdated map, so it is trusted only after half of the remaining time.
     fn has_waited_to_read(&mut self, rules: Rules, deadline: Instant, now: Instant) -> bool {
         let holders = &self.holders;
         let poll = Poll { rules, holders };

@@ -9,7 +9,7 @@ use crate::ops::operation::Running;
 use crate::ops::request::{Request, RequestKind};
 use crate::ops::routing::Target;
 
-/// What one step of several keys has to send.
+/// Collects the requests that one step of several keys produces.
 #[derive(Default)]
 pub(super) struct Outbox {
     batches: Numbered<Target, Vec<u32>>,
@@ -40,7 +40,7 @@ impl Outbox {
         keys.push(key);
     }
 
-    /// Tells `node` that the owner `absent` has missed a write. The writer may not reach that one.
+    /// Tells `node` that the owner `absent` missed a write, since this client may not reach it.
     pub(super) fn report_missed(&mut self, node: u64, absent: u64, key: u32) {
         if let Ok(absent @ ..PROBE_MISSED) = u32::try_from(absent) {
             let keys = self.hints.entry((node, PROBE_MISSED | absent)).or_default();

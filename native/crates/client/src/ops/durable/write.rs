@@ -11,7 +11,7 @@ use crate::Numbered;
 use crate::ops::operation::{OperationKind, Running};
 use crate::ops::request::RequestKind;
 
-/// A phase that has its quorum waits at least so long for the other nodes.
+/// The minimum time that a phase waits for the remaining nodes after it has its quorum.
 const WRITE_GRACE_MIN: Duration = Duration::from_millis(200);
 
 impl Running {
@@ -43,7 +43,7 @@ impl Running {
         }
     }
 
-    /// A delete that cannot be acknowledged is written all the same, and repair spreads it.
+    /// Sends a key's delete, even if it cannot reach its quorum: repair then spreads it.
     fn begin_delete(&mut self, key: u32, outbox: &mut Outbox, now: Instant) {
         let rules = self.durable_call().rules;
         let state = self.durable_key(key);
@@ -113,7 +113,7 @@ impl Running {
         }
     }
 
-    /// Ends a key's write if its answers are all there, or are enough and the rest takes long.
+    /// Ends a key's write once all holders have answered, or enough have and the rest are slow.
     pub(super) fn conclude_write(&mut self, key: u32, outbox: &mut Outbox, now: Instant) {
         let (kind, rules) = (self.kind, self.durable_call().rules);
         let state = self.durable_key(key);
@@ -147,7 +147,7 @@ impl DurableKey {
         kind == OperationKind::Put && !self.has_seen_records
     }
 
-    /// Takes the owners out of a put that are to store a block and cannot.
+    /// Excludes from a put the owners that have no room, or that cannot replace their block.
     fn note_refusals(&mut self, steps: &[(usize, Step)], rooms: &Numbered<u64, (u32, KeyStatus)>) {
         for (holder, _) in steps.iter().filter(|(_, step)| *step != Step::Confirm) {
             let asked = &mut self.asked[*holder];
@@ -159,8 +159,8 @@ impl DurableKey {
         }
     }
 
-    /// Whether a phase that has its quorum may go on without the open answers: they have had as
-    /// long again as the quorum took.
+    /// Whether a phase that has its quorum may stop waiting for the other nodes. It waits as long
+    /// again as the quorum took, and at least `WRITE_GRACE_MIN`.
     fn has_waited_to_write(&mut self, now: Instant) -> bool {
         let ready_at = *self.ready_at.get_or_insert(now);
         let taken = ready_at - self.begun_at.unwrap_or(ready_at);
