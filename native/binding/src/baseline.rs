@@ -97,7 +97,7 @@ impl RawProbe {
     }
 }
 
-/// Copies blocks with `holdfast_limits::copy_blocks`, and returns the seconds that it took.
+/// Copies blocks with `holdfast_baseline::copy_blocks`, and returns the seconds that it took.
 #[pyfunction]
 pub fn raw_copy(
     py: Python<'_>,

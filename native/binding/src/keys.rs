@@ -138,8 +138,7 @@ impl<'py> HeldKeys<'py> {
                 })
             }
             Self::List(keys) => {
-                // The slices stay valid without the GIL: `bytes` are immutable and `self` holds
-                // them.
+                // The slices stay valid without the GIL: `self` holds these immutable objects.
                 let list: Vec<&[u8]> = keys.iter().map(|key| key.as_bytes()).collect();
                 py.detach(|| work(Keys::List(&list)))
             }

@@ -13,7 +13,7 @@ class NativeError(Exception):
 # --------------------------------------------------------------------------- raft
 #
 # The Raft core is pure: `RaftCore` does no I/O, reads no clock and draws no randomness that the
-# host did not seed. `RaftLog` (disk) and `RaftMemoryLog` (its twin, for simulation) persist.
+# host did not seed. `RaftLog` (disk) and `RaftMemoryLog` (in memory, for simulation) persist.
 # One turn of the host's loop, on one thread:
 #
 #     effects = core.ready()
@@ -50,7 +50,7 @@ class EntryTooLargeError(RaftError):
     """The entry is larger than the log takes. It has no effect."""
 
 class ConfigurationChangeError(RaftError):
-    """The membership change would leave no voter, or names members that do not fit."""
+    """The membership change would leave no voter, or is invalid for the members it names."""
 
 class ConfigurationChangePendingError(ConfigurationChangeError):
     """Another membership change is not applied yet; retry when it is."""
@@ -59,7 +59,7 @@ class RemovesLeaderError(ConfigurationChangeError):
     """The change would remove or demote the leader itself: transfer leadership first."""
 
 class RaftMessageError(RaftError):
-    """The bytes are no Raft message, or it is meant for another member or of a local kind."""
+    """The bytes are not a Raft message, or the message is local-only or for another member."""
 
 class MemberOutdatedError(RaftError):
     """This member acknowledged entries that its log no longer holds (a wiped or replaced disk).
@@ -101,17 +101,17 @@ class RaftConfig:
     ) -> RaftConfig: ...
     @property
     def member_id(self) -> int:
-        """Non-zero, unique in the cluster, never reused for a member with another disk."""
+        """The member's id. It is nonzero, unique, and never reused with another disk."""
     @property
     def election_ticks(self) -> int:
-        """Ticks without a leader before an election; each draw is in [this, 2 * this)."""
+        """The base election timeout in ticks. Each timeout is drawn from [this, 2 * this)."""
     @property
     def heartbeat_ticks(self) -> int:
         """Ticks between a leader's heartbeats; less than `election_ticks`."""
 
 @final
 class RaftConfiguration:
-    """Who votes. Frozen; compares by value."""
+    """The voters and learners of a Raft group. It is immutable and compares by value."""
 
     def __new__(
         cls,
@@ -123,33 +123,33 @@ class RaftConfiguration:
     ) -> RaftConfiguration: ...
     @staticmethod
     def decode(data: bytes) -> RaftConfiguration:
-        """From `encode()`'s bytes (protobuf). Raises `RaftMessageError`."""
+        """Decodes the protobuf bytes from `encode()`. Raises `RaftMessageError`."""
     def encode(self) -> bytes:
         """A protobuf ConfState, equal for equal configurations."""
     @property
     def voters(self) -> tuple[int, ...]:
-        """Sorted ids."""
+        """The sorted ids of the voters."""
     @property
     def learners(self) -> tuple[int, ...]:
-        """Sorted ids."""
+        """The sorted ids of the learners."""
     @property
     def voters_outgoing(self) -> tuple[int, ...]:
-        """Sorted ids of the old half; not empty only in a joint configuration."""
+        """The sorted ids of the old voters in a joint configuration, and otherwise empty."""
     @property
     def learners_next(self) -> tuple[int, ...]:
         """Sorted ids that become learners when the joint configuration is left."""
     @property
     def auto_leave(self) -> bool:
-        """The leader leaves the joint configuration by itself."""
+        """Whether the leader leaves the joint configuration automatically."""
     @property
     def joint(self) -> bool:
-        """A change is half done: both halves must agree."""
+        """Whether a change is in progress, so that both old and new voters must agree."""
     def __eq__(self, other: object, /) -> bool: ...
     def __hash__(self) -> int: ...
 
 @final
 class RaftRecovered:
-    """What a log holds after a restart; input of `RaftCore`."""
+    """The contents of a log after a restart, from which a `RaftCore` is created."""
 
     def __new__(
         cls,
@@ -166,13 +166,13 @@ class RaftRecovered:
         `RaftRecovered.empty()` and is sent a snapshot."""
     @staticmethod
     def empty() -> RaftRecovered:
-        """A member that knows nothing and waits to be added by a leader."""
+        """Returns the state of a new member that waits to be added by a leader."""
     @property
     def hard_state(self) -> bytes:
         """Term, vote, commit (protobuf HardState); empty when never written."""
     @property
     def configuration(self) -> RaftConfiguration:
-        """In force at `snapshot_index`."""
+        """The configuration in force at `snapshot_index`."""
     @property
     def snapshot_index(self) -> int:
         """The last index that is compacted away; 0 in an empty log, 1 in a bootstrapped one."""
@@ -196,7 +196,7 @@ class RaftRecovered:
         """Committed index in the hard state; may lag what was applied."""
     @property
     def is_empty(self) -> bool:
-        """Neither bootstrapped nor joined."""
+        """Whether the member has neither been bootstrapped nor joined a cluster."""
 
 @final
 class RaftMessage:
@@ -210,7 +210,7 @@ class RaftMessage:
         snapshot message to `RaftCore.step`, so that installing it takes no time."""
     @property
     def sender(self) -> int:
-        """Who sent it; for kind read_index who asked, though another member passed it on."""
+        """The sender's id. For a forwarded read_index, it is the member that first asked."""
     @property
     def to(self) -> int: ...
     @property
@@ -242,15 +242,15 @@ class RaftEntry:
         """An entry of kind configuration must be given to `apply_configuration_change`."""
     @property
     def context(self) -> bytes:
-        """As proposed; empty on the entry a new leader appends."""
+        """The context given to `propose`. It is empty in the entry that a new leader appends."""
     @property
     def data(self) -> bytes:
-        """As proposed. A normal entry with neither data nor context is a new leader's: it changes
-        nothing but the applied index."""
+        """The data given to `propose`. A normal entry with neither data nor context is a new
+        leader's no-op, which changes only the applied index."""
 
 @final
 class RaftSnapshot:
-    """A snapshot to install: the state machine's content is found through `data`."""
+    """A snapshot to install. `data` says where to find the state machine's content."""
 
     @property
     def index(self) -> int: ...
@@ -260,11 +260,11 @@ class RaftSnapshot:
     def configuration(self) -> RaftConfiguration: ...
     @property
     def data(self) -> bytes:
-        """Descriptor given to `provide_snapshot` on the leader: small and opaque here."""
+        """The small, opaque descriptor that the leader gave to `provide_snapshot`."""
 
 @final
 class RaftSoftState:
-    """Who this member is and whom it follows; never persisted."""
+    """A member's role, and the leader that it knows of. It is never persisted."""
 
     @property
     def role(self) -> Literal["follower", "pre_candidate", "candidate", "leader"]: ...
@@ -273,14 +273,14 @@ class RaftSoftState:
 
 @final
 class RaftEffects:
-    """Everything the host must do now; then `RaftCore.advance(number)`."""
+    """One batch of work for the host, which then calls `RaftCore.advance(number)`."""
 
     @property
     def number(self) -> int:
-        """Give it to `advance`."""
+        """The number of this batch, to pass to `RaftCore.advance`."""
     @property
     def hard_state(self) -> bytes | None:
-        """To persist together with `entries`, when it changed."""
+        """The hard state to persist together with `entries`, or None if it is unchanged."""
     @property
     def entries(self) -> list[tuple[int, int, bytes]]:
         """(index, term, protobuf Entry) to append. An index already in the log replaces that entry
@@ -305,46 +305,46 @@ class RaftEffects:
         means that the log lost synced entries."""
     @property
     def messages(self) -> list[RaftMessage]:
-        """May be sent at once, before anything is persisted (a leader's: disks work in parallel)."""
+        """A leader's messages that may be sent before persisting, so disks work in parallel."""
     @property
     def messages_after_persist(self) -> list[RaftMessage]:
-        """PERSIST BEFORE YOU SEND: they promise what `hard_state` and `entries` say. Sending one
-        whose state a crash forgets can elect two leaders or lose a committed entry."""
+        """Messages that must be sent only after `hard_state` and `entries` are persisted. If a
+        crash loses state that one has promised, two leaders can be elected or a commit lost."""
     @property
     def committed(self) -> list[RaftEntry]:
-        """To apply in order, each once; already persisted here and on a quorum."""
+        """The entries to apply, in order and once each. They are persisted here and on a quorum."""
     @property
     def read_states(self) -> list[tuple[bytes, int]]:
         """(context of `read_index`, index): the read may be served once `index` is applied."""
     @property
     def soft_state(self) -> RaftSoftState | None:
-        """Role and leader when they changed. Leadership lost: proposals not yet committed are
-        *unknown*, they may still commit."""
+        """The role and leader, if they changed. After a loss of leadership, the outcome of
+        uncommitted proposals is unknown: they may still commit."""
     @property
     def snapshot_wanted(self) -> list[tuple[int, int]]:
-        """(member id, index): that member lags behind the log. Call `provide_snapshot` with an
-        index of at least this one; asked again until then."""
+        """(member id, index) for each member that needs compacted entries. The request repeats
+        until `provide_snapshot` is called with that index or a later one."""
 
 @final
 class RaftProgress:
-    """How far one member is, as its leader sees it."""
+    """A member's replication progress, as its leader sees it."""
 
     @property
     def member_id(self) -> int: ...
     @property
     def matched(self) -> int:
-        """Highest index known to be persisted there."""
+        """The highest index that the member is known to have persisted."""
     @property
     def state(self) -> Literal["probe", "replicate", "snapshot"]: ...
     @property
     def recently_active(self) -> bool:
-        """Heard of within the last election timeout."""
+        """Whether the member has responded within the last election timeout."""
     @property
     def learner(self) -> bool: ...
 
 @final
 class RaftStatus:
-    """One look at a member."""
+    """The status of a member at one moment."""
 
     @property
     def member_id(self) -> int: ...
@@ -369,11 +369,11 @@ class RaftStatus:
     def configuration(self) -> RaftConfiguration: ...
     @property
     def progress(self) -> list[RaftProgress]:
-        """Of every member, by id; empty unless leader."""
+        """The progress of every member, ordered by id. It is empty unless this is the leader."""
 
 @final
 class RaftCompaction:
-    """Where the log now begins; give it to `RaftLog.compact_to`."""
+    """The start of the log after a compaction, to pass to `RaftLog.compact_to`."""
 
     @property
     def index(self) -> int: ...
@@ -394,19 +394,20 @@ class RaftCore:
     def __new__(
         cls, config: RaftConfig, recovered: RaftRecovered, *, applied: int, seed: int
     ) -> RaftCore:
-        """`applied`: what the state machine durably holds, at least `recovered.snapshot_index`
-        (0 for an empty log, 1 right after bootstrap). `seed` (u64): the only source of election
-        timeouts; it must differ between members and between two starts of one member (read
-        contexts are told apart by it). The configuration at `applied` is computed from the log.
+        """Creates a member from its log. Raises `RaftStateError` if `applied` contradicts the log.
 
-        Raises `RaftStateError` if the parts do not fit, such as entries lost behind `applied`."""
+        Args:
+            applied: The index up to which the state machine is durable. It is at least
+                `recovered.snapshot_index`. The configuration at it is computed from the log.
+            seed: A u64 from which election timeouts and read contexts are derived. It must differ
+                between members, and between two starts of one member."""
     def tick(self) -> None:
-        """One unit of the host's clock."""
+        """Advances the logical clock by one tick."""
     def step(self, message: bytes) -> None:
-        """A message from another member. Raises `RaftMessageError`, `MemberOutdatedError`."""
+        """Handles another member's message. Raises `RaftMessageError`, `MemberOutdatedError`."""
     def step_leased(self, message: bytes) -> None:
-        """As `step`, on a leader whose host holds a lease: a follower's request for a read point
-        is answered without asking a quorum."""
+        """Like `step`, for a leader that holds the leader lease. It answers a follower's read index
+        request without asking a quorum."""
     def propose(self, context: bytes, data: bytes) -> tuple[int, int]:
         """Appends one entry on the leader; returns its (index, term). It is committed when an
         entry of that index AND term is in `committed`; another term at that index means it was
@@ -436,7 +437,7 @@ class RaftCore:
     def report_unreachable(self, member_id: int) -> None:
         """A message to that member was not delivered; the leader probes it again."""
     def report_snapshot(self, member_id: int, ok: bool) -> None:
-        """What became of a snapshot message that was sent to that member."""
+        """Reports whether a snapshot message reached the member."""
     def provide_snapshot(self, index: int, data: bytes) -> None:
         """Offers a snapshot of the state machine as of `index` (compacted < `index` <= applied is
         the useful range; the compaction point itself is accepted). `data` is a small descriptor:
@@ -447,14 +448,14 @@ class RaftCore:
         synced at `index` or later. Members that need them get a snapshot. An index already
         compacted changes nothing. Raises `RaftStateError` beyond applied."""
     def ready(self) -> RaftEffects | None:
-        """What must be done, or None."""
+        """Returns the next batch of work, or None if there is none."""
     def advance(self, number: int) -> None:
-        """The effects of that number are persisted and their messages sent."""
+        """Reports that the effects with this number are persisted and their messages sent."""
     def advance_apply(self, index: int) -> None:
-        """The state machine holds everything up to `index`. Raises `RaftStateError` if that passes
-        over a configuration entry, or beyond what was handed out."""
+        """Reports that everything up to `index` is applied. Raises `RaftStateError` if that skips a
+        configuration entry, or exceeds the entries that were handed out."""
     def configuration(self) -> RaftConfiguration:
-        """In force at the applied index."""
+        """Returns the configuration in force at the applied index."""
     def status(self) -> RaftStatus: ...
     @property
     def is_leader(self) -> bool: ...
@@ -475,10 +476,10 @@ class RaftLog:
 
     @staticmethod
     def open(directory: str | os.PathLike[str], *, key: EncryptionKey | None = None) -> RaftLog:
-        """Opens or creates. `key` encrypts the entries. Raises `RaftLogCorruptError`,
+        """Opens or creates a log. `key` encrypts the entries. Raises `RaftLogCorruptError`,
         `RaftLogInUseError`, `RaftLogError`."""
     def recovered(self) -> RaftRecovered:
-        """What the log holds now (read from disk: call it once, at start)."""
+        """Reads the whole log from disk. Call it once, at start-up."""
     def bootstrap(self, voters: Sequence[int]) -> None:
         """Writes `RaftRecovered.bootstrap(voters)`, synced. Raises `RaftLogError` unless empty."""
     def persist(self, effects: RaftEffects) -> None:
@@ -488,11 +489,11 @@ class RaftLog:
     def append(
         self, hard_state: bytes | None, entries: Sequence[tuple[int, int, bytes]], sync: bool
     ) -> None:
-        """The parts of `persist` by hand. Entries must follow the log without a gap."""
+        """Like `persist`, with explicit arguments. The entries must leave no gap in the log."""
     def install_snapshot(self, index: int, term: int, configuration: RaftConfiguration) -> None:
-        """Replaces the whole log by a snapshot's position, synced, and lifts the hard state to it.
-        For a start after the crash that `RaftEffects.snapshot` describes; `persist` does the same in
-        the normal course."""
+        """Replaces the whole log with a snapshot's position, raises the hard state to it, and
+        syncs. It is for restarting after the crash that `RaftEffects.snapshot` describes; normally
+        `persist` does this."""
     def compact_to(self, compaction: RaftCompaction) -> None:
         """Drops entries up to and including its index, synced, and log files nobody needs any
         more. An index already compacted changes nothing."""
@@ -502,19 +503,18 @@ class RaftLog:
     def bytes_on_disk(self) -> int: ...
     @property
     def sync_count(self) -> int:
-        """Syncs since open."""
+        """The number of syncs since the log was opened."""
     @property
     def last_index(self) -> int: ...
 
 @final
 class RaftMemoryLog:
-    """`RaftLog`'s in-memory twin, for simulations."""
+    """An in-memory log with the interface of `RaftLog`, for simulations."""
 
     def __new__(cls) -> RaftMemoryLog: ...
     def crash(self, unsynced_kept: int = 0) -> None:
-        """As if the machine lost power: back to the last synced state, plus the first
-        `unsynced_kept` writes after it, which the disk had taken already. An open log stays open, a
-        closed one opens again."""
+        """Simulates a power loss, which keeps the synced state and the first `unsynced_kept` writes
+        after it. The log is open afterwards, even if it was closed."""
     def recovered(self) -> RaftRecovered: ...
     def bootstrap(self, voters: Sequence[int]) -> None: ...
     def persist(self, effects: RaftEffects) -> None: ...
@@ -547,7 +547,7 @@ class RowCache:
         With an LMDB `cursor` on plain values, `find` is called only if a row seems damaged."""
 
     def end(self) -> None:
-        """Ends it, and keeps the rows. `clear` must follow unless it has committed."""
+        """Ends the transaction and keeps the rows. Call `clear` unless it has committed."""
 
     def get(self, key: bytes, /) -> bytes | None: ...
     def put(self, key: bytes, value: bytes | None = None, /) -> bytes | None:
@@ -567,10 +567,10 @@ class RowCache:
         the new rows, and their values."""
 
     def limit(self, rows_max: int, bytes_max: int) -> None:
-        """As `clear`, if it holds more than that."""
+        """Clears the cache if it has more than `rows_max` rows or `bytes_max` bytes of values."""
 
     def clear(self) -> None:
-        """Forgets all rows. No change may be unstored."""
+        """Forgets all rows. Every change must already have been taken by `take_unstored`."""
 
 def encode_rows(
     keys: list[bytes], values: list[bytes], stored: list[bytes], uncounted: Sequence[bytes]
@@ -582,10 +582,10 @@ def encode_rows(
 
 @final
 class RawPeer:
-    """The other process of raw TCP measurements; loopback only."""
+    """The server that a `RawProbe` measures raw TCP against. It listens on loopback only."""
 
     def __new__(cls, set_bytes: int, seed: int) -> Self:
-        """Listens on a free port over `set_bytes` of incompressible bytes. Raises OSError."""
+        """Listens on a free port, with `set_bytes` of incompressible data. Raises OSError."""
     @property
     def address(self) -> str: ...
     def serve(self) -> None:
@@ -619,7 +619,7 @@ class RawProbe:
         """Nanoseconds of each exchange of a 32-byte request for `reply_bytes`."""
 
 def raw_copy(source: Buffer, destination: Buffer, block_bytes: int, order: list[int]) -> float:
-    """Seconds to copy blocks `order` of `source` into `destination`, over and over."""
+    """Copies the blocks of `source` that `order` lists into `destination`; returns the seconds."""
 
 def raw_fill(destination: Buffer, seed: int) -> None:
     """Fills memory with incompressible bytes, the same for the same seed."""
@@ -646,10 +646,9 @@ class Engine:
         MemoryError when not all were stored.
         """
     def lookup_rate(self, stored: int, batches: int) -> float:
-        """Keys per second of exists, in batches of 256 random ids, half of them absent.
+        """Looks up batches of 256 random ids, half of them absent, and returns keys per second.
 
-        `stored` is how many blocks, counted from 0, the present ones are drawn from.
-        """
+        The ids that are present are drawn from blocks 0 to `stored - 1`."""
     @property
     def blocks(self) -> int:
         """Blocks stored now."""
@@ -663,13 +662,12 @@ class Trace:
     """
 
     def __new__(cls, blocks: Buffer, lengths: Buffer) -> Trace:
-        """`uint64[references]`, all requests in a row, and `uint64[requests]`, their lengths.
+        """Takes all requests concatenated (`uint64[references]`) and their `uint64` lengths.
 
-        Raises ValueError when the two do not fit, BufferError for another item type.
-        """
+        Raises ValueError if the lengths do not add up, and BufferError for another item type."""
     @property
     def references(self) -> int:
-        """Blocks asked for, over all requests."""
+        """The total number of block references in all requests."""
     def engine_hits(self, capacity_blocks: int) -> int:
         """Hits of the engine with the eviction that data nodes run. Raises OSError."""
     def lru_hits(self, capacity_blocks: int) -> int:
@@ -677,12 +675,12 @@ class Trace:
     def s3fifo_hits(self, capacity_blocks: int) -> int:
         """Hits of S3-FIFO as published."""
     def belady_hits(self, capacity_blocks: int) -> int:
-        """Hits of the policy that knows the future."""
+        """Returns the number of hits under Belady's optimal eviction policy."""
 
 # --- client ------------------------------------------------------------------------------------
 
 class ClientError(NativeError):
-    """A call of the client was refused. What becomes of single keys is a status, no error."""
+    """The client rejected a call. A failure of a single key is a status, never an error."""
 
 class ClosedError(ClientError):
     """The client or the region is closed."""
@@ -719,7 +717,7 @@ class Region:
     """Memory of this process that blocks are read from and written to; holds its buffer."""
 
     def __new__(cls, buffer: Buffer, *, descriptor: int = -1, descriptor_offset: int = 0) -> Region:
-        """Any C-contiguous buffer. `descriptor`: the memfd or file behind it, for shared memory."""
+        """Wraps a C-contiguous buffer. `descriptor` is its backing file, for shared memory."""
     @staticmethod
     def from_address(address: int, nbytes: int, owner: object, readonly: bool) -> Region:
         """Memory that `owner` keeps alive (DLPack, `__array_interface__`)."""
@@ -727,7 +725,7 @@ class Region:
     def on_device(address: int, nbytes: int, owner: object, readonly: bool = False) -> Region:
         """Memory of a GPU that `owner` keeps alive. Its blocks move by RDMA or are unreachable."""
     def mark_transient(self) -> None:
-        """It serves one call: RDMA devices never register it, and its payload takes streams."""
+        """Marks the region as used for one call only, so that it is never registered for RDMA."""
     @property
     def address(self) -> int: ...
     @property
@@ -738,9 +736,9 @@ class Region:
     def closed(self) -> bool: ...
     @property
     def pinning(self) -> bool:
-        """Whether an RDMA device is registering it, which counts as a use."""
+        """Whether an RDMA device is registering the region, which counts as a use."""
     def close(self, deadline_ms: int) -> bool:
-        """Waits until no operation uses it, then lets the buffer go; False at the deadline."""
+        """Waits until the region is unused and releases its buffer. Returns False on timeout."""
 
 @final
 class Segments:
@@ -755,10 +753,11 @@ class Segments:
         planes: Sequence[tuple[Region, int, int, int, int, int]],
         indices: Buffer,
     ) -> Segments:
-        """`planes`: (region, base, block_stride, runs, run_stride, run_bytes), bytes all but runs.
+        """Creates the layout. Raises SegmentsError if anything is out of bounds.
 
-        `indices`: int64[blocks], C-contiguous. Raises SegmentsError for anything out of bounds.
-        """
+        Args:
+            planes: (region, base, block_stride, runs, run_stride, run_bytes), sizes in bytes.
+            indices: A C-contiguous int64 array with the index of each block."""
     @staticmethod
     def plain(
         region: Region, block_bytes: object, indices: object, offset_bytes: object
@@ -770,45 +769,45 @@ class Segments:
     @property
     def block_bytes(self) -> int: ...
     def acquire(self) -> None:
-        """Counts a use of its regions, as an operation does. Raises ClientError if one is closed."""
+        """Marks the regions as in use, like an operation. Raises ClientError if one is closed."""
     def release(self) -> None:
         """Ends one use that `acquire` began."""
     def device_checksums(self) -> list[int]:
-        """After a get into device memory: the CRC-32C that each hit must have. The caller compares."""
+        """Returns the CRC-32Cs that the caller must verify after a get into GPU memory."""
     def set_device_checksums(self, checksums: Sequence[int]) -> None:
-        """Before a put out of device memory: the CRC-32C of each block. Raises SegmentsError."""
+        """Sets each block's CRC-32C before a put from GPU memory. Raises SegmentsError."""
 
 _Keys: TypeAlias = Buffer | Sequence[bytes]
 """Opaque keys: a C-contiguous uint8[n, key_bytes] array (fast), or a sequence of bytes."""
 
 @final
 class Operation:
-    """One batched call under way or done."""
+    """A batched call that is in flight or has completed."""
 
     @property
     def token(self) -> int: ...
     @property
     def done(self) -> bool: ...
     def wait(self, timeout_ms: int) -> bool:
-        """Drives the I/O until it is done or the time is over. Answers signals (SIGINT raises)."""
+        """Drives the I/O until the call is done or the timeout expires. Signals interrupt it."""
     def cancel(self) -> None:
-        """Ends it now; once this returns nothing touches its segments."""
+        """Cancels the call. Once this returns, nothing accesses the call's memory."""
     def notify(self) -> bool:
-        """Has its end told through the event descriptor from now on; False when it has ended."""
+        """Requests a completion event on `Client.event_fd`. Returns False if already complete."""
     def finish(self, deadline_ms: int) -> _Outcome:
-        """Waits for its end, a moment longer than its deadline, and answers what became of it. One
-        that is not done then, or when a signal raises, is cancelled."""
+        """Waits for the call until shortly after its deadline, and returns its outcome. Cancels the
+        call if it is still in flight by then, or if a signal handler raises."""
     def outcome(self) -> _Outcome:
-        """What became of it. Raises ClientError before it is done."""
+        """Returns the call's outcome. Raises ClientError if it is not done."""
 
 _Outcome: TypeAlias = (
     tuple[bytes, dict[str, int]]
     | tuple[bytes, dict[str, int], list[tuple[int, int, int, int, int, bool, int]]]
 )
-"""One `KeyStatus` a key; why keys were not served, counted: 'absent', 'busy', 'refused', 'unknown',
-'corrupt', 'not_owner', 'timed_out', 'node_down', 'cancelled', and 'copy_lost' for keys of a put that
-were stored on fewer nodes than the space asks for; of a stat besides (node, crc, write_id,
-position_class, touches, pinned, age_ms) a key, node 0: absent."""
+"""One `KeyStatus` per key, and the number of unserved keys by reason: 'absent', 'busy', 'refused',
+'unknown', 'corrupt', 'not_owner', 'timed_out', 'node_down', 'cancelled' or 'full'. 'copy_lost'
+counts keys that a put stored on too few nodes. A stat adds (node, crc, write_id, position_class,
+touches, pinned, age_ms) for each key, with node 0 if the block is absent."""
 
 @final
 class OperationKind:
@@ -823,11 +822,10 @@ class OperationKind:
 
 @final
 class Client:
-    """Lanes to data nodes, routing by the cluster map, batches and deadlines.
+    """The client of the data nodes. It routes batched calls by the cluster map, under deadlines.
 
-    Threads: whoever waits drives the I/O; one background thread drives it for operations that
-    nobody waits for. Safe to share between threads. After a fork every call raises ForkedError.
-    """
+    A waiting thread drives the I/O, and a background thread drives operations without a waiter.
+    Threads can share a client. After a fork, every call raises ForkedError."""
 
     def __new__(
         cls,
@@ -848,12 +846,12 @@ class Client:
         rdma: bool = False,
         near_subnets: Sequence[Sequence[tuple[IPv4Address | IPv6Address, int]]] | None = None,
     ) -> Client:
-        """`transport`: 'auto' (shared memory where a node's boot id equals `boot_id`), 'tcp', 'shm',
-        'rdma'. `rdma`: an `RdmaLink` serves it, so that nodes may move payload by RDMA.
-        `near_subnets`: tiers of subnets, the nearest first. Of a node with several addresses, those
-        in the nearest tier carry the payload.
+        """Creates a client from the fields of `ClientConfig` in the crate `client`.
 
-        `cluster`, `client`: 16 bytes. Raises ValueError for a setting out of its range."""
+        `cluster` and `client` are ids of 16 bytes, and `lanes` is the connections per node.
+        `transport` is 'tcp', 'shm', 'rdma' or 'auto', which uses shared memory where a node has
+        this `boot_id`. Set `rdma` if an `RdmaLink` will serve the client. A node's addresses in the
+        earliest tier of `near_subnets` carry its payload. Raises ValueError for a bad setting."""
     def set_tenant_ticket(self, ticket: bytes) -> None: ...
     def set_node_ca(self, authorities: bytes) -> None:
         """Replaces the PEM certificates that verify `tls://` nodes. Raises ValueError."""
@@ -869,13 +867,11 @@ class Client:
         parity: int = 0,
         write_quorum: int = 0,
     ) -> None:
-        """Makes a space usable, or renews its ticket, on all present and later lanes.
+        """Makes a space usable, or renews its ticket, on all present and later connections.
 
-        Blocks lie whole on `copies` nodes; with `parity` they are cut into `data` shards, with as
-        many parity shards as it says, each on a node of its own. With `write_quorum` the space is
-        durable: a put counts once as many nodes have their part on stable storage. Raises
-        ValueError for a scheme that is not possible.
-        """
+        Blocks are replicated on `copies` nodes, or erasure-coded into `data` and `parity` shards if
+        `parity` is set. With `write_quorum`, the space is durable, and a put succeeds once that
+        many nodes have synced their part. Raises ValueError for an invalid scheme."""
     def set_map(
         self,
         *,
@@ -906,10 +902,11 @@ class Client:
         deadline_ms: int,
         notify: bool,
     ) -> Operation:
-        """Starts a call. `kind`: an `OperationKind`; `segments`: of a get and a put; `argument`:
-        first position of a put (block i has position argument + i in its prefix), milliseconds of
-        a pin (0: unpin) with its holder in the upper 32 bits, or the argument of a lookup in the
-        block protocol. Raises ValueError for segments or kinds that do not fit."""
+        """Starts a call of an `OperationKind`. Only gets and puts take `segments`.
+
+        `argument` is the prefix position of a put's first block, the mode of a lookup, or a pin's
+        milliseconds (0 unpins) with its holder in the upper 32 bits. Raises ValueError for an
+        invalid kind, or for segments that are missing or not wanted."""
     def run(
         self,
         kind: int,
@@ -919,7 +916,7 @@ class Client:
         argument: int,
         deadline_ms: int,
     ) -> _Outcome:
-        """Starts a call, waits for its end and answers what became of it."""
+        """Starts a call, waits until it completes, and returns its outcome."""
     def delete_blocks(
         self, space: int, ids: bytes, stamps: bytes | None, deadline_ms: int
     ) -> _Outcome:
@@ -929,9 +926,9 @@ class Client:
     def get_plain(
         self, space: int, keys: object, segments: Segments, deadline_ms: int
     ) -> _Outcome | int | None:
-        """As `run` for a get of keys of up to 64 bytes, in a list or a C-contiguous uint8 array.
-        None, and nothing was done, for any others, and when the call cannot be started: `run` says
-        why. Where all keys are hits, their number may stand for the outcome."""
+        """The fast path of `run` for a get of keys of up to 64 bytes, in a list or a C-contiguous
+        uint8 array. If all keys are hits, it may return just their number. It does nothing and
+        returns None for other keys, or if the call cannot start; `run` then reports the error."""
     def event_fd(self) -> int:
         """Readable when an operation started with `notify` has ended."""
     def completed(self) -> list[int]:
@@ -941,22 +938,21 @@ class Client:
         corrupt, timed_out, cancelled, lanes_opened, lanes_failed, lanes_cut, hedges, reroutes,
         keys_asked_again, copies_mismatched) and gauges (operations_in_flight, bytes_in_flight, lanes)."""
     def node_stats(self) -> list[dict[str, Any]]:
-        """Each node of the map by id: transport ('tcp', 'shm'), state ('good', 'failed', 'trying',
-        'down'), counters, gauges, and last_error in words."""
+        """Returns the statistics of each node, ordered by id: transport ('tcp', 'shm'), state
+        ('good', 'failed', 'trying', 'down'), counters, gauges, and the text of last_error."""
     def close(self, deadline_ms: int) -> None:
-        """Cancels what is under way and closes every lane; later calls raise ClosedError."""
+        """Cancels all calls and closes every connection. Later calls raise ClosedError."""
 
 _Endpoint: TypeAlias = tuple[int, int, bytes, int, int, int, int, int, int, int, int]
-"""One side of a queue pair: its number, its first packet's, gid (16 bytes), lid, largest packet (1 to
-5, as verbs number it), reads that it answers at a time, messages that it awaits, bytes of one, time
-until a packet is sent again (as verbs number it), traffic class, service level."""
+"""One side of a queue pair: (its number, first packet sequence number, 16-byte GID, LID, MTU as the
+verbs enum 1 to 5, concurrent reads that it serves, receive buffers, bytes per message, ACK timeout
+as verbs encode it, traffic class, service level)."""
 
 @final
 class RdmaLink:
-    """Commands of a client to the thread that drives its RDMA devices, and what came of them.
+    """Passes a client's commands to its RDMA thread, and reports their results back.
 
-    Its calls work until the last queue pair of a closed client has ended.
-    """
+    Its methods work until the last queue pair of a closed client has ended."""
 
     def __new__(cls, client: Client) -> RdmaLink: ...
     def event_fd(self) -> int:
@@ -964,52 +960,50 @@ class RdmaLink:
     def exchange(
         self, wakes: list[int], messages: list[tuple[int, bytes]]
     ) -> list[tuple[Any, ...]]:
-        """wakes: how many sends and receives have ended, of each device that had news. messages:
-        that have arrived, with their queue pairs.
+        """Reports the completion count of each device that woke, and received (pair, message)s.
 
-        Answers the commands since the last call, in order: ('open', pair, route as in `routes`),
+        Returns the commands since the last call, in order: ('open', pair, route as in `routes`),
         ('connect', pair, endpoint of the node), ('register', domain, address, nbytes, readonly,
-        on_device), ('send', pair, message), ('close', pair), ('warn', why).
-        """
+        on_device), ('send', pair, message), ('close', pair), ('warn', why)."""
     def closing(self) -> list[int]:
         """Queue pairs whose 'close' is not answered yet."""
     def release_dropped(self) -> None:
-        """Lets go of regions that were dropped, which takes as long as unpinning them."""
+        """Releases the regions that were dropped, which blocks while their memory is unpinned."""
     @property
     def over(self) -> bool:
         """Whether the client is closed and every queue pair has ended."""
     def opened(self, pair: int, domain: int, own: _Endpoint) -> None:
-        """A queue pair was made, on the device that is called `domain`."""
+        """Reports that a queue pair was created on the device with the number `domain`."""
     def connected(self, pair: int) -> None: ...
     def routes(self) -> list[tuple[str, str, bool]]:
         """The routes that carry payload to nodes that share no memory with this machine: the local
         address, the node's, and whether the node has a nearer one. Raises ClosedError."""
     def register(self, domain: int, region: Region) -> bool:
-        """Gives the command to register it, unless that was done or tried; True until the command
-        is answered. Raises ClosedError."""
+        """Queues a 'register' command for a region, unless it is registered or was refused. Returns
+        whether a registration is pending. Raises ClosedError."""
     def registered(self, domain: int, registration: RdmaRegistration) -> None:
-        """Memory was registered; the region closes `registration`."""
+        """Reports a finished registration. The region takes over closing `registration`."""
     def not_registered(self, domain: int, why: str) -> None: ...
     def failed(self, pair: int, why: str) -> None:
         """A queue pair could not be made, or has failed."""
     def closed(self, pair: int) -> None:
-        """Nothing reaches this process's memory through it any more."""
+        """Reports that a queue pair is closed, and can no longer access this process's memory."""
 
 _Port: TypeAlias = tuple[str, int, int, bytes]
 """Device, port, index of a GID in the port's table, and that GID (16 bytes)."""
 
 @final
 class RdmaDomain:
-    """A protection domain of pyverbs'. Nothing here holds the interpreter's lock."""
+    """A protection domain that is borrowed from pyverbs. Its methods release the GIL."""
 
     def __new__(cls, address: int, owner: object) -> RdmaDomain:
-        """address: of an `ibv_pd` of `libibverbs.so.1` that `owner` keeps open until `close`."""
+        """Wraps the libibverbs `ibv_pd` at `address`, which `owner` keeps open until `close`."""
     def register(self, address: int, nbytes: int, readonly: bool) -> RdmaRegistration:
-        """Opens memory to data nodes; it must stay mapped meanwhile. Raises OSError."""
+        """Registers memory for data nodes to access. It must stay mapped. Raises OSError."""
     def register_dma_buf(
         self, descriptor: int, offset: int, address: int, nbytes: int, readonly: bool
     ) -> RdmaRegistration:
-        """The same for the bytes from `offset` of a dma-buf on, which nodes name by `address`."""
+        """Registers part of a dma-buf, from `offset` on. Nodes access it at `address`."""
     def close(self) -> None:
         """Ends every registration."""
 
@@ -1023,27 +1017,27 @@ class RdmaRegistration:
 
 @final
 class RdmaResolver:
-    """Finds next hops for one device without the interpreter's lock. Raises OSError."""
+    """Resolves next hops for one RDMA device with the GIL released. Raises OSError."""
 
     def __new__(cls, device: str) -> RdmaResolver: ...
     def resolve(self, own: _Port, gid: bytes, lid: int) -> None:
-        """Waits until the kernel knows the way to another machine's port, a second at most."""
+        """Waits up to a second for the kernel to resolve the route to a remote port."""
 
 def rdma_ports(choice: str = "", address: str | None = None) -> list[_Port]:
-    """The RDMA ports for streams that have `address` here (None: for any): the route's if `choice`
-    allows it, else those that it names. choice: `DEVICE[:PORT[:GID_INDEX]]`, joined by commas.
+    """Returns the RDMA ports for connections from a local `address`, or from any if it is None.
 
-    Raises ValueError for a choice that is none, OSError where no port fits the address.
-    """
+    That is the route's port if `choice` allows it, and otherwise the ports in `choice`, a list of
+    `DEVICE[:PORT[:GID_INDEX]]` with commas. Raises ValueError for an invalid choice, and OSError if
+    no port fits the address."""
 
 def rdma_subnets(port: _Port) -> list[tuple[IPv4Address | IPv6Address, int]]:
     """The subnets that a port is attached to: its address in each, and the length of the prefix."""
 
 def rdma_devices(choice: str = "") -> list[str]:
-    """The devices that `choice` names; without one, this machine's. Raises ValueError likewise."""
+    """Returns the devices that `choice` names, or all if it is empty. Raises ValueError."""
 
 def block_ids(cluster: bytes, tenant: int, space: int, keys: _Keys) -> bytes:
-    """16 bytes of id a key, concatenated."""
+    """Returns the 16-byte block ids of the keys, concatenated."""
 
 def crc32c(data: Buffer) -> int: ...
 def flash_owner(head: bytes) -> tuple[bytes, int] | None:
@@ -1062,7 +1056,7 @@ def inspect_batch(batch: Buffer, expanded_bytes_max: int) -> tuple[int, int, boo
 def place_batches(
     data: Buffer, start_offset: int, end_offset: int, has_offsets: bool, append_time_ms: int | None
 ) -> list[tuple[int, int]]:
-    """Changes `data`. Returns the position and the offset at which each batch ends."""
+    """Sets offsets and times in `data`. Returns each batch's end position and end offset."""
 
 _Field: TypeAlias = tuple[str, str, int, int, bool, Sequence[_Field]]
 _Column: TypeAlias = tuple[str, str, bytes, bytes, bytes, list[_Column]]
@@ -1205,25 +1199,25 @@ class Node:
         rails: Sequence[tuple[str, int]] | None = None,
         fault_injection: bool = False,
     ) -> Self:
-        """Takes the memory and opens the flash: a file, made with `flash_bytes` where there is none,
-        or a block device. At most `flash_write_bytes_per_s` of evictable blocks are written there in
-        the long run (0: no limit); `flash_durable_percent` of it may hold durable ones. After a
-        failure of the disk it is opened with `flash_distrusted`: evictable blocks are dropped, and
-        the others compared with their checksums. `flash_failed_file` is made as soon as it fails.
+        """Allocates the arena and opens the flash, which is a file or a block device.
 
-        Raises NodeError: a setting is out of range, memory cannot be had, or the flash cannot be
-        used, is in use, or belongs to somebody else.
-        """
+        A missing file is created with `flash_bytes`. Cache blocks are written at an average of at
+        most `flash_write_bytes_per_s` (0 for no limit), and durable blocks may fill
+        `flash_durable_percent`. `flash_failed_file` is created as soon as the disk fails. After
+        that, `flash_distrusted` drops the cache blocks and verifies the others' checksums.
+
+        Raises NodeError if a setting is out of range, memory cannot be allocated, or the flash is
+        unusable, in use, or another node's."""
     def start(self, tcp_address: str, unix_path: str | None) -> None:
         """Binds `host:port` (port 0: any) and the Unix socket, then serves."""
     @property
     def tcp_address(self) -> str:
-        """`host:port` that is listened at. Raises NodeError before `start`."""
+        """The `host:port` that the node listens on. Raises NodeError before `start`."""
     @property
     def unix_path(self) -> str | None: ...
     @property
     def rdma_devices(self) -> list[tuple[str, str | None]]:
-        """Devices that callers may have payload moved by, each with why it cannot be used, if so."""
+        """The node's RDMA devices, each with the reason why it is unusable, or None."""
     def set_certificate(self, certificate: NodeCertificate) -> None:
         """Refuses TCP connections without TLS from now on, and presents this certificate."""
     def set_node_ca(self, authorities: bytes) -> None:
@@ -1231,17 +1225,17 @@ class Node:
     def set_ticket_keys(self, keys: Sequence[tuple[int, bytes]]) -> None:
         """Replaces the (key id, 32-byte Ed25519 public key) pairs that tickets are checked with."""
     def set_route(self, epoch: int, group_count: int, owned: bytes) -> None:
-        """Installs what this node owns: `owned` holds a bitmap of groups for each place, the first
-        place first, bit g of byte g // 8. A space of n copies is owned in the first n places."""
+        """Sets the groups that this node owns. `owned` has one bitmap of groups per owner position,
+        with group g in byte g // 8. A space with n copies uses the first n positions."""
     def retain_groups(self, group_count: int, keep: bytes, space_last: int) -> bool:
-        """Drops some blocks whose group's bit is not set, but of spaces with numbers above
-        `space_last`; True when none is left. Bounded work."""
+        """Drops a bounded number of blocks whose group is not set in `keep`, except in spaces
+        numbered above `space_last`. Returns True once none is left."""
     def drop_space(self, space: int) -> None: ...
     def set_spaces_alive(self, spaces: Sequence[int]) -> None:
-        """After a start, before the first route: drops what flash holds of any other space."""
+        """Drops all other spaces from flash. Call it at start-up, before the first route."""
     @property
     def incarnation(self) -> int:
-        """As given, or, with flash, that of its store: the same as long as its blocks are kept."""
+        """The given incarnation, or that of the flash store, which lasts as long as its blocks."""
     def set_tenant_limit(self, tenant: int, limit_bytes: int | None) -> None: ...
     def configure_qos(
         self,
@@ -1297,28 +1291,26 @@ class Node:
         torn_after_ms: int,
         deadline_ms: int,
     ) -> tuple[int, int, int, int, int]:
-        """Compares what the owners of some `groups` hold, from `first_group` (0 to begin) on, and
-        plans what `rebuild` makes anew. Drops chunks older than `leftover_after_ms` whose block
-        nobody can read, and what was deleted while this node was away.
+        """Compares the owners' blocks in some `groups`, from `first_group` on, and plans the work
+        for `rebuild`. Drops blocks that were deleted while this node was down, and chunks of
+        unreadable blocks that are older than `leftover_after_ms`.
 
-        `nodes`: (id, address, whether it is up) of each node of the map. `owners`: int32[groups,
-        width], indices into `nodes`, -1 for none. `spaces` as for `pull`; `data_chunks`: how many
-        chunks give a block back, of those whose blocks are cut. Durable spaces are left to
-        `DurableSurvey`, so `previous` and `torn_after_ms` have no effect. Returns (next group, 0 at
-        the end; chunks missing so far; chunks dropped; owners that could not be asked; 0).
-        """
+        `nodes` has (id, address, is up) for each node of the map. `owners` is int32[groups, width]
+        of indices into `nodes`, or -1. `spaces` is as for `pull`, and `data_chunks` has k for each
+        erasure-coded space. `DurableSurvey` handles durable spaces, so `previous` and
+        `torn_after_ms` have no effect. Returns (next group, or 0 at the end; chunks missing so far;
+        chunks dropped; owners that could not be asked; 0)."""
     def rebuild(
         self, ticket: bytes, bytes_max: int, deadline_ms: int
     ) -> tuple[int, int, int, int, int, int]:
-        """Makes chunks anew that the last survey found missing, the most endangered first, until
-        about `bytes_max` bytes were read for them. Returns (chunks still planned; chunks made;
-        their bytes; bytes read; chunks that could not be made; chunks left out for want of
-        room)."""
+        """Rebuilds the chunks that the last survey found missing, the most endangered first, until
+        about `bytes_max` bytes have been read. Returns (chunks still planned; chunks rebuilt; their
+        bytes; bytes read; chunks that failed; chunks skipped for lack of space)."""
     def repair(
         self, ticket: bytes, bytes_max: int, deadline_ms: int
     ) -> tuple[tuple[int, int, int, int, int, int], bool, list[int]]:
-        """As `rebuild`, for what the last `DurableSurvey` found missing. Also returns whether all
-        of it came from previous owners that hand over, and the groups that are complete now."""
+        """Like `rebuild`, for what the last `DurableSurvey` found missing. Also returns whether all
+        of it came from previous owners in a move, and the groups that are now complete."""
     def take_repair_needs(self, group_count: int) -> tuple[list[int], int, bool]:
         """Since the last call: (groups that may be out of date; durable blocks that were dropped as
         unreadable; whether tombstones take more than half of their room)."""
@@ -1328,16 +1320,16 @@ class Node:
         """Up to 256 different denials since the last call: (tenant number or 0, whether the ticket
         was valid, IP address or "", kind of request, reason, count)."""
     def set_trust(self, sync: int, lease_ms: int) -> None:
-        """Says how far the node's records can be relied on (0 recovering, 1 behind, 2 current), and
-        for how long the cluster cannot have marked it down."""
+        """Sets how reliable the node's records are (0 recovering, 1 behind, 2 current), and the
+        node lease: the time for which the cluster cannot have marked the node down."""
     def flash_mark(self) -> int | None:
-        """Returns the counter that tells the flash from an older image; None without flash."""
+        """Returns the counter that reveals a restored older flash image, or None without flash."""
     def raise_flash_mark(self, mark: int, deadline_ms: int) -> bool:
-        """Raises that counter, and returns whether it is on stable storage."""
+        """Raises the flash mark to `mark`, and returns whether it is on stable storage."""
     def set_first_epoch(self, epoch: int) -> None:
         """Refuses durable writes under maps older than the one that this process joined with."""
     def catch_up(self, peer_address: str, peer_node: int, ticket: bytes, deadline_ms: int) -> int:
-        """Drops what a peer was told to delete and this node was not; returns how many blocks."""
+        """Applies the deletes that a peer got and this node missed. Returns the blocks dropped."""
     def stats(self) -> dict[str, Any]:
         """Counters since start and gauges now, by name.
 
@@ -1400,8 +1392,8 @@ class DurableSurvey:
         torn_after_ms: int,
         deadline_ms: int,
     ) -> Self:
-        """The arguments are those of `Node.survey`; `previous` has the map's whole rows. Chunks of a
-        block that nobody can read are dropped once every survey for `torn_after_ms` found it so."""
+        """Takes the arguments of `Node.survey`, and `previous` has the map's whole rows. Chunks are
+        dropped once every survey for `torn_after_ms` has found their block unreadable."""
     def step(self, ticket: bytes | None) -> tuple[bool, int, int, int]:
         """Compares one page of each node, applies missed deletes, and plans what `Node.repair`
         fetches. `ticket` is a node ticket; None will do without groups. Returns (whether the pass
@@ -1409,8 +1401,8 @@ class DurableSurvey:
     def catch_up(self, ticket: bytes, within_ms: int) -> int:
         """Only applies missed deletes, for `within_ms` at most. Returns the blocks dropped."""
     def purge_old_image(self, ticket: bytes) -> tuple[int, int, int]:
-        """Drops the blocks of which the other holders prove that they do not exist. Returns (blocks
-        dropped; blocks that no other node can judge; blocks that wait for an absent node)."""
+        """Drops the blocks that the other holders prove not to exist. Returns (blocks dropped;
+        blocks that no other node can judge; blocks that wait for an absent node)."""
 
 @final
 class FuseRequest:
@@ -1475,7 +1467,7 @@ class FuseSession:
     def run(self) -> None:
         """Serves requests on `threads` threads until the file system is unmounted."""
     def unmount(self) -> None:
-        """Detaches the mount if it made it. `run` returns once its last open file is closed."""
+        """Unmounts, if this session made the mount. `run` returns once no file is open."""
     def expire_entry(self, parent: int, name: bytes) -> None:
         """Makes the kernel look a name up again. It waits for the directory's running requests.
         Before Linux 6.2, it fails with ENOTSUP."""
@@ -1486,4 +1478,4 @@ class FuseSession:
         """Makes the kernel forget those of up to 65,535 inodes that are not in use. Before Linux
         6.18, it fails with EINVAL."""
     def invalidate_inode(self, inode: int, data: bool) -> None:
-        """Drops cached attributes, and with `data` the pages, which waits for their requests."""
+        """Drops cached attributes. With `data`, also drops the pages, after their requests end."""
