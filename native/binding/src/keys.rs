@@ -8,34 +8,11 @@ use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple};
 
+use crate::buffers::bytes_of;
 use crate::errors::exactly;
 
 /// The length of the longest key that `HeldKeys::plain` accepts.
 const PLAIN_KEY_BYTES_MAX: usize = 64;
-
-/// A view of bytes that stay valid as long as the Python object that owns them is held.
-#[derive(Clone, Copy)]
-struct Span {
-    address: *const u8,
-    bytes: usize,
-}
-
-// SAFETY: the span is only read, while the object that owns the memory is held.
-unsafe impl Send for Span {}
-// SAFETY: the span is only read, so threads can share it.
-unsafe impl Sync for Span {}
-
-impl Span {
-    /// # Safety
-    /// The object that owns the memory must be held as long as the slice is used.
-    unsafe fn slice<'a>(self) -> &'a [u8] {
-        if self.bytes == 0 {
-            return &[];
-        }
-        // SAFETY: the caller holds the object that owns the memory, and the bytes are only read.
-        unsafe { std::slice::from_raw_parts(self.address, self.bytes) }
-    }
-}
 
 /// The keys of a call, together with the Python objects that own their memory.
 pub enum HeldKeys<'py> {
@@ -125,17 +102,9 @@ impl<'py> HeldKeys<'py> {
     pub fn detached<T: Send>(&self, py: Python<'py>, work: impl FnOnce(Keys<'_>) -> T + Send) -> T {
         match self {
             Self::Packed { buffer, key_bytes } => {
-                let span = Span {
-                    address: buffer.buf_ptr() as *const u8,
-                    bytes: buffer.len_bytes(),
-                };
+                let bytes = bytes_of(buffer).expect("packed keys were checked to be contiguous");
                 let key_bytes = (*key_bytes).max(1);
-                py.detach(move || {
-                    let span = span;
-                    // SAFETY: `self` holds the buffer until this returns.
-                    let bytes = unsafe { span.slice() };
-                    work(Keys::Packed { bytes, key_bytes })
-                })
+                py.detach(|| work(Keys::Packed { bytes, key_bytes }))
             }
             Self::List(keys) => {
                 // The slices stay valid without the GIL: `self` holds these immutable objects.
@@ -165,16 +134,6 @@ pub fn block_ids<'py>(
 #[pyfunction]
 pub fn crc32c(py: Python<'_>, data: &Bound<'_, PyAny>) -> PyResult<u32> {
     let buffer = PyUntypedBuffer::get(data)?;
-    if !buffer.is_c_contiguous() {
-        return Err(PyValueError::new_err("the buffer is not C-contiguous"));
-    }
-    let span = Span {
-        address: buffer.buf_ptr() as *const u8,
-        bytes: buffer.len_bytes(),
-    };
-    Ok(py.detach(move || {
-        let span = span;
-        // SAFETY: `buffer` is held until this returns.
-        holdfast_checksum::crc32c(unsafe { span.slice() })
-    }))
+    let bytes = bytes_of(&buffer)?;
+    Ok(py.detach(|| holdfast_checksum::crc32c(bytes)))
 }

@@ -2,6 +2,7 @@
 use pyo3::prelude::*;
 
 mod baseline;
+mod buffers;
 mod census;
 mod cipher;
 mod client;

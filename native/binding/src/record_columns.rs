@@ -6,7 +6,8 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyTuple};
 
-use crate::records::{bytes_of, raised};
+use crate::buffers::bytes_of;
+use crate::records::raised;
 
 /// The most input that one set of columns takes. Column offsets have 32 bits, and invalid UTF-8 in
 /// headers triples in size when it is replaced.

@@ -6,6 +6,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
+use crate::buffers::bytes_of;
 use crate::errors::{RecordsError, RecordsTooLargeError};
 
 /// Work on fewer bytes than this keeps the GIL, because reacquiring it can cost more than the work.
@@ -16,17 +17,6 @@ pub(crate) fn raised(error: Error) -> PyErr {
         Error::TooLarge(_) => RecordsTooLargeError::new_err(error.to_string()),
         _ => RecordsError::new_err(error.to_string()),
     }
-}
-
-pub(crate) fn bytes_of(buffer: &PyBuffer<u8>) -> PyResult<&[u8]> {
-    if !buffer.is_c_contiguous() {
-        return Err(PyValueError::new_err("the buffer is not C-contiguous"));
-    }
-    if buffer.len_bytes() == 0 {
-        return Ok(&[]);
-    }
-    // SAFETY: the memory stays while the buffer is held, and callers do not change it meanwhile.
-    Ok(unsafe { std::slice::from_raw_parts(buffer.buf_ptr().cast(), buffer.len_bytes()) })
 }
 
 /// Compresses the records of a batch.

@@ -16,6 +16,7 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 
 use super::locked;
+use crate::buffers::bytes_of;
 
 /// What `stat` reports as the best size for reads and writes.
 const PREFERRED_IO_BYTES: u32 = 128 << 10;
@@ -142,14 +143,8 @@ impl FuseRequest {
 
 fn send_data(reply: ReplyData, value: &Bound<'_, PyAny>) -> PyResult<()> {
     let buffer = PyBuffer::<u8>::get(value)?;
-    if !buffer.is_c_contiguous() {
-        return Err(PyValueError::new_err("the data is not contiguous"));
-    }
-    let data: &[u8] = match buffer.len_bytes() {
-        0 => &[],
-        // SAFETY: `buffer` keeps these contiguous bytes allocated, and only the kernel reads them.
-        length => unsafe { std::slice::from_raw_parts(buffer.buf_ptr().cast(), length) },
-    };
+    let data =
+        bytes_of(&buffer).map_err(|_| PyValueError::new_err("the data is not contiguous"))?;
     value.py().detach(|| reply.data(data));
     Ok(())
 }

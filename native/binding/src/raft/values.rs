@@ -5,6 +5,7 @@ use holdfast_consensus::{
 };
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
+use pyo3::types::PyTuple;
 
 use super::errors::core_error;
 
@@ -116,23 +117,23 @@ impl RaftConfiguration {
     }
 
     #[getter]
-    fn voters<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        ids(py, &self.0.voters)
+    fn voters<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
+        PyTuple::new(py, &self.0.voters)
     }
 
     #[getter]
-    fn learners<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        ids(py, &self.0.learners)
+    fn learners<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
+        PyTuple::new(py, &self.0.learners)
     }
 
     #[getter]
-    fn voters_outgoing<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        ids(py, &self.0.voters_outgoing)
+    fn voters_outgoing<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
+        PyTuple::new(py, &self.0.voters_outgoing)
     }
 
     #[getter]
-    fn learners_next<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        ids(py, &self.0.learners_next)
+    fn learners_next<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
+        PyTuple::new(py, &self.0.learners_next)
     }
 
     #[getter]
@@ -156,10 +157,6 @@ impl RaftConfiguration {
             if self.0.auto_leave { "True" } else { "False" },
         )
     }
-}
-
-fn ids<'py>(py: Python<'py>, ids: &[u64]) -> PyResult<Bound<'py, PyAny>> {
-    Ok(pyo3::types::PyTuple::new(py, ids)?.into_any())
 }
 
 /// What a log holds after a restart.
