@@ -63,8 +63,7 @@ impl Client {
             .pool
             .peers()
             .map(|peer| {
-                let open = state.pool.connections_to(peer.entry.id);
-                let connections: Vec<_> = open.map(|(_, connection)| connection).collect();
+                let connections = || state.pool.connections_to(peer.entry.id).map(|it| it.1);
                 let counters = peer.counters;
                 NodeStats {
                     node: peer.entry.id,
@@ -81,23 +80,11 @@ impl Client {
                         Health::Bad { .. } => "failed",
                         Health::Trying => "trying",
                     },
-                    open_connections: connections.len() as u64,
-                    requests_in_flight: connections
-                        .iter()
-                        .map(|connection| connection.load() as u64)
-                        .sum(),
-                    bytes_in_flight: connections
-                        .iter()
-                        .map(|connection| connection.outstanding_bytes)
-                        .sum(),
-                    views: connections
-                        .iter()
-                        .map(|connection| connection.views() as u64)
-                        .sum(),
-                    bytes_received: connections
-                        .iter()
-                        .map(|connection| connection.bytes_received)
-                        .sum(),
+                    open_connections: connections().count() as u64,
+                    requests_in_flight: connections().map(|it| it.load() as u64).sum(),
+                    bytes_in_flight: connections().map(|it| it.outstanding_bytes).sum(),
+                    views: connections().map(|it| it.views() as u64).sum(),
+                    bytes_received: connections().map(|it| it.bytes_received).sum(),
                     requests: counters.requests,
                     keys: counters.keys,
                     hits: counters.hits,

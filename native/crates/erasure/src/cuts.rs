@@ -8,7 +8,7 @@ pub struct Run {
 }
 
 /// A cursor over one data shard within a block's runs. Past the block's bytes it reads as zeros.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Cut {
     run: usize,
     offset: usize,
@@ -20,20 +20,12 @@ impl Cut {
     /// Returns a cursor for the shard of `used` bytes that starts at byte `begin` of the block.
     /// `from` is an earlier cursor with its position, from which the search can start.
     pub(crate) fn at(runs: &[Run], from: Option<(Self, usize)>, begin: usize, used: usize) -> Self {
-        let (mut cut, before) = from.unwrap_or((Self::start(), 0));
+        let (mut cut, before) = from.unwrap_or_default();
         cut.used = usize::MAX;
         if used > 0 {
             cut.skip(runs, begin - before);
         }
         Self { used, ..cut }
-    }
-
-    fn start() -> Self {
-        Self {
-            run: 0,
-            offset: 0,
-            used: 0,
-        }
     }
 
     /// Returns the address and length of the next contiguous range. The length is 0 in the padding.

@@ -46,12 +46,6 @@ impl Decoder {
         })
     }
 
-    /// The scheme.
-    #[must_use]
-    pub fn scheme(&self) -> Scheme {
-        self.scheme
-    }
-
     /// Rebuilds a block's missing data shards in place, and returns the checksums of all its data
     /// shards. They must combine to the writer's checksum of the block, which verifies the block
     /// end to end without another pass.

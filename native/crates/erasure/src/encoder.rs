@@ -27,12 +27,6 @@ impl Encoder {
         })
     }
 
-    /// The scheme.
-    #[must_use]
-    pub fn scheme(&self) -> Scheme {
-        self.scheme
-    }
-
     /// Computes a block's parity shards, and the checksums of the block and its shards, in one
     /// pass.
     ///
@@ -61,25 +55,6 @@ impl Encoder {
             .scheme
             .block_checksum(block_bytes, &shards[..self.scheme.data()]);
         Ok(StripeChecksums { block, shards })
-    }
-
-    /// Calls [`Self::encode_block`] for each (runs, parity) pair of a batch, in order.
-    ///
-    /// # Errors
-    /// The first block's error that occurs. The blocks before it have been encoded.
-    ///
-    /// # Safety
-    /// The requirements of [`Self::encode_block`] apply to each block.
-    pub unsafe fn encode_batch<'a, B: IntoIterator<Item = Run>>(
-        &self,
-        workspace: &mut Workspace,
-        blocks: impl IntoIterator<Item = (B, &'a mut [&'a mut [u8]])>,
-    ) -> Result<Vec<StripeChecksums>, ErasureError> {
-        blocks
-            .into_iter()
-            // SAFETY: the caller meets the requirements of `encode_block` for every block.
-            .map(|(block, parity)| unsafe { self.encode_block(workspace, block, parity) })
-            .collect()
     }
 
     /// Sets up the workspace to encode a block. Returns the block size and the shard size.

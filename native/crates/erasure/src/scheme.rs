@@ -59,15 +59,11 @@ impl Scheme {
 
     /// Returns how many of the block's bytes are in data shard `index`. The rest is zero padding.
     #[must_use]
-    pub const fn used_bytes(self, block_bytes: usize, index: usize) -> usize {
+    pub fn used_bytes(self, block_bytes: usize, index: usize) -> usize {
         assert!(index < self.data(), "not a data shard");
         let shard_bytes = self.shard_bytes(block_bytes);
         let rest = block_bytes.saturating_sub(index * shard_bytes);
-        if rest < shard_bytes {
-            rest
-        } else {
-            shard_bytes
-        }
+        rest.min(shard_bytes)
     }
 }
 

@@ -61,7 +61,7 @@ impl Workspace {
         block_bytes: usize,
     ) -> [Cut; DATA_SHARDS_MAX as usize] {
         let shard_bytes = scheme.shard_bytes(block_bytes);
-        let mut cuts = [Cut::at(&self.runs, None, 0, 0); DATA_SHARDS_MAX as usize];
+        let mut cuts = [Cut::default(); DATA_SHARDS_MAX as usize];
         let mut before = None;
         for (index, cut) in cuts.iter_mut().take(scheme.data()).enumerate() {
             let begin = index * shard_bytes;

@@ -88,10 +88,7 @@ impl Connection {
         };
         request.checksums.len() == request.ids.len()
             && segments.pieces() * request.ids.len() <= PIECES_PER_REQUEST_MAX as usize
-            && segments
-                .planes()
-                .iter()
-                .all(|plane| plane.region.file().is_some())
+            && segments.offerable()
     }
 
     /// Whether the node has accepted all of a request's regions. It takes only a limited number.

@@ -122,12 +122,7 @@ impl PayloadReceive {
     }
 
     fn end_block_if_whole(&mut self) {
-        let mut ahead = self.cursor;
-        if self
-            .segments
-            .next(self.block(self.at), &mut ahead, 1)
-            .is_some()
-        {
+        if !self.segments.is_at_end(&self.cursor) {
             return;
         }
         let Expected { at, answer } = self.blocks[self.at];

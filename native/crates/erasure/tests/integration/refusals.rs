@@ -1,4 +1,4 @@
-//! What is refused, and how it is said; batches and threads.
+//! What is refused, and how it is said; threads.
 
 use crate::support::{Scattered, encode, noise, present, reference, version};
 use holdfast_erasure::{
@@ -180,30 +180,6 @@ fn blocks_and_parity_of_another_size_are_refused() {
         })
     );
     assert!(encode(&[run], 2, 256).is_ok());
-}
-
-#[test]
-fn a_batch_is_its_blocks_one_after_the_other() {
-    let encoder = Encoder::of(scheme());
-    let mut blocks: Vec<Scattered> = (0..5)
-        .map(|seed| Scattered::new(&noise(BLOCK_BYTES, seed), &[77, 400]))
-        .collect();
-    let alone: Vec<_> = blocks
-        .iter_mut()
-        .map(|block| encode(scheme(), block))
-        .collect();
-    let mut parity = vec![vec![vec![0; 256]; 2]; blocks.len()];
-    let mut places: Vec<Vec<&mut [u8]>> = parity
-        .iter_mut()
-        .map(|stripe| stripe.iter_mut().map(Vec::as_mut_slice).collect())
-        .collect();
-    let batch = blocks.iter_mut().zip(&mut places);
-    let batch = batch.map(|(block, places)| (block.runs(), places.as_mut_slice()));
-    // SAFETY: blocks and parity are this thread's.
-    let sums =
-        unsafe { encoder.encode_batch(&mut Workspace::new(), batch) }.expect("sizes that fit");
-    let together: Vec<_> = parity.into_iter().zip(sums).collect();
-    assert_eq!(together, alone);
 }
 
 #[test]
