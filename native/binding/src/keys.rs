@@ -1,4 +1,4 @@
-//! Keys as Python gives them, block ids and checksums.
+//! Conversion of keys from Python, and functions that compute block ids and checksums.
 
 use holdfast_client::Keys;
 use holdfast_wire::SpaceKey;
@@ -8,45 +8,20 @@ use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple};
 
+use crate::buffers::bytes_of;
 use crate::errors::exactly;
 
-/// Bytes of the longest hash that counts as plain.
+/// The length of the longest key that `HeldKeys::plain` accepts.
 const PLAIN_KEY_BYTES_MAX: usize = 64;
 
-/// Bytes that stay where they are while the Python object is held.
-#[derive(Clone, Copy)]
-struct Span {
-    address: *const u8,
-    bytes: usize,
-}
-
-// SAFETY: the span is only read, while the object that owns the memory is held.
-unsafe impl Send for Span {}
-// SAFETY: as above.
-unsafe impl Sync for Span {}
-
-impl Span {
-    /// # Safety
-    /// The object that owns the memory must be held as long as the slice is used.
-    unsafe fn slice<'a>(self) -> &'a [u8] {
-        if self.bytes == 0 {
-            return &[];
-        }
-        // SAFETY: the caller holds the owner; readers only, as this function's contract says.
-        unsafe { std::slice::from_raw_parts(self.address, self.bytes) }
-    }
-}
-
-/// Keys of a call, with whatever holds their memory.
+/// The keys of a call, together with the Python objects that own their memory.
 pub enum HeldKeys<'py> {
-    /// `uint8[n, key_bytes]`.
+    /// Keys of equal length in one `uint8[n, key_bytes]` array.
     Packed {
-        /// Holds the memory.
         buffer: PyUntypedBuffer,
-        /// Bytes of one key.
         key_bytes: usize,
     },
-    /// Python's own bytes objects.
+    /// One Python `bytes` object per key.
     List(Vec<Bound<'py, PyBytes>>),
 }
 
@@ -123,24 +98,16 @@ impl<'py> HeldKeys<'py> {
         Ok(Self::List(list))
     }
 
-    /// Runs `work` on the keys without the interpreter.
+    /// Runs `work` on the keys with the GIL released.
     pub fn detached<T: Send>(&self, py: Python<'py>, work: impl FnOnce(Keys<'_>) -> T + Send) -> T {
         match self {
             Self::Packed { buffer, key_bytes } => {
-                let span = Span {
-                    address: buffer.buf_ptr() as *const u8,
-                    bytes: buffer.len_bytes(),
-                };
+                let bytes = bytes_of(buffer).expect("packed keys were checked to be contiguous");
                 let key_bytes = (*key_bytes).max(1);
-                py.detach(move || {
-                    let span = span;
-                    // SAFETY: `self` holds the buffer until this returns.
-                    let bytes = unsafe { span.slice() };
-                    work(Keys::Packed { bytes, key_bytes })
-                })
+                py.detach(|| work(Keys::Packed { bytes, key_bytes }))
             }
             Self::List(keys) => {
-                // Immutable bytes of objects that `self` holds.
+                // The slices stay valid without the GIL: `self` holds these immutable objects.
                 let list: Vec<&[u8]> = keys.iter().map(|key| key.as_bytes()).collect();
                 py.detach(|| work(Keys::List(&list)))
             }
@@ -148,7 +115,7 @@ impl<'py> HeldKeys<'py> {
     }
 }
 
-/// 16 bytes of id a key, concatenated.
+/// Returns the 16-byte block ids of the keys, concatenated.
 #[pyfunction]
 pub fn block_ids<'py>(
     py: Python<'py>,
@@ -167,16 +134,6 @@ pub fn block_ids<'py>(
 #[pyfunction]
 pub fn crc32c(py: Python<'_>, data: &Bound<'_, PyAny>) -> PyResult<u32> {
     let buffer = PyUntypedBuffer::get(data)?;
-    if !buffer.is_c_contiguous() {
-        return Err(PyValueError::new_err("the buffer is not C-contiguous"));
-    }
-    let span = Span {
-        address: buffer.buf_ptr() as *const u8,
-        bytes: buffer.len_bytes(),
-    };
-    Ok(py.detach(move || {
-        let span = span;
-        // SAFETY: `buffer` is held until this returns.
-        holdfast_checksum::crc32c(unsafe { span.slice() })
-    }))
+    let bytes = bytes_of(&buffer)?;
+    Ok(py.detach(|| holdfast_checksum::crc32c(bytes)))
 }

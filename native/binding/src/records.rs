@@ -6,9 +6,10 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
+use crate::buffers::bytes_of;
 use crate::errors::{RecordsError, RecordsTooLargeError};
 
-/// Shorter work keeps the GIL, because taking it back can cost more than the work.
+/// Work on fewer bytes than this keeps the GIL, because reacquiring it can cost more than the work.
 const DETACH_BYTES: usize = 64 << 10;
 
 pub(crate) fn raised(error: Error) -> PyErr {
@@ -16,17 +17,6 @@ pub(crate) fn raised(error: Error) -> PyErr {
         Error::TooLarge(_) => RecordsTooLargeError::new_err(error.to_string()),
         _ => RecordsError::new_err(error.to_string()),
     }
-}
-
-pub(crate) fn bytes_of(buffer: &PyBuffer<u8>) -> PyResult<&[u8]> {
-    if !buffer.is_c_contiguous() {
-        return Err(PyValueError::new_err("the buffer is not C-contiguous"));
-    }
-    if buffer.len_bytes() == 0 {
-        return Ok(&[]);
-    }
-    // SAFETY: the memory stays while the buffer is held, and callers do not change it meanwhile.
-    Ok(unsafe { std::slice::from_raw_parts(buffer.buf_ptr().cast(), buffer.len_bytes()) })
 }
 
 /// Compresses the records of a batch.
@@ -66,7 +56,7 @@ pub fn inspect_batch(
     Ok((found.timestamp_min, found.timestamp_max, found.lacks_key))
 }
 
-/// Gives the batches of a segment their offsets and their time.
+/// Assigns offsets and the append time to the batches of a topic segment, in place.
 #[pyfunction]
 pub fn place_batches(
     data: PyBuffer<u8>,

@@ -16,13 +16,14 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 
 use super::locked;
+use crate::buffers::bytes_of;
 
 /// What `stat` reports as the best size for reads and writes.
 const PREFERRED_IO_BYTES: u32 = 128 << 10;
-/// An inode that returns gets another number, so one generation is enough.
+/// The generation of every inode. It can be constant because inode numbers are not reused.
 const GENERATION: Generation = Generation(0);
 
-/// The reply that a request is owed. Dropping it sends `EIO`.
+/// The pending reply to a request. Dropping it sends `EIO`.
 pub enum Reply {
     Empty(ReplyEmpty),
     Entry(ReplyEntry),
@@ -56,7 +57,7 @@ impl FuseRequest {
     pub fn new(request: &fuser::Request, reply: Reply) -> Self {
         Self {
             id: request.request_id().0,
-            // Only ID-mapped mounts omit these, and the session does not allow such mounts.
+            // Only ID-mapped mounts omit the uid and gid, and the session does not allow those.
             uid: request.uid().unwrap_or(u32::MAX),
             gid: request.gid().unwrap_or(u32::MAX),
             pid: request.pid(),
@@ -142,14 +143,8 @@ impl FuseRequest {
 
 fn send_data(reply: ReplyData, value: &Bound<'_, PyAny>) -> PyResult<()> {
     let buffer = PyBuffer::<u8>::get(value)?;
-    if !buffer.is_c_contiguous() {
-        return Err(PyValueError::new_err("the data is not contiguous"));
-    }
-    let data: &[u8] = match buffer.len_bytes() {
-        0 => &[],
-        // SAFETY: `buffer` keeps these contiguous bytes allocated, and only the kernel reads them.
-        length => unsafe { std::slice::from_raw_parts(buffer.buf_ptr().cast(), length) },
-    };
+    let data =
+        bytes_of(&buffer).map_err(|_| PyValueError::new_err("the data is not contiguous"))?;
     value.py().detach(|| reply.data(data));
     Ok(())
 }
