@@ -19,7 +19,7 @@ _EXEMPT = frozenset(
         "publish_events",
         "reencode_slices",
         "write_files",
-        # These make room, at the latest once garbage is collected.
+        # These free up room, at the latest once garbage is collected.
         "collect_garbage",
         "delete_offsets",
         "delete_records",
@@ -33,7 +33,7 @@ _EXEMPT = frozenset(
         "merge_segments",
         "release_copies",
         "revoke_access_key",
-        # Evidence and recovery must not depend on a tenant's room.
+        # Auditing and recovery must work even if a tenant is over its limits.
         "append_audit",
         "change_audit",
         "change_leases",
@@ -43,22 +43,23 @@ _EXEMPT = frozenset(
     )
 )
 _WITH_MARGIN = ("assume_role", "rollback_volume")
-"""Each adds a little. A role needs a key to read or delete, and a rollback may free much."""
+"""Commands that add little, and may use the margin beyond a tenant's limit. A role needs a key to
+read or delete anything, and a rollback may free much."""
 _LIMITED_AT_SITES = ("begin_import", "import_rows", "lease_slices")
-"""The others pair sites, move homes and keep leases, which a full tenant needs as well."""
+"""The site commands that are held to limits. The others must work for a full tenant too."""
 
 
 def keeps_accounts(view: StateView) -> bool:
-    """Returns whether every member can keep accounts."""
+    """Returns whether the feature level is high enough to account for each tenant's usage."""
     return has_level(view.reader, levels.RECOVERY)
 
 
 def is_held_to_limits(command: records.Command) -> bool:
-    """Returns whether `command` runs in `within_limits`. A new kind of command does."""
+    """Returns whether `command` runs in `within_limits`, which is the default for new kinds."""
     name = command.WhichOneof("operation")
     if name == "change_sites":
         return command.change_sites.WhichOneof("command") in _LIMITED_AT_SITES
-    if name == "update_volume":  # Numbers take no room, and lowering them is a way to make some.
+    if name == "update_volume":  # Numeric limits take no room, and lowering them frees some.
         request = command.update_volume.request
         return request.HasField("settings") or bool(request.redundancy)
     if name == "update_topic":
@@ -70,7 +71,7 @@ def is_held_to_limits(command: records.Command) -> bool:
 
 @contextmanager
 def within_limits(change: Change, ledger: Ledger, operation: str) -> Iterator[None]:
-    """Raises QuotaExceeded, and undoes the changes made in it, if a tenant had no room for them."""
+    """Undoes the block's changes and raises QuotaExceeded if they exceed a tenant's limits."""
     failure = None
     with change.savepoint():
         try:
@@ -93,5 +94,5 @@ def _check_growth(change: Change, ledger: Ledger, *, may_use_margin: bool) -> No
         is_beyond = allowance.is_overdrawn() if may_use_margin else allowance.is_full()
         if growth.metadata_bytes > 0 and is_beyond:
             raise allowance.refusal()
-        if growth.stored_bytes > 0:  # The account includes the growth by now.
+        if growth.stored_bytes > 0:  # The account already includes the growth.
             allowance.check_storage(Account(0, -growth.stored_bytes), growth.stored_bytes)

@@ -38,7 +38,7 @@ from holdfast_metanode.store.interface import (
 from holdfast_proto import command_pb2 as records
 
 CHANGE_LOG = -1
-"""Stands for a volume's change log where the number of a partition is expected."""
+"""The partition number that stands for a volume's change log."""
 _LOCAL = (
     "write_files",
     "append_audit",
@@ -50,7 +50,7 @@ _LOCAL = (
     "note_key_uses",
     "publish_events",
 )
-"""Operations that change nothing which clients or data nodes watch."""
+"""Operations that change nothing that clients or data nodes watch."""
 _CENSUS_STEPS = ("raise_level", "collect_garbage")
 _LARGE_RESULT_BYTES = 256 << 10
 _FINGERPRINTS_KEPT = 16_384
@@ -63,30 +63,29 @@ class Applied:
     index: int
     term: int
     data: bytes
-    """A serialised `Command`, or empty for an entry that only moves the position."""
+    """A serialized `Command`, or empty for an entry that only advances the log position."""
     configuration: bytes = b""
-    """The encoded configuration in force from here on, for a membership change."""
+    """The new Raft configuration, encoded, if the entry is a membership change."""
 
 
 @dataclass(slots=True)
 class Delta:
-    """What consecutive entries on files, topics or audit logs have changed."""
+    """The row changes made by consecutive log entries on files, topics or audit logs."""
 
     first_index: int
     last_term: int
     fingerprints: list[int]
-    """Of the store before the first entry, and after each."""
+    """The store's fingerprint before the first entry, and after each entry."""
     rows: Changes
     appended_to: set[tuple[int, int]]
-    """As `StateMachine.appended_to`."""
+    """The partitions and change logs that grew. See `StateMachine.appended_to`."""
 
     @property
     def last_index(self) -> int:
-        """The index of the last entry."""
         return self.first_index + len(self.fingerprints) - 2
 
     def extend(self, later: Delta) -> None:
-        """Adds what the entries right behind these have changed."""
+        """Merges in the delta of the entries that directly follow these."""
         self.last_term = later.last_term
         self.fingerprints += later.fingerprints[1:]
         self.rows |= later.rows
@@ -98,11 +97,10 @@ class _OtherStateError(Exception):
 
 
 class StateMachine:
-    """Applies commands to a store.
+    """Applies commands to a store. The outcome depends only on the store and the entries.
 
-    Deterministic: what it does depends on the store and the entries alone. An error of an
-    operation is its result; anything else that is raised is a fault, undoes the transaction and
-    must stop the member, because its state would leave the others'.
+    An operation's `HoldfastError` becomes its result. Any other exception undoes the transaction
+    and must stop the member, whose state would otherwise diverge from the others'.
     """
 
     def __init__(self, store: Store) -> None:
@@ -113,16 +111,16 @@ class StateMachine:
         self._prepared: tuple[tuple[int, int], Generator[list[bytes], None, None]] | None = None
         self._current: tuple[OpenView, StateView] | None = None
         self.memo: dict[object, Any] = {}
-        """What callers have derived from the `current` view. It is emptied with that."""
+        """A cache for values derived from the `current` view. It is emptied when that closes."""
         self.cluster_changes = 0
         """Counts installed checkpoints, and entries except those on files and audit records."""
         self.appended_to: set[tuple[int, int]] = set()
-        """The partitions that have got records, and (id, CHANGE_LOG) for each volume whose record
-        was written. The caller of `apply` takes them out."""
+        """(topic id, partition) for each partition that got records, and (volume id, CHANGE_LOG)
+        for each volume whose record was written. The caller of `apply` empties the set."""
         self.fingerprints: deque[tuple[int, int]] = deque(maxlen=_FINGERPRINTS_KEPT)
         """The index of each recent entry, and the store's fingerprint after it. Never empty."""
         self.deltas: list[Delta] | None = None
-        """While it is a list, it gets the delta of each transaction that others may copy."""
+        """If this is a list, it collects the deltas that other members may copy."""
         self._open()
 
     def _open(self) -> None:
@@ -137,11 +135,11 @@ class StateMachine:
     # ------------------------------------------------------------------------ reads
 
     def view(self) -> AbstractContextManager[StateView]:
-        """Typed reads of the last commit. Only the node's event loop may call this."""
+        """Opens a view of the last commit. Only the node's event loop may call this."""
         return OpenView(self._store, self._reading)
 
     def current(self) -> StateView:
-        """As `view`, but shared by all calls, and valid only until the caller's next `await`."""
+        """Returns a shared view of the last commit, valid until the caller's next `await`."""
         if self._current is None:
             self._current = (opened := OpenView(self._store, self._reading)), opened.__enter__()
         return self._current[1]
@@ -154,7 +152,7 @@ class StateMachine:
             current[0].__exit__(None, None, None)
 
     def applied(self) -> records.AppliedRecord:
-        """Position in the Raft log of the last commit."""
+        """Returns the position of the last applied entry in the Raft log."""
         with self._store.read() as reader:
             return read_applied(reader)
 
@@ -163,14 +161,14 @@ class StateMachine:
     def prepare(self, entry: Applied) -> None:
         """Applies the next entry before it is committed, in a transaction that stays open.
 
-        Nothing of it is visible until `apply` gets the same entry. It must only write files.
+        The changes are invisible until `apply` gets the same entry. The entry may only write files.
         """
         self.discard()
         next(transaction := self._transaction([entry]))
         self._prepared = (entry.index, entry.term), transaction
 
     def discard(self) -> None:
-        """Undoes what is prepared."""
+        """Rolls back the prepared entry, if there is one."""
         if (prepared := self._prepared) is not None:
             self._prepared = None
             prepared[1].close()
@@ -191,7 +189,7 @@ class StateMachine:
         return results
 
     def _transaction(self, entries: Sequence[Applied]) -> Generator[list[bytes], None, None]:
-        """Yields nothing before its commit, and the results after it."""
+        """Applies `entries`. Yields an empty list before the commit, and the results after it."""
         self.release()
         earlier, self.appended_to = self.appended_to, set()
         cluster_changes, rows = self.cluster_changes, None
@@ -199,7 +197,7 @@ class StateMachine:
             with self._store.write() as writer:
                 position = read_applied(writer)
                 if (before := writer.fingerprint) != self.fingerprints[-1][1]:
-                    self._workspace = None  # The store has another writer.
+                    self._workspace = None  # Something else has written to the store.
                 results, fingerprints = [], []
                 for entry in entries:
                     assert entry.index == position.index + 1, "entries apply without a gap"
@@ -228,9 +226,9 @@ class StateMachine:
         yield results
 
     def copy(self, delta: Delta) -> bool:
-        """Stores what the next entries have changed on another member, instead of applying them.
+        """Stores the rows that the next entries changed on another member, without applying them.
 
-        Returns False, and changes nothing, unless that leads from this state to that member's.
+        Returns False, and changes nothing, unless the fingerprints before and after match.
         """
         self.discard()
         self.release()
@@ -313,7 +311,7 @@ class StateMachine:
 
     def _apply_command(self, writer: Writer, command: records.Command) -> bytes:
         name = command.WhichOneof("operation")
-        # A member too old for a command must stop, not skip it; levels keep that from happening.
+        # Stop on an unknown command rather than skip it. Feature levels normally prevent this.
         assert name is not None, "this build does not know a command that the cluster logged"
         if name == "write_files":
             return self._apply_once(self._workspace_of(writer), name, command)
@@ -322,7 +320,7 @@ class StateMachine:
         return self._apply_once(Workspace(writer, self._writing), name, command)
 
     def _apply_once(self, workspace: Workspace, name: str, command: records.Command) -> bytes:
-        """Applies a command, unless its session has its result."""
+        """Applies a command, or returns the stored result if the command is a retry."""
         writer, ledger, sessions = workspace.writer, workspace.ledger, workspace.sessions
         session = recall(sessions, command)
         if isinstance(session, bytes):
@@ -390,8 +388,11 @@ def _allowance_of_caller(change: Change, command: records.Command) -> Allowance 
 def _kept(
     change: Change, allowance: Allowance, result: records.Result, data: bytes
 ) -> tuple[bytes, int] | None:
-    """Returns what to keep of a tenant's result, and its charge. An overdrawn tenant can only
-    delete, renew and lower its settings, which is safe to repeat, so its results are not kept."""
+    """Returns the result to store for retries, and the bytes to charge the tenant for it.
+
+    Returns None for an overdrawn tenant. It can only delete, renew and lower its settings, which is
+    safe to repeat.
+    """
     if allowance.is_overdrawn():
         return None
     nbytes = change.charge_for(result, data)
@@ -404,13 +405,13 @@ def _kept(
 
 
 def _find_audited_tenant(change: Change, command: records.Command) -> None:
-    """An operator names a tenant, which may exist only before the command or only after it."""
+    """Looks up an audit record's tenant, which may exist only before or after the command."""
     if command.audit.tenant and not command.audit.tenant_number:
         command.audit.tenant_number = change.tenant_number(command.audit.tenant) or 0
 
 
 def _record(change: Change, command: records.Command) -> None:
-    """Below the level of audit records, members of an older release would not store the same."""
+    """Writes a command's audit record, unless older members that cannot do so may exist."""
     if change.cluster().level >= levels.VOLUMES:
         _find_audited_tenant(change, command)
         command.audit.outcome = "done"

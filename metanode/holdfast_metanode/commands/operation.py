@@ -19,10 +19,10 @@ class Operation(Generic[_Arguments]):
     """One kind of command in the Raft log."""
 
     name: str
-    """The field of `Command.operation` that holds its arguments."""
+    """The name of the field of `Command.operation` that holds the operation's arguments."""
     level: int | Callable[[_Arguments], int]
-    """The feature level from which it may be logged, or a function of the arguments that returns
-    it. A member of an older version stops at a command that it does not know."""
+    """The feature level that the operation needs, or a function that derives it from the arguments.
+    The level protects older members, which stop at a command that they do not know."""
     handler: _Handler[_Arguments]
 
 

@@ -65,7 +65,7 @@ OPERATIONS: dict[str, Operation[Any]] = {
     for value in vars(module).values()
     if isinstance(value, Operation)
 }
-"""By the name of the field of `Command.operation`."""
+"""All operations, by the name of their field in `Command.operation`."""
 
 
 def level_of(command: records.Command) -> int:

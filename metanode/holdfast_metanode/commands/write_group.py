@@ -1,8 +1,8 @@
-"""Applies consecutive parts of a `WriteGroup` together, and writes what they share only once.
+"""Applies consecutive parts of a `WriteGroup` together, and writes shared records only once.
 
-Each part gets the result that it would get alone. While records are held back, a tenant's account
-is not exact, and no single part can be undone. So a part is applied alone if its tenant comes near
-its limit, or if it fails unexpectedly. Only the count of work can be a little lower than alone.
+Each part gets the result that it would get alone, though its count of work may be a little lower.
+While records are buffered, a tenant's account is not exact, and no single part can be undone. So a
+part is applied alone if its tenant comes near its limit, or if it fails unexpectedly.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from holdfast_metanode.store.interface import Writer
 from holdfast_proto import command_pb2 as records
 
 _MARGIN_BYTES = 256 << 10
-"""How near to its limit a tenant may come."""
+"""Within this distance of its limit, a tenant's parts are applied alone."""
 
 
 class Workspace:
-    """What consecutive commands on files share, also across transactions.
+    """The caches that consecutive commands on files share, even across transactions.
 
-    It only saves work: a new one gives the same results and rows.
+    They only save work: a new workspace gives the same results and rows.
     """
 
     def __init__(self, writer: Writer, maps: MapCache) -> None:
@@ -44,12 +44,12 @@ class Workspace:
 
 @declare("write_group", level=levels.RECOVERY)
 def apply_nested(_change: Change, _group: records.WriteGroup) -> records.Result:
-    """The state machine takes the group of an entry apart, so this gets only one within another."""
+    """Rejects a nested group. The state machine unpacks a top-level group itself."""
     raise InvalidArgument("a group of commands cannot be a part of another group")
 
 
 def recall(sessions: Sessions, command: records.Command) -> bytes | records.SessionRecord | None:
-    """Returns the result of a command that must not be applied, or else its session, if any."""
+    """Returns the stored result or error for a retried command, or else its session, if any."""
     try:
         return sessions.recall(command) if command.client_id else None
     except HoldfastError as error:
@@ -65,7 +65,7 @@ class UndoneError(Exception):
 
 
 class SharedParts:
-    """For one call of `apply`."""
+    """Applies several parts of a group with shared buffers. Use it for one call of `apply`."""
 
     def __init__(self, workspace: Workspace) -> None:
         self._ledger, self._sessions = workspace.ledger, workspace.sessions
@@ -76,9 +76,9 @@ class SharedParts:
         """The tenant whose growth the ledger has not settled, and its share."""
 
     def apply(self, parts: Sequence[records.Command]) -> list[bytes]:
-        """Returns the results of the parts before the first that must be applied alone.
+        """Applies the parts before the first that must be applied alone, and returns their results.
 
-        Raises UndoneError if that shows only afterwards.
+        Raises UndoneError if a part turns out to need that only after it was applied.
         """
         results: list[bytes] = []
         with self._ledger.savepoint():
@@ -110,7 +110,7 @@ class SharedParts:
             self._payer = payer
         try:
             allowance = self.change.first_allowance(tenant_number)
-        except NotFound:  # Also for a part of another kind: no tenant has the number 0.
+        except NotFound:  # Other kinds of parts end up here too, since no tenant has the number 0.
             return None
         return None if self._is_near_limit(allowance) else allowance
 
@@ -135,6 +135,6 @@ class SharedParts:
             counters.sessions += sessions.remember(part, session, now_ms, data, charge)
         if gone := sessions.expire(counters.sessions, now_ms):
             counters.sessions -= gone
-            self._payer = (0, 0)  # They may be another tenant's.
+            self._payer = (0, 0)  # The expired sessions may be another tenant's.
         counters.commands += 1
         return data

@@ -25,7 +25,7 @@ _ON_FILES: dict[Action | None, Action] = {Action.WRITE: Action.CREATE}
 
 
 def api_key_id(stored: records.KeyHash) -> str:
-    """Names a tenant's own key. The salt is no secret, and differs between its two keys."""
+    """Returns an id for a tenant's API key, from its salt, which is public and differs by key."""
     return f"api-{stored.salt[:4].hex()}"
 
 
@@ -63,7 +63,7 @@ def find_role(reader: Reader, tenant_number: int, name: str) -> records.AccessKe
 
 
 def role_ids(reader: Reader, tenant_number: int, after: str = "") -> Iterator[str]:
-    """Yields the ids of a tenant's roles whose names sort behind `after`."""
+    """Yields the ids of a tenant's roles whose names sort after `after`."""
     for _, role_id in reader.scan(_role_row(tenant_number, ""), after.encode() + b"\0"):
         yield role_id.decode()
 
@@ -80,7 +80,7 @@ def stored_access_key(reader: Reader, key_id: str) -> records.AccessKeyRecord | 
 
 
 def access_key_ids(reader: Reader, tenant_number: int, after: str = "") -> Iterator[str]:
-    """Yields the ids of a tenant's access keys that sort behind `after`."""
+    """Yields the ids of a tenant's access keys that sort after `after`."""
     prefix = tables.u32_key(tables.TENANT_ACCESS_KEYS, tenant_number)
     for key, _ in reader.scan(prefix, after[:KEY_ID_CHARACTERS].encode() + b"\0"):
         yield key[len(prefix) :].decode()
@@ -107,8 +107,8 @@ def delete_access_key(writer: Writer, tenant_number: int, key_id: str) -> None:
 class Caller:
     """An authenticated holder of a tenant's own API key (`key` is None) or of an access key.
 
-    A key has rules, each of which permits its own actions on what it covers. No method therefore
-    tells whether a key has an action without naming what the action is for.
+    Each rule of a key permits its own actions on its own resources. So every check of an action
+    also names the resource.
     """
 
     def __init__(
@@ -117,7 +117,7 @@ class Caller:
         self.tenant_number = tenant_number
         self.key = key
         self.site = site
-        """The site that has authenticated the caller, unless it is this one."""
+        """The other site that authenticated the caller, or "" for a local caller."""
         self._site_volume = volume
         """The only volume that a call from another site may use."""
         self._rules: Sequence[Rule] = _TENANT_RULES
@@ -129,7 +129,7 @@ class Caller:
 
     @classmethod
     def of(cls, reader: Reader, principal: records.Principal, now_ms: int) -> Caller:
-        """Raises Unauthenticated if the access key was revoked or has expired."""
+        """Returns the principal's caller. Raises Unauthenticated if its key is no longer valid."""
         if principal.site:
             key = principal.site_key if principal.HasField("site_key") else None
             return cls(principal.tenant_number, key, principal.site, principal.site_volume)
@@ -144,7 +144,7 @@ class Caller:
 
     @property
     def principal(self) -> records.Principal:
-        """The caller as a command names it."""
+        """The caller in the form that commands carry."""
         if self.site:
             return records.Principal(
                 tenant_number=self.tenant_number,
@@ -157,16 +157,16 @@ class Caller:
 
     @property
     def owner_id(self) -> str:
-        """The key that owns the caller's triggers. A role outlives the keys that it issues."""
+        """The id that owns the caller's triggers: its key's, or that of the role that issued it."""
         if self.key is None or self.site:
             return ""
         return self.key.role.id if self.key.subject and not self.key.parent else self.key.id
 
     @property
     def creator_id(self) -> str:
-        """Marks the uploads, files and volumes that the caller makes.
+        """The id that marks the uploads, files and volumes that the caller creates.
 
-        AWS SDKs get a new key at each renewal, so a role's keys for one subject share theirs.
+        AWS SDKs get a new key at each renewal, so a role's keys for one subject share one id.
         """
         if self.key is None:
             return ""
@@ -176,7 +176,7 @@ class Caller:
 
     @cached_property
     def session_prefix(self) -> bytes:
-        """Precedes its client ids, so that nobody can recall another caller's results."""
+        """The prefix of the caller's client ids, which keeps others from reading its results."""
         return self.principal.SerializeToString()
 
     @property
@@ -289,13 +289,13 @@ class Caller:
         return self._rights_of(self._rules_on(name.partition("@")[0]))
 
     def rights_in_id(self, reader: Reader, volume_id: int) -> VolumeRights:
-        """As `rights_in`, for a volume that the caller goes on to open. Raises NotFound."""
+        """Returns the key's rights in a volume that the caller opens next. Raises NotFound."""
         found = self._rights.get(volume_id)
         if found is None:
             if len(self._rights) >= _VOLUMES_KEPT_MAX:
                 self._rights.clear()
             if self.key is None or not self.key.scope.rules:
-                # Opening checks the volume. Members of an earlier release refuse in this order.
+                # Leave the check of the volume to `open_volume`, to fail as older members do.
                 found = self._rights_of(self._rules)
             else:
                 found = self.rights_in(self._own_volume(reader, volume_id).name)

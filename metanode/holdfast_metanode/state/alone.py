@@ -1,4 +1,4 @@
-"""Lets a recovered state go on with one member, apart from what its cluster did afterwards."""
+"""Lets a recovered state continue with a single member, separate from its former cluster."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from holdfast_metanode.store.interface import APPLIED, Store
 from holdfast_native import RaftConfiguration
 from holdfast_proto import command_pb2 as records
 
-# The lost members may have gone further than this state. What they gave or named since must not be
-# given or named again: data nodes and clients would take the new for the old that they know.
+# The lost members may have advanced beyond this state. These gaps skip the numbers that they may
+# have issued, which data nodes and clients would confuse with new ones.
 EPOCHS_SKIPPED = 1 << 20
-"""Also versions of what data nodes are told: they heed only newer ones."""
+"""The gap in map epochs and in view versions. Data nodes ignore any that are not newer."""
 TERMS_SKIPPED = 1 << 20
 TENANTS_SKIPPED = 1 << 10
 SPACES_SKIPPED = 1 << 10
@@ -23,10 +23,10 @@ NODES_SKIPPED = 1 << 10
 
 
 def continue_alone(store: Store, member_id: int, term: int, now_ms: int) -> None:
-    """Makes `member_id` the only member, as if one more entry of a new term had said so.
+    """Makes `member_id` the only member, as if by one more log entry in a new term.
 
-    `term`: the highest that this member has seen. The others are former members from here on.
-    The cluster is then in recovery mode, which needs this release's feature level.
+    `term` is the highest that this member has seen. All others become former members. The cluster
+    enters recovery mode, which needs this release's feature level.
     """
     with store.write() as writer:
         change = Change(writer, MapCache(), 0)
@@ -54,7 +54,7 @@ def enter_recovery(change: Change, now_ms: int, level: int, cause: str = "") -> 
     if level >= levels.DISK_FAULTS:
         history.start_history(writer)
     record = recovery.recovery_of(change.reader)
-    if not record.awaits_nodes:  # Otherwise no data node has ever seen the present epoch.
+    if not record.awaits_nodes:  # While it waits, no data node has seen the current epoch.
         record.map_epoch, record.state_of_ms = change.epoch(), change.counters().now_ms
     record.restored_at_ms, record.is_recovering, record.awaits_nodes = now_ms, True, True
     record.cause = cause

@@ -18,7 +18,7 @@ from holdfast_proto import command_pb2 as records
 
 
 class Change(StateView):
-    """What an operation may read and write. No clock, no randomness: only `now_ms`."""
+    """The state as one command reads and writes it. `now_ms` is the command's only clock."""
 
     def __init__(
         self,
@@ -35,19 +35,19 @@ class Change(StateView):
         self._first_allowances: dict[int, Allowance] = {}
         self._share_bytes = share_bytes
         self.now_ms = now_ms
-        """The command's stamp, never less than that of a command before it; Unix ms."""
+        """The command's Unix time, which is never earlier than that of the previous command."""
         self.is_result_plain = False
-        """Whether the result is known to contain no error, which releases word differently."""
+        """Whether the result is known to have no error, whose wording may differ by release."""
         self.is_audited = True
-        """An operation that finds nothing to do may clear it, to leave no audit record."""
+        """Whether to write an audit record. An operation that changes nothing may clear it."""
         self.audit_note = ""
-        """What the audit record must say although the request does not, such as an old value."""
+        """Details for the audit record that the request lacks, such as an old value."""
         self.appended_to: set[tuple[int, int]] = set()
         """The topic id and number of each partition that has got records."""
 
     @contextmanager
     def savepoint(self) -> Iterator[None]:
-        """An exception in this context undoes the changes made in it, also of the map."""
+        """Undoes the block's changes, including those to the cached map, if it raises."""
         try:
             with self.writer.savepoint():
                 yield
@@ -56,7 +56,7 @@ class Change(StateView):
             raise
 
     def undo(self, savepoint: Savepoint[Any]) -> None:
-        """Returns to a savepoint of the writer, also with the map."""
+        """Rolls back to a savepoint of the writer, and drops the cached map."""
         savepoint.undo()
         self._cache.clear()
 
@@ -65,7 +65,7 @@ class Change(StateView):
         return Allowance.of(self, self.tenant_of_number(tenant_number), self._share_bytes)
 
     def first_allowance(self, tenant_number: int) -> Allowance:
-        """As `allowance`, at the start of the command. Call it before anything is changed."""
+        """Returns the allowance as of the command's start. Call it before any change."""
         allowance = self._first_allowances.get(tenant_number)
         if allowance is None:
             share_bytes = self._share_bytes if self.hot.has_several_tenants else 0
@@ -74,25 +74,23 @@ class Change(StateView):
         return allowance
 
     def restart_allowances(self, share_bytes: int) -> None:
-        """Lets this object serve a further command. The ledger must be settled."""
+        """Resets the cached allowances for a further command. The ledger must be settled."""
         self._share_bytes = share_bytes
         self._first_allowances.clear()
 
     def charge_for(self, result: records.Result, data: bytes) -> int:
-        """Returns what keeping this command's result is charged. `data` is its serialized form."""
+        """Returns the bytes to charge for storing `result`, whose serialized form is `data`."""
         is_plain = self.is_result_plain and result.HasField("batch")
         return charge_of_plain(data) if is_plain else charge_of(result)
 
     def put_cluster(self, record: records.ClusterRecord) -> None:
-        """Replaces the cluster's record."""
         self.writer.put(tables.CLUSTER, record.SerializeToString())
 
     def put_counters(self, record: records.CountersRecord) -> None:
-        """Replaces the counters."""
         self.writer.put(tables.COUNTERS, record.SerializeToString())
 
     def touch_view(self) -> None:
-        """Data nodes must look again: something that they are told of has changed."""
+        """Raises the view version, so that data nodes fetch their view again."""
         counters = self.counters()
         counters.view_version += 1
         self.put_counters(counters)
@@ -134,11 +132,11 @@ class Change(StateView):
             self.writer.delete(name_key)
 
     def put_move(self, group: int, record: records.MoveRecord) -> None:
-        """Notes who has to take over a group's blocks."""
+        """Stores which nodes have yet to take over a group's blocks."""
         self.writer.put(tables.u32_key(tables.MOVES, group), record.SerializeToString())
 
     def delete_moves(self, groups: Iterable[int]) -> None:
-        """Nothing of these groups moves any more."""
+        """Deletes the move records of these groups."""
         for group in groups:
             self.writer.delete(tables.u32_key(tables.MOVES, group))
 
@@ -147,6 +145,6 @@ class Change(StateView):
         self.writer.put(tables.u64_key(tables.MEMBERS, record.id), record.SerializeToString())
 
     def retire_member(self, member_id: int) -> None:
-        """Removes a member; its id is not given again."""
+        """Removes a member, and records its id so that it is never reused."""
         self.writer.delete(tables.u64_key(tables.MEMBERS, member_id))
         self.writer.put(tables.u64_key(tables.FORMER_MEMBERS, member_id), b"\x01")

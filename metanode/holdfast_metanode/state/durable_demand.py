@@ -16,20 +16,20 @@ _SPARE_PERCENT = 1
 
 @dataclass(frozen=True, slots=True)
 class DurableDemand:
-    """All durable spaces taken together; empty without one."""
+    """The combined demand of all durable spaces. It is empty if there are none."""
 
     owner_counts: frozenset[int] = frozenset()
-    """The numbers of owners that their redundancies have."""
+    """The distinct numbers of owners that the spaces' redundancies have."""
     chunk_bytes_max: int = 0
     """The largest block or chunk that one owner stores."""
 
     @property
     def owners_max(self) -> int:
-        """Owners behind this many in a group store nothing durable."""
+        """The most owners that any durable space uses. Further owners store nothing durable."""
         return max(self.owner_counts, default=0)
 
     def usable_bytes(self, load: meta.NodeLoad) -> int:
-        """The durable use above which a node is full."""
+        """Returns the durable bytes above which a node counts as full."""
         chunk_bytes = -(-self.chunk_bytes_max // _PAGE_BYTES) * _PAGE_BYTES
         capacity = load.durable_capacity_bytes
         return max(0, capacity - max(chunk_bytes, capacity * _SPARE_PERCENT // 100))
@@ -41,7 +41,7 @@ class DurableDemand:
 
 
 class DurableDemandCache:
-    """Reads the spaces again only after one was created or deleted: there may be a million."""
+    """Caches the demand until a space is created or deleted, as there may be a million spaces."""
 
     def __init__(self) -> None:
         self._version = (0, 0)
@@ -51,7 +51,7 @@ class DurableDemandCache:
         )
 
     def of(self, view: StateView) -> DurableDemand:
-        """The demand of the spaces in `view`."""
+        """Returns the demand of the spaces in `view`."""
         counters = view.counters()
         if not counters.durable_spaces:
             return DurableDemand()

@@ -1,4 +1,4 @@
-"""The last mark that each data node has reported of its flash. A lower one is of an old image."""
+"""The last flash mark that each data node has reported. A lower mark reveals an old disk image."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def describe_flash(reader: Reader, incarnation: int, reply: JoinReply) -> None:
     reply.flash_was_replaced = incarnation in own.replaced
     reply.flash_is_incomplete = own.is_incomplete or own.incarnation not in (0, incarnation)
     reply.others_were_replaced = reply.flash_was_replaced and any(it.replaced for it in others)
-    # A restore forgets reports, and a node that is down cannot repeat its own.
+    # Assume corruption after a restore: it loses reports, which a down node cannot repeat.
     was_restored = bool(recovery_of(reader).generation)
     reply.others_had_corruption = was_restored or any(it.had_corruption for it in others)
 

@@ -1,8 +1,8 @@
-"""Where the recent terms of the log begin and end, which tells two histories apart.
+"""Records where the recent Raft terms begin and end, so that diverged logs can be detected.
 
 Raft assumes that no member forgets what it has stored. If a majority does, as after a return to old
-disk images, the cluster commits other entries at the same indices. Whoever knows a position of the
-lost history can then prove that with `are_compatible`.
+disk images, the cluster commits other entries at the same indices. Anyone who knows a position of
+the lost history can then detect that with `are_compatible`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def start_history(writer: Writer) -> None:
 
 
 def note_entry(writer: Writer, previous_term: int, term: int, index: int, data: bytes) -> None:
-    """Takes every entry before it is applied."""
+    """Updates the history for a log entry. Call it for every entry, before it is applied."""
     if (row := writer.get(tables.HISTORY)) is None:
         return
     last_term, last_index, tag = _POSITION.unpack(row[-_POSITION.size :])
@@ -56,7 +56,7 @@ def history_of(reader: Reader) -> list[LogPosition]:
 
 
 def are_compatible(ours: Sequence[LogPosition], theirs: Iterable[LogPosition]) -> bool:
-    """Returns whether one log can have all these committed entries."""
+    """Returns whether all these committed positions can belong to the same log."""
     own = [(it.term, it.index, it.tag) for it in ours]
     for position in theirs:
         term, index, tag = position.term, position.index, position.tag

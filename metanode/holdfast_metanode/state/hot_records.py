@@ -1,4 +1,4 @@
-"""Records that are read often and change seldom, kept decoded."""
+"""Caches decoded records that are read often and change seldom."""
 
 from __future__ import annotations
 
@@ -44,14 +44,14 @@ class HotRecords:
         return self._view.counters().tenants > 1
 
     def tenant(self, number: int) -> records.TenantRecord:
-        """Raises NotFound."""
+        """Returns a tenant's record. Raises NotFound."""
         tenant = self._tenants.get(number)
         if tenant is None:
             tenant = self._tenants[number] = self._view.tenant_of_number(number)
         return tenant
 
     def caller(self, principal: records.Principal, now_ms: int) -> Caller:
-        """As `Caller.of`."""
+        """Returns the same as `Caller.of`, from the cache if possible."""
         if principal.site:
             return Caller.of(self._view.reader, principal, now_ms)
         name = principal.tenant_number, principal.access_key

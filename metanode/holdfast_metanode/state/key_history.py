@@ -1,8 +1,7 @@
-"""What is remembered of a tenant's access keys: their last use, and what outlives them or the
-volumes that they delete.
+"""The last use of a tenant's access keys, and rows that outlive removed keys and deleted volumes.
 
-The latter rows are bounded. Each kind has a ring of slots, and a slot names the row that goes when
-the slot is used again.
+The number of the latter rows is bounded. Each kind has a ring of slots, and a slot names the row to
+delete when the slot is reused.
 """
 
 from __future__ import annotations
@@ -15,10 +14,10 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
 REMEMBERED_MAX = 4096
-"""Rows of each kind for one tenant; equal on all members."""
+"""The most rows of each kind for one tenant. All members must agree on it."""
 _USE, _LIMITS, _COUNT, _SLOT = b"u", b"v", b"n", b"s"
 _REVOKED, _EXPIRED = b"r", b"e"
-"""Apart, so that short-lived keys do not push out the revoked ones."""
+"""Revoked and expired keys have separate rings, so short-lived keys do not evict revoked ones."""
 
 
 def last_use(reader: Reader, tenant_number: int, key_id: str) -> int:
@@ -38,7 +37,7 @@ def forget_use(writer: Writer, tenant_number: int, key_id: str) -> None:
 
 
 def remember_key(writer: Writer, tenant_number: int, key_id: str, *, is_revoked: bool) -> None:
-    """Notes whose a removed key was, so that its further use reaches that tenant's audit log."""
+    """Records a removed key's tenant, so that later uses of the key reach its audit log."""
     tombstone = records.AccessKeyRecord(tenant_number=tenant_number, is_revoked=is_revoked)
     row, ring = tables.REVOKED_KEYS + key_id.encode(), _REVOKED if is_revoked else _EXPIRED
     _remember(writer, tenant_number, ring, row, tombstone.SerializeToString())
@@ -77,7 +76,7 @@ def forget_limits(writer: Writer, volume: ns.VolumeRecord) -> None:
 
 
 def delete_history(writer: Writer, tenant_number: int, rows_max: int | None = None) -> int:
-    """Removes a deleted tenant's rows, and returns how many. Fewer than `rows_max` were all."""
+    """Removes up to `rows_max` of a deleted tenant's rows, and returns their number."""
     rows = list(islice(writer.scan(_key(tenant_number, b"")), rows_max))
     for key, value in rows:
         if key.startswith(_key(tenant_number, _SLOT)):

@@ -1,4 +1,4 @@
-"""Cluster levels: what commands and the state mean from which one on. All members agree on it."""
+"""The feature levels, and what each one adds to the commands and the state. All members agree."""
 
 from holdfast_metanode.state import tables
 from holdfast_metanode.store.interface import Reader
@@ -7,43 +7,39 @@ from holdfast_proto import command_pb2 as records
 INITIAL = 1
 """The operations that every version supports."""
 HANDOVER = 2
-"""UndrainNode; what a removed node had yet to take over is taken over by the owners that are left.
-"""
+"""Adds UndrainNode. The remaining owners take over the pending moves of a removed node."""
 SHARDS = 3
-"""Spaces of ec:k+m and wide rows; `previous` names who stood at each place, in the places' order.
-"""
+"""Adds erasure-coded spaces and more owners per group. `previous` keeps each owner's position."""
 DURABLE = 4
-"""Durable spaces; nodes say whether they take their blocks; `previous` keeps those that are out.
-"""
+"""Adds durable spaces. Nodes say whether they store them, and `previous` keeps out nodes."""
 SPLIT_MOVES = 5
-"""Moves begin anew when groups are split, so that reports under the old numbers do not count."""
+"""Moves restart when groups are split, so that reports under the old numbers do not count."""
 QUOTAS_AND_KEY_ROTATION = 6
-"""SetTenantLimit; SetSigningKey, which notes when the newest key came."""
+"""Adds SetTenantLimit and SetSigningKey, which records when the newest key was added."""
 HOLDERS = 7
 """With durable spaces, every owner since a move began stays a holder until the move ends, so that
 a move can be redirected; every JoinNode raises the epoch."""
 VOLUMES = 8
-"""Volumes and their files, access keys, quotas for volumes, and audit records."""
+"""Adds volumes and their files, access keys, quotas for volumes, and audit records."""
 RECOVERY = 9
-"""Backups and recovery mode; accounts of tenants; keys with rules; the audit archive;
-compacted topics; the fitted size classes; roles."""
+"""Adds backups and recovery mode, tenants' accounts, keys with rules, the audit archive, compacted
+topics, the fitted size classes, and roles."""
 DISK_FAULTS = 10
-"""The history of terms, and recovery mode after a rollback; maintenance; approved orphans; copies
-of slices that backups do not hold, and pools that a restore adopts; pipelined record batches;
-committed offsets that are negative, that expire, and that only their tenant's account limits; file
-operations that are addressed by inode."""
+"""Adds the history of terms, recovery mode after a rollback, maintenance windows, the approval of
+orphans, slice copies that backups do not hold, the adoption of pools by a restore, pipelined record
+batches, and file operations by inode. Committed offsets may be negative, expire, and are limited
+only by their tenant's account."""
 SITE_IDENTITIES = DISK_FAULTS
-"""Sites that are known by their identities and confirm purges; revisions of volumes; rounds of
-replication that resume."""
+"""Adds site identities, confirmed purges, revisions of volumes, and resumable replication."""
 EXPORTS = DISK_FAULTS
-"""Residency policies that forbid exports; symbolic links that are created with a given limit."""
+"""Adds residency policies that forbid exports, and symbolic links with a given limit."""
 MERGES = DISK_FAULTS
-"""The bases of clones, layers that have the paths to their changes, and merges."""
+"""Adds the bases of clones, layers that store the paths to their changes, and merges."""
 TOPIC_TABLES = DISK_FAULTS
-"""Topics that are kept as tables."""
+"""Adds topics that are kept as tables."""
 
 LEVEL_MAX = DISK_FAULTS
-"""Highest level that this build supports; commands carry the level that they need."""
+"""The highest level that this build supports. Each command carries the level that it needs."""
 
 
 def has_level(reader: Reader, level: int) -> bool:

@@ -1,4 +1,4 @@
-"""The hosts whose data nodes are not marked out for a while."""
+"""Maintenance windows, during which the data nodes of a host are not marked out."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto.recovery_pb2 import RecoveryRecord
 
 POSITIONS_GAP = 10**12
-"""What each restore skips of inodes, offsets and change positions, and so of versions and ETags."""
+"""How many inode numbers, offsets and change positions (so versions and ETags) a restore skips."""
 
 
 def recovery_of(reader: Reader) -> RecoveryRecord:
@@ -27,7 +27,7 @@ def is_recovering(reader: Reader) -> bool:
 
 
 def first_position(reader: Reader) -> int:
-    """Returns where a new topic or change log begins: a restore may have lost one of its name."""
+    """Returns the first position of a new topic or change log, beyond any that a restore lost."""
     return recovery_of(reader).generation * POSITIONS_GAP
 
 

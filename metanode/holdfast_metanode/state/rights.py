@@ -60,7 +60,7 @@ class VolumeRights:
         self._prefixes: dict[Action | None, tuple[str, ...]] = {}
 
     def prefixes(self, action: Action | None) -> tuple[str, ...]:
-        """Returns what a path must start with for `action`, or with None for any action."""
+        """Returns the path prefixes on which `action`, or any action for None, is permitted."""
         found = self._prefixes.get(action)
         if found is None:
             rules = [rule for rule in self._rules if grants(rule, action)]
@@ -69,7 +69,7 @@ class VolumeRights:
         return found
 
     def allows(self, action: Action, path: str) -> bool:
-        """Returns whether `action` is permitted on `path`, and so on all that starts with it."""
+        """Returns whether `action` is permitted on `path`, and thus on every path below it."""
         return path.startswith(self.prefixes(action))
 
     def allows_some(self, action: Action | None, prefix: str) -> bool:
@@ -106,15 +106,17 @@ class VolumeRights:
         return self._denied(what)
 
     def must_keep_history(self, path: str = "") -> bool:
-        """Returns whether nothing that the key does may destroy old versions of `path`, or with ""
-        snapshots. `manage` and `write` may, unless the key has a partial action here."""
+        """Returns whether the key must not destroy old versions of `path`, or snapshots for "".
+
+        `manage` and `write` may destroy them, unless the key also has a partial action here.
+        """
         is_partial = any(action in rule.actions for rule in self._rules for action in PART_OF)
         return is_partial and not self.allows(Action.DELETE, path)
 
     def reach(self) -> ns.LinkLimit | None:
         """Returns the paths that the key reads and writes, or None if no prefix limits it."""
-        # A key of one rule that cannot read uploads trees with links in them, and those must work.
-        # It cannot read what anyone makes of them either.
+        # A key with a single rule may upload trees without reading them, and their links must work.
+        # Any action counts for such a key, which cannot read through those links anyway.
         actions = (None, None) if self._is_only_rule else (Action.READ, Action.CREATE)
         readable, writable = map(self.prefixes, actions)
         if readable == writable == EVERY_PATH:

@@ -1,9 +1,9 @@
-"""Results of applied commands, kept so that a retry gets the same one and changes nothing.
+"""Keeps the results of applied commands, so that a retry gets the same one and changes nothing.
 
-A client numbers its commands from 1 up. Its last `RESULTS_KEPT` results are kept; that bounds how
-many of its commands may be unanswered at a time. A client that has only one open at a time says so,
-and then a single row is enough. A session that was silent for `LIFE_MS`, by the
-stamps of commands, is forgotten; beyond `SESSIONS_MAX` the one silent longest goes first.
+A client numbers its commands from 1 up. Its last `RESULTS_KEPT` results are kept, which bounds how
+many of its commands may be unanswered. A client that sends only one at a time says so, and then a
+single row is enough. A session expires after `LIFE_MS` without a command, measured by the commands'
+timestamps. Beyond `SESSIONS_MAX`, the session that has been idle longest expires first.
 """
 
 from __future__ import annotations
@@ -16,13 +16,12 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
 RESULTS_KEPT = 16
-"""Results of one client; equal on all members."""
+"""The number of results kept for one client. All members must agree on it."""
 LIFE_MS = 3_600_000
-"""Silence after which a session is forgotten; equal on all members."""
+"""The idle time after which a session expires. All members must agree on it."""
 SESSIONS_MAX = 100_000
-"""Sessions in all; equal on all members."""
+"""The most sessions in the cluster. All members must agree on it."""
 CLIENT_ID_BYTES_MAX = 64
-"""Bytes of a client id."""
 _SEEN_STEP_MS = 60_000
 _EXPIRED_PER_COMMAND_MAX = 4
 _RESULT_ROW_BYTES = 128
@@ -31,9 +30,9 @@ _ONLY = bytes(8)
 
 
 def charge_of(result: records.Result) -> int:
-    """Returns what a kept result is charged, if it may contain errors.
+    """Returns the bytes to charge for keeping a result that may contain errors.
 
-    It must be equal on all members, so errors count a fixed size: releases word them differently.
+    Errors count a fixed size, because releases word them differently and all members must agree.
     """
     if result.HasField("failure"):
         return _RESULT_ROW_BYTES + _ERROR_BYTES
@@ -65,7 +64,7 @@ class Sessions:
         """Returns the result of a command that was applied before, or else its session.
 
         Raises FailedPrecondition for a sequence so old that its result is forgotten, and
-        InvalidArgument for a client id or sequence that cannot be.
+        InvalidArgument for an invalid client id or sequence.
         """
         client_id, sequence, get = command.client_id, command.sequence, self._writer.get
         if len(client_id) > CLIENT_ID_BYTES_MAX or sequence == 0:
@@ -75,7 +74,7 @@ class Sessions:
             )
         session = records.SessionRecord.FromString(get(tables.SESSIONS + client_id) or b"")
         floor, found = session.only_sequence, None
-        if not (floor and command.is_only_open):  # It may have been applied below level 9.
+        if not (floor and command.is_only_open):  # The first attempt may be from below level 9.
             floor, found = session.floor, get(_results_prefix(client_id) + sequence.to_bytes(8))
         elif sequence == floor:
             found = get(_results_prefix(client_id) + _ONLY)
@@ -94,8 +93,7 @@ class Sessions:
         result: bytes,
         charge: int,
     ) -> int:
-        """Keeps the result of a command that `recall` has found new. Returns how many sessions
-        that has created.
+        """Stores the result of a new command. Returns 1 if that created its session, and else 0.
 
         A `charge` other than 0 is added to the account of the command's tenant.
         """
@@ -135,7 +133,7 @@ class Sessions:
         return charge
 
     def _forget_oldest(self, prefix: bytes, floor: int) -> int:
-        """Returns the new floor. All results lie above the old one, usually without a gap."""
+        """Deletes the oldest result, which is usually `floor + 1`, and returns the new floor."""
         if self._writer.delete(prefix + (floor + 1).to_bytes(8)) is not None:
             return floor + 1
         oldest, _ = next(self._writer.scan(prefix, (1).to_bytes(8)))
@@ -143,7 +141,7 @@ class Sessions:
         return max(floor, int.from_bytes(oldest[-8:]))
 
     def _is_none_due(self, sessions: int, now_ms: int) -> bool:
-        """Returns whether `expire` has nothing to do. What is cached only saves the search."""
+        """Returns whether `expire` has nothing to do. The cached time only avoids a scan."""
         if now_ms >= self._none_due_until_ms:
             if (first := next(self._writer.scan(tables.SESSION_ORDER), None)) is None:
                 return sessions <= SESSIONS_MAX
@@ -152,7 +150,7 @@ class Sessions:
         return now_ms < self._none_due_until_ms and sessions <= SESSIONS_MAX
 
     def expire(self, sessions: int, now_ms: int) -> int:
-        """Forgets some sessions that are due. `sessions`: how many there are. Returns how many."""
+        """Removes a few expired sessions of the total of `sessions`, and returns how many."""
         if self._is_none_due(sessions, now_ms):
             return 0
         gone = 0

@@ -1,6 +1,6 @@
-"""Keys of the store, one prefix byte a table. Numbers are big endian, so that they sort.
+"""The key prefixes of the store's tables. Numbers in keys are big endian, so that they sort.
 
-docs/reference/formats.md, "Metadata", draws them. The key of the applied position is in
+docs/reference/formats.md, "Metadata", describes them. The key of the applied position is in
 `store.applied`.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 
 FORMAT_VERSION = 1
-"""Version of the store's form, written by `BootstrapCluster`'s first apply and by every open."""
+"""The version of the store's format. It is written when an empty store is first opened."""
 
 CLUSTER = b"mcluster"
 COUNTERS = b"mcounters"
@@ -107,25 +107,25 @@ _U64 = struct.Struct(">Q")
 
 
 def u32_key(table: bytes, number: int) -> bytes:
-    """Key of a row with a u32 name."""
+    """Returns `table` followed by a 32-bit number."""
     return table + _U32.pack(number)
 
 
 def u64_key(table: bytes, number: int) -> bytes:
-    """Key of a row with a u64 name."""
+    """Returns `table` followed by a 64-bit number."""
     return table + _U64.pack(number)
 
 
 def u64_of(key: bytes) -> int:
-    """The number in a key that `u64_key` made."""
+    """Returns the 64-bit number that follows a key's one-byte prefix."""
     return int.from_bytes(key[1:9], "big")
 
 
 def u32_of(key: bytes) -> int:
-    """The number in a key that `u32_key` made."""
+    """Returns the 32-bit number that follows a key's one-byte prefix."""
     return int.from_bytes(key[1:5], "big")
 
 
 def space_name_key(tenant_number: int, name: str) -> bytes:
-    """Key under which a space's number lies; 5 + up to 128 bytes."""
+    """Returns the key of the row that maps a space's name, of up to 128 bytes, to its number."""
     return u32_key(SPACE_NAMES, tenant_number) + name.encode()

@@ -87,7 +87,7 @@ class Step:
                 return
 
     def _parts_of(self, change: ns.ChangeRecord) -> Iterator[ns.ChangeRecord]:
-        """A rename becomes two events, so that each path has its own in its partition."""
+        """Yields a change. A rename becomes a delete and a put, one for each path's partition."""
         if change.kind == "rename":
             yield ns.ChangeRecord(
                 kind="delete",
@@ -133,7 +133,7 @@ class Step:
             self.progress.scan.CopyFrom(TriggerScan(prefix=longer, hops=hops))
 
     def _scan(self, volume: ns.VolumeRecord) -> None:
-        """Lists the files as they are now. Whatever changes meanwhile follows from the log."""
+        """Publishes a page of the current files. The change log later covers what changes."""
         scan, page = self.progress.scan, ns.OperationResult()
         if not self._trigger.HasField("deleted_volume"):
             tree = Tree(Rows(self._reader, stack_of(self._reader, volume.layer)), volume)

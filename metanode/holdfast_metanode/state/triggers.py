@@ -34,7 +34,7 @@ def find_trigger(reader: Reader, tenant_number: int, name: str) -> TriggerRecord
 
 
 def get_trigger(reader: Reader, tenant_number: int, name: str) -> TriggerRecord:
-    """As `find_trigger`. Raises NotFound."""
+    """Returns a trigger. Raises NotFound, or InvalidArgument for its name."""
     if (trigger := find_trigger(reader, tenant_number, name)) is None:
         raise NotFound(f"trigger {name!r} does not exist")
     return trigger
@@ -49,14 +49,14 @@ def scan_triggers(
 
 
 def positions_on(reader: Reader, volume_id: int) -> dict[str, int]:
-    """Returns how far each trigger on a volume has come, by its name."""
+    """Returns the change log position of each trigger on a volume, by the trigger's name."""
     prefix = tables.u64_key(tables.VOLUME_TRIGGERS, volume_id)
     return {key[9:].decode(): int.from_bytes(value, "big") for key, value in reader.scan(prefix)}
 
 
 def volume_of(reader: Reader, trigger: TriggerRecord) -> ns.VolumeRecord:
     """Returns the record of a trigger's volume, or its last one if the volume was deleted."""
-    if trigger.HasField("deleted_volume"):  # After a move, a record without files has its id.
+    if trigger.HasField("deleted_volume"):  # After a move, an empty record has the volume's id.
         return trigger.deleted_volume
     return catalog.volume_of_id(reader, trigger.volume_id) or trigger.deleted_volume
 
@@ -114,13 +114,13 @@ def require_rights(caller: Caller, spec: TriggerSpec) -> None:
 
 
 def owner_of(reader: Reader, trigger: TriggerRecord, now_ms: int) -> Caller:
-    """Returns whose rights a trigger acts with. Raises Unauthenticated if that key has ended."""
+    """Returns the caller that a trigger acts as. Raises Unauthenticated if its key is invalid."""
     owner = records.Principal(tenant_number=trigger.tenant_number, access_key=trigger.access_key)
     return Caller.of(reader, owner, now_ms)
 
 
 def target_of(reader: Reader, trigger: TriggerRecord, now_ms: int) -> TopicRecord:
-    """Returns the topic that a trigger may publish to now. Raises why it is stopped."""
+    """Returns a trigger's topic, or raises the error that keeps it from publishing."""
     owner = owner_of(reader, trigger, now_ms)
     require_rights(owner, trigger.spec)
     return open_topic(reader, owner, trigger.spec.topic)

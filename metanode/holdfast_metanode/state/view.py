@@ -1,4 +1,4 @@
-"""What the store holds, read as typed records."""
+"""Reads the store's rows as typed records."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 
 ARCHIVE_TENANT = 2**32 - 1
-"""Owns the pools of the audit archive, which outlives tenants. It has no row and no keys."""
+"""The tenant number of the audit archive's pools, which outlive tenants. It has no row or keys."""
 
 
 class MapCache:
-    """The last decoded cluster map; an epoch names one content for ever."""
+    """Caches the last decoded cluster map by its epoch, whose content never changes."""
 
     def __init__(self) -> None:
         self._newest: ClusterMap | None = None
@@ -31,16 +31,16 @@ class MapCache:
         return found if found is not None and found.epoch == epoch else None
 
     def keep(self, value: ClusterMap) -> None:
-        """Notes a map that was just made or decoded."""
+        """Caches a map that was just made or decoded."""
         self._newest = value
 
     def clear(self) -> None:
-        """Forgets, when a transaction that made a map was undone."""
+        """Empties the cache. Call this when a transaction that made a map is undone."""
         self._newest = None
 
 
 class StateView:
-    """Typed reads of one transaction. Shorter-lived than the transaction."""
+    """Typed reads of one transaction. A view must not outlive its transaction."""
 
     def __init__(self, source: Reader, cache: MapCache) -> None:
         self.reader = source
@@ -50,15 +50,14 @@ class StateView:
     # ------------------------------------------------------------------------ cluster
 
     def applied(self) -> records.AppliedRecord:
-        """Position in the Raft log; index 0 in an empty store."""
+        """Returns the last applied position in the Raft log, with index 0 in an empty store."""
         return read_applied(self.reader)
 
     def bootstrapped(self) -> bool:
-        """Whether the cluster was bootstrapped."""
         return self.reader.get(tables.CLUSTER) is not None
 
     def cluster(self) -> records.ClusterRecord:
-        """Raises Unavailable before the cluster was bootstrapped."""
+        """Returns the cluster's record. Raises Unavailable before the bootstrap."""
         data = self.reader.get(tables.CLUSTER)
         if data is None:
             raise Unavailable(
@@ -68,15 +67,15 @@ class StateView:
         return records.ClusterRecord.FromString(data)
 
     def counters(self) -> records.CountersRecord:
-        """All zero in an empty store."""
+        """Returns the cluster's counters, which are all zero in an empty store."""
         return records.CountersRecord.FromString(self.reader.get(tables.COUNTERS) or b"")
 
     def epoch(self) -> int:
-        """Of the cluster map; 0 before the cluster was bootstrapped."""
+        """Returns the epoch of the cluster map, or 0 before the cluster was bootstrapped."""
         return int.from_bytes(self.reader.get(tables.EPOCH) or b"", "big")
 
     def map_bytes(self) -> bytes:
-        """The cluster map as `holdfast_kvstore.cluster.map_codec` draws it. Raises Unavailable."""
+        """Returns the cluster map, encoded by `map_codec`. Raises Unavailable."""
         data = self.reader.get(tables.MAP)
         if data is None:
             self.cluster()
@@ -84,7 +83,7 @@ class StateView:
         return data
 
     def map(self) -> ClusterMap:
-        """The cluster map. Raises Unavailable before the cluster was bootstrapped."""
+        """Returns the cluster map. Raises Unavailable before the cluster was bootstrapped."""
         found = self._cache.find(self.epoch())
         if found is None:
             self._cache.keep(found := decode_map(self.map_bytes()))
@@ -93,19 +92,19 @@ class StateView:
     # ------------------------------------------------------------------------ tenants, spaces
 
     def tenant_number(self, name: str) -> int | None:
-        """Number of a tenant, or None."""
+        """Returns the number of a tenant, or None."""
         data = self.reader.get(tables.TENANT_NAMES + name.encode())
         return None if data is None else int.from_bytes(data, "big")
 
     def tenant(self, name: str) -> records.TenantRecord:
-        """Raises NotFound."""
+        """Returns a tenant by its name. Raises NotFound."""
         number = self.tenant_number(name)
         if number is None:
             raise NotFound(f"tenant {name!r} does not exist: create it first", tenant=name)
         return self.tenant_of_number(number)
 
     def tenant_of_number(self, number: int) -> records.TenantRecord:
-        """Raises NotFound."""
+        """Returns a tenant by its number. Raises NotFound."""
         if number == ARCHIVE_TENANT:
             return records.TenantRecord(name="holdfast/audit", number=number)
         data = self.reader.get(tables.u32_key(tables.TENANTS, number))
@@ -114,12 +113,12 @@ class StateView:
         return records.TenantRecord.FromString(data)
 
     def tenants(self) -> Iterator[records.TenantRecord]:
-        """By number."""
+        """Yields all tenants in the order of their numbers."""
         for _, data in self.reader.scan(tables.TENANTS):
             yield records.TenantRecord.FromString(data)
 
     def find_space(self, tenant_number: int, name: str) -> records.SpaceRecord | None:
-        """A space by name, or None."""
+        """Returns a tenant's space by its name, or None."""
         number = self.reader.get(tables.space_name_key(tenant_number, name))
         if number is None:
             return None
@@ -128,7 +127,7 @@ class StateView:
         return records.SpaceRecord.FromString(data)
 
     def space(self, tenant: records.TenantRecord, name: str) -> records.SpaceRecord:
-        """Raises NotFound."""
+        """Returns a tenant's space by its name. Raises NotFound."""
         found = self.find_space(tenant.number, name)
         if found is None:
             raise NotFound(
@@ -139,7 +138,7 @@ class StateView:
         return found
 
     def space_of_number(self, tenant: records.TenantRecord, number: int) -> records.SpaceRecord:
-        """Raises NotFound, with the same message for a deleted space and another tenant's."""
+        """Returns a tenant's space. Raises the same NotFound for a deleted and a foreign one."""
         data = self.reader.get(tables.u32_key(tables.SPACES, number))
         found = None if data is None else records.SpaceRecord.FromString(data)
         if found is None or SpaceSpec.decode(found.spec).tenant_number != tenant.number:
@@ -149,12 +148,12 @@ class StateView:
         return found
 
     def spaces(self) -> Iterator[records.SpaceRecord]:
-        """All of them, by number."""
+        """Yields all spaces in the order of their numbers."""
         for _, data in self.reader.scan(tables.SPACES):
             yield records.SpaceRecord.FromString(data)
 
     def spaces_of(self, tenant_number: int) -> Iterator[records.SpaceRecord]:
-        """A tenant's spaces, by name."""
+        """Yields a tenant's spaces in the order of their names."""
         for _, number in self.reader.scan(tables.u32_key(tables.SPACE_NAMES, tenant_number)):
             data = self.reader.get(tables.SPACES + number)
             assert data is not None, "a space's name points at its record"
@@ -163,27 +162,27 @@ class StateView:
     # ------------------------------------------------------------------------ moves, members
 
     def move(self, group: int) -> records.MoveRecord | None:
-        """Who still has to take over a group's blocks; None when nothing moves."""
+        """Returns the record of a group's move, or None if the group is not moving."""
         data = self.reader.get(tables.u32_key(tables.MOVES, group))
         return None if data is None else records.MoveRecord.FromString(data)
 
     def moves(self) -> Iterator[tuple[int, records.MoveRecord]]:
-        """(group, move) of every group that moves, by group."""
+        """Yields (group, move) for every group that is moving, in order."""
         for key, data in self.reader.scan(tables.MOVES):
             yield tables.u32_of(key), records.MoveRecord.FromString(data)
 
     def members(self) -> list[records.RegisterMember]:
-        """Members that registered their address, by id."""
+        """Returns the members that have registered their address, in the order of their ids."""
         found = self.reader.scan(tables.MEMBERS)
         return [records.RegisterMember.FromString(data) for _, data in found]
 
     def former_members(self) -> frozenset[int]:
-        """Ids of the members that were removed."""
+        """Returns the ids of the members that were removed."""
         found = self.reader.scan(tables.FORMER_MEMBERS)
         return frozenset(tables.u64_of(key) for key, _ in found)
 
     def is_former_member(self, member_id: int) -> bool:
-        """Whether a member of this id was removed; an id is not used twice."""
+        """Returns whether a member of this id was removed. An id is never reused."""
         return self.reader.get(tables.u64_key(tables.FORMER_MEMBERS, member_id)) is not None
 
 
@@ -204,7 +203,7 @@ class OpenView:
 
 
 def space_info(record: records.SpaceRecord, spec: SpaceSpec | None = None) -> meta.SpaceInfo:
-    """A stored space as services send it. `spec`: the record's, if it was read already."""
+    """Returns a space as services send it. `spec` is the record's, if already decoded."""
     spec = spec or SpaceSpec.decode(record.spec)
     info = served_space(spec)
     info.tenant, info.name, info.fingerprint = spec.tenant, spec.name, spec.fingerprint
@@ -213,7 +212,7 @@ def space_info(record: records.SpaceRecord, spec: SpaceSpec | None = None) -> me
 
 
 def served_space(spec: SpaceSpec) -> meta.SpaceInfo:
-    """What data nodes need of a space. There may be very many: names and fingerprints stay here."""
+    """Returns what data nodes need of a space. Names and fingerprints are omitted to save room."""
     return meta.SpaceInfo(
         tenant_number=spec.tenant_number,
         number=spec.number,
@@ -227,7 +226,7 @@ def served_space(spec: SpaceSpec) -> meta.SpaceInfo:
 
 
 def tenant_info(record: records.TenantRecord) -> meta.TenantInfo:
-    """A stored tenant as services send it."""
+    """Returns a tenant as services send it."""
     return meta.TenantInfo(
         name=record.name,
         number=record.number,

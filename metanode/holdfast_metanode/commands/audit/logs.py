@@ -26,9 +26,9 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
 _REFUSALS_BACKLOG_FACTOR = 4
-"""Refusals cannot be slowed down, so they get more room while they wait for the archive."""
+"""Records of refused requests get this many times the backlog, as they cannot be throttled."""
 _OWNER = 2**64 - 1
-"""Stands in the place of a volume's id in the leases of the archive's slices."""
+"""The owner id that the audit archive's slices have in place of a volume id."""
 _EXPIRED_PER_COMMAND_MAX = 256
 _RANGES = {
     # At least a day, so that the record of this change outlives what the change deletes.
@@ -102,7 +102,10 @@ def change_audit(change: Change, command: audit.AuditCommand) -> records.Result:
 
 
 def archive_redundancy(view: StateView) -> Redundancy:
-    """Returns a mirror that survives as many failures as a new volume. Segments are small."""
+    """Returns a mirror scheme that survives as many failures as a new volume's redundancy.
+
+    Audit segments are small, so they are not erasure-coded.
+    """
     return Redundancy(Redundancy.parse(pools.default_redundancy(view.map())).failures + 1)
 
 
@@ -132,7 +135,10 @@ def _archive(change: Change, slices: Slices, log: bytes, segment: audit.AuditSeg
 
 
 def _move(change: Change, slices: Slices, move: audit.AuditCommand.Move) -> None:
-    """The slice keeps its id, under which a restored cluster looks for it in every pool."""
+    """Copies an audit segment's slice to the pool of another redundancy.
+
+    The slice keeps its id, under which a restored cluster looks for it in every pool.
+    """
     record = find_slice(change.reader, move.slice)
     if record is None or not record.references:
         raise Expired("the segment has expired meanwhile")

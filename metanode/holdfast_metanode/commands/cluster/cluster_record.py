@@ -18,7 +18,7 @@ from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
 
 SIGNING_KEYS_MAX = 2
-"""Keys whose tickets hold at a time; equal on all members."""
+"""The number of signing keys whose tickets are valid at one time. All members must agree on it."""
 
 
 @declare("bootstrap_cluster", level=levels.INITIAL)
@@ -85,8 +85,8 @@ def raise_level(change: Change, operation: records.RaiseLevel) -> records.Result
 def set_signing_key(change: Change, operation: records.SetSigningKey) -> records.Result:
     """Rotates the ticket signing key. Tickets of the previous key stay valid until they expire.
 
-    The newest key signs once data nodes know it (see `TicketIssuer`); the oldest of three goes.
-    Raises InvalidArgument; FailedPrecondition while tickets of the key that goes may be valid.
+    The new key signs once data nodes know it (see `TicketIssuer`). Any third key is dropped. Raises
+    InvalidArgument, or FailedPrecondition while that key's tickets may still be valid.
     """
     cluster = change.cluster()
     if len(operation.signing_key) != 32:

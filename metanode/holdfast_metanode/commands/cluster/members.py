@@ -36,10 +36,7 @@ def register_member(change: Change, operation: records.RegisterMember) -> record
 
 @declare("forget_member", level=levels.INITIAL)
 def forget_member(change: Change, operation: records.ForgetMember) -> records.Result:
-    """Deletes the record of a removed metadata member. Its id is never reused.
-
-    Forgetting twice is fine.
-    """
+    """Deletes the record of a removed metadata member, if it exists. Its id is never reused."""
     change.cluster()
     change.retire_member(operation.id)
     return records.Result(map=records.MapResult(epoch=change.epoch()))

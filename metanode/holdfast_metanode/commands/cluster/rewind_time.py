@@ -15,10 +15,10 @@ from holdfast_proto.clock_pb2 import RewindTime
 
 @declare("rewind_time", level=levels.RECOVERY)
 def apply(change: Change, command: RewindTime) -> records.Result:
-    """The state machine runs this one command at its own stamp, even if that is in the past.
+    """Sets the time back to this command's timestamp, which alone may lie in the past.
 
-    Leases and fences move back with the time. So none that has ended holds again, and none lasts
-    longer than it was granted for.
+    Leases and fences move back by the same amount, so an expired one does not become valid again,
+    and none lasts longer than it was granted for.
     """
     back_ms = change.counters().now_ms - change.now_ms
     if back_ms > 0:
@@ -30,12 +30,12 @@ def apply(change: Change, command: RewindTime) -> records.Result:
 
 
 def _earlier(at_ms: int, back_ms: int) -> int:
-    """0 stands for no time, so it is neither changed nor produced."""
+    """Returns `at_ms` moved back, but at least 1. The value 0 means "not set", and stays 0."""
     return at_ms and max(1, at_ms - back_ms)
 
 
 def _rewind_slices(change: Change, back_ms: int) -> None:
-    """The chunks of a slice that was due may be gone, so no file may ever refer to it again."""
+    """Moves slice deadlines back, so that a due slice stays due: its chunks may be gone."""
     writer = change.writer
     for key, _ in list(writer.scan(tables.SLICE_QUEUE)):
         slice_id = key[9:]
@@ -59,7 +59,7 @@ def _rewind_locks(change: Change, back_ms: int) -> None:
 
 
 def _rewind_sites(change: Change, back_ms: int) -> None:
-    """The home must hear from its standby and its replicas again, as after an absence."""
+    """Moves site deadlines back, and makes the home wait for its standby and replicas again."""
     change.writer.delete(tables.SITE_HEARTBEAT)
     for _, shared in sites.shared_volumes(change.reader):
         shared.confirmed_at_ms = 0
@@ -70,7 +70,7 @@ def _rewind_sites(change: Change, back_ms: int) -> None:
 
 
 def _rewind_backups(change: Change) -> None:
-    """A backup from the future would hold up the schedule, and hide that none is taken."""
+    """Redates future backups to now, since they would delay the next one and hide its absence."""
     table = backups.backup_table(change.reader)
     for backup in table.backups:
         ahead_ms = max(0, backup.created_at_ms - change.now_ms)

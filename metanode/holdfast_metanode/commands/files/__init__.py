@@ -1,1 +1,1 @@
-"""Operations on files. `batch` is the command; the other modules are what a batch may hold."""
+"""Operations on files. `batch` applies the command, and other modules define its operations."""

@@ -40,9 +40,9 @@ from holdfast_proto import namespace_pb2 as ns
 
 _LOG = structlog.get_logger("state")
 _WORK_MAX = 10_000
-"""Rows after which the rest of a batch is left to the next one, so that Raft keeps its pace."""
+"""The rows that a batch may touch. Its remaining operations are resent, so Raft does not stall."""
 BUGS = (ArithmeticError, AssertionError, LookupError, TypeError, ValueError, struct.error)
-"""Tenants choose this input. A bug that it provokes must not stop every member, at every start."""
+"""Exceptions that signal a bug. They are caught, or a tenant's input could crash every member."""
 
 # Importing a module of this package declares its operations.
 for _module in pkgutil.iter_modules(files.__path__):
@@ -50,12 +50,12 @@ for _module in pkgutil.iter_modules(files.__path__):
 _APPEND_RECORDS = ns.WriteOperation.APPEND_RECORDS
 _WORK_PER_RECORD = 4
 _WORK_THAT_ENDS_A_BATCH = 1 << 30
-"""The client sends the rest again, and is then told to wait for room in the log."""
+"""Ends a batch when the audit backlog is full. The client resends the rest, and must then wait."""
 
 
 @declare("write_files", level=levels.VOLUMES)
 def apply(change: Change, command: records.WriteFiles) -> records.Result:
-    """Raises NotFound for the tenant, and Unauthenticated for a revoked or expired key."""
+    """Applies a batch. Raises NotFound (no such tenant) or Unauthenticated (invalid key)."""
     change.hot.tenant(command.principal.tenant_number)
     try:
         with (savepoint := change.writer.savepoint()):
@@ -121,7 +121,7 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
     if leases is not None:
         leases.save()
     if (gate is not None and gate.held_back) or (leases is not None and leases.held_back):
-        # Sent on its own, the rest of a batch could overtake what was held back.
+        # Fail the unapplied operations too: resent alone, they could overtake the blocked ones.
         while len(results) < len(messages):
             set_error(results.add(), not_now("the batch was too much work"))
     if audit is not None:
@@ -138,7 +138,7 @@ def _apply_one(
     message: ns.WriteOperation,
     result: ns.OperationResult,
 ) -> bool:
-    """Returns False if the operation has its result without having been applied now."""
+    """Checks and applies one operation. Returns False if it was answered without being applied."""
     if not _admit(batch, gate, declared, operation, result):
         return False
     if leases is None:
@@ -156,7 +156,7 @@ def _apply_one(
 def _apply_by_inode(
     batch: Batch, operation: Operation, lineage: ns.Lineage, attempt: Callable[[], bool]
 ) -> bool:
-    """Tries the paths that the caller knows, and then the present ones, with all checks."""
+    """Tries the operation at the caller's paths and, if they are stale, at the current ones."""
     check_not_reset(batch.editor(operation.target.volume).volume, lineage)
     try:
         return attempt()
@@ -167,7 +167,7 @@ def _apply_by_inode(
 
 
 def _follow_moves(batch: Batch, operation: Operation, lineage: ns.Lineage) -> bool:
-    """Gives an operation the present paths of its inodes. Returns whether any has changed."""
+    """Updates an operation's paths to where its inodes are now. Returns whether any changed."""
     target, has_moved = operation.target, False
     tree, rights = batch.editor(target.volume).tree, permissions.rights_of(batch, target.volume)
     parts: list[tuple[Target | Source, Sequence[int], bool]] = [
@@ -189,7 +189,7 @@ def _admit(
     operation: Operation,
     result: ns.OperationResult,
 ) -> bool:
-    """Raises if the operation is refused. Returns False if it is done."""
+    """Checks quotas and permissions. Returns False if the sharing gate has already answered."""
     if declared.grows and not 0 < declared.checks_room_from <= batch.change.hot.level:
         batch.check_room()
     else:
@@ -220,7 +220,7 @@ def _run(
 
 
 def set_error(result: ns.OperationResult, error: HoldfastError) -> None:
-    """Makes `result` say that its operation failed."""
+    """Replaces the content of `result` with `error`."""
     code, message, details = to_wire(error)
     result.Clear()
     result.error.CopyFrom(ns.OperationError(code=code, message=message, details=details))
@@ -229,7 +229,7 @@ def set_error(result: ns.OperationResult, error: HoldfastError) -> None:
 class BatchAudit:
     """Records the changes of a batch in the audit log, within the batch's own command.
 
-    Created only for a batch that has used an audited volume or topic. `save` must end it.
+    It is created only if the batch uses an audited volume or topic. Call `save` at the end.
     """
 
     def __init__(self, batch: Batch, caller: audit.AuditRecord) -> None:

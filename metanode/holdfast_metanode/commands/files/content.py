@@ -14,7 +14,7 @@ _REPORTED_BYTES_MIN, _REPORTED_BYTES_MAX = 512 << 10, 1 << 30
 
 
 class StoredContent:
-    """The `Content` of the file rules. It changes `inode`, and tells `result` of the new layout."""
+    """Implements `Content` for a stored file: edits `inode`, and reports the layout in `result`."""
 
     def __init__(
         self, batch: Batch, editor: VolumeEditor, inode: ns.Inode, result: ns.OperationResult
@@ -25,24 +25,20 @@ class StoredContent:
         self._added = 0
 
     def cut(self, size: int) -> None:
-        """See `Content`."""
         self._inode.inline = self._inode.inline[:size]
         self.extents.splice(size, END)
 
     def write_inline(self, offset: int, data: bytes) -> None:
-        """See `Content`."""
         self._set_inline(offset, data)
         self.extents.splice(offset, offset + len(data))
 
     def open_data(self, operation: ops.Update) -> int:
-        """See `Content`."""
         batch = self._batch
         self._data = batch.slices.extents_of(operation.data.pieces, operation.target.volume, 0)
         batch.other_work += len(operation.ranges)
         return self._data[-1].end if self._data else 0
 
     def write(self, start: int, end: int, data_offset: int) -> None:
-        """See `Content`."""
         clipped = layout.clip(self._data, data_offset, data_offset + end - start)
         new = layout.moved(clipped, start - data_offset)
         self._added += len(new)
@@ -50,13 +46,11 @@ class StoredContent:
         self.extents.splice(start, end, new)
 
     def punch(self, start: int, end: int) -> None:
-        """See `Content`."""
         if covered := len(self._inode.inline[start:end]):
             self._set_inline(start, bytes(covered))
         self.extents.splice(start, end)
 
     def finish(self, size: int) -> int:
-        """See `Content`."""
         set_extents(self._editor, self._inode, self.extents)
         _advise_compaction(self._inode, self.extents, self._result)
         return len(self._inode.inline) + self.extents.stored_bytes
@@ -67,15 +61,18 @@ class StoredContent:
 
 
 def set_extents(editor: VolumeEditor, inode: ns.Inode, extents: ExtentTree) -> None:
-    """Changes only `inode`, which the caller then stores. Raises InvalidArgument."""
+    """Packs `extents` into `inode`, which the caller must store. Raises InvalidArgument."""
     inode.extents = extents.pack(editor.slices.pages, editor.volume.tenant_number)
     is_counted = is_paged(inode.extents)
     inode.replaced_bytes = inode.replaced_bytes + extents.dropped_bytes if is_counted else 0
 
 
 def _advise_compaction(inode: ns.Inode, extents: ExtentTree, result: ns.OperationResult) -> None:
-    """Only the whole layout shows which slices are mostly dead. If it lies in pages, the writer is
-    told to look once an eighth of the file has been replaced, which spreads that cost evenly."""
+    """Reports a file's extent count and dead bytes, so that the writer can decide to compact it.
+
+    Counting dead bytes takes the whole layout. A paged layout therefore reports its replaced bytes
+    instead, each time an eighth of the file has been replaced.
+    """
     result.extent_count = extents.count
     if not is_paged(inode.extents):
         result.dead_bytes = layout.dead_bytes(extents.between(0, END))

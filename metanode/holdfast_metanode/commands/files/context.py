@@ -1,4 +1,4 @@
-"""What the operations of one batch share, and how an operation is declared."""
+"""The state that the operations of one batch share, and the decorator that declares them."""
 
 from __future__ import annotations
 
@@ -60,9 +60,9 @@ class Batch:
         self.other_work = 0
         """Work that neither the trees nor the slice table count."""
         self.origin = self.hops = 0
-        """Of the operation that is being applied."""
+        """The origin and hop count of the current operation, which go into the change log."""
         self.is_audited = False
-        """Whether it has opened a volume that has an audit level."""
+        """Whether the batch has opened a volume that is audited."""
         self._seed = command.seed
         self._ids = 0
         self._is_store_full = command.store_full
@@ -113,7 +113,7 @@ class Batch:
 
     @property
     def has_overdrawn_by_removing(self) -> bool:
-        """Whether its deletes must be undone. They add rows in a clone, or with versioning."""
+        """Whether deletes overdrew the quota. They add rows in a clone, or with versioning."""
         added_bytes = self.writer.pending_bytes()
         return self._has_removed and added_bytes > 0 and self._allowance.is_overdrawn(added_bytes)
 
@@ -192,7 +192,7 @@ class Batch:
 
 _Operation = TypeVar("_Operation", bound=ops.Operation)
 Handler = Callable[[Batch, _Operation, ns.OperationResult], None]
-"""Fills in the result, or raises a HoldfastError before it has changed anything."""
+"""Applies one operation and fills in its result, or raises a HoldfastError before any change."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,24 +201,24 @@ class FileOperation:
 
     read: Read[ops.Operation]
     needs: tuple[Action, ...]
-    """What an access key must permit on the path of the operation's target."""
+    """The actions that an access key must permit on the path of the operation's target."""
     source_needs: tuple[Action, ...]
-    """The same for its source."""
+    """The actions that an access key must permit on the path of the operation's source."""
     grows: bool
-    """Whether it is refused while the metadata store is full."""
+    """Whether the operation is refused while the metadata store is full."""
     is_audited: bool
-    """Whether it is a change that an audited volume records."""
+    """Whether an audited volume records the operation."""
     makes_version: bool
-    """Whether it can give a path a new version, and so replace an archived null version."""
+    """Whether the operation can give a path a new version, replacing an archived null version."""
     level: int
-    """The feature level below which the kind is unknown, if that is later than volumes."""
+    """The feature level that introduced the operation, or 0 if it is as old as volumes."""
     checks_room_from: int
-    """The feature level from which the handler itself checks for room, if it adds rows; or 0."""
+    """The feature level from which the handler does its own check for room, or 0 for never."""
     handler: Handler[Any]
 
 
 FILE_OPERATIONS: dict[int, FileOperation] = {}
-"""By the kind of `WriteOperation`. It is complete once `batch` has been imported."""
+"""The declarations by `WriteOperation` kind. Importing `batch` fills this table."""
 
 
 def declare(

@@ -28,7 +28,7 @@ from holdfast_proto import namespace_pb2 as ns
     makes_version=True,
 )
 def copy(batch: Batch, operation: ops.Copy, result: ns.OperationResult) -> None:
-    """The copy of an object has only the attributes that the operation gives it."""
+    """Copies a file. A copied object has only the attributes that the operation gives it."""
     editor, source = batch.editor(operation.target.volume), find_source(batch, operation)
     _, replaced = rules.find_replaced(editor, operation.target)
     inode = new_inode(source.kind, batch.now_ms)
@@ -50,7 +50,7 @@ def copy(batch: Batch, operation: ops.Copy, result: ns.OperationResult) -> None:
 
 
 def find_source(batch: Batch, operation: ops.FromSource) -> ns.Inode:
-    """The source may be in a snapshot, or in another volume of the same redundancy."""
+    """Returns the inode to copy. It may be in a snapshot or in a volume of equal redundancy."""
     target = batch.editor(operation.target.volume).volume
     tree = batch.tree(operation.source.volume)
     check_copy(batch.writer, tree.volume, target)

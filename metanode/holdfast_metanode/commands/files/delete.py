@@ -22,7 +22,7 @@ _SWEPT_AT_ONCE = 1000
 
 @declare(ops.Delete, read_delete, needs=(Action.DELETE_CURRENT,), grows=False, makes_version=True)
 def delete(batch: Batch, operation: ops.Delete, result: ns.OperationResult) -> None:
-    """A tree disappears at once. Garbage collection then removes or archives a large one."""
+    """Deletes a path. A tree disappears at once, and garbage collection cleans up a large one."""
     editor, path = batch.editor(operation.target.volume), encode_literal(operation.target.path)
     if not path:
         raise InvalidArgument("the root directory cannot be deleted: delete the volume instead")
@@ -76,10 +76,10 @@ def undelete(batch: Batch, operation: ops.Undelete, result: ns.OperationResult) 
 
 
 def _delete_object(batch: Batch, operation: ops.Delete, result: ns.OperationResult) -> None:
-    """A missing object is no error. The result is the delete marker, if one is added.
+    """Deletes an object, if it exists. The result is the delete marker, if one is added.
 
-    A conditional delete of a missing object changes nothing. It fails if it describes an object,
-    and a delete marker has taken that one's place.
+    A conditional delete of a missing object changes nothing. It fails if the condition gives an
+    ETag, size or time, and the current version is a delete marker.
     """
     editor, key = batch.editor(operation.target.volume), operation.target.path.encode()
     node = objects.find_object(editor.tree, key)
@@ -109,7 +109,7 @@ def _describes_object(operation: ops.Delete) -> bool:
 def _delete_version(
     batch: Batch, operation: ops.Delete, version: int, result: ns.OperationResult
 ) -> None:
-    """The result is the version that was deleted, if it existed."""
+    """Deletes one version of an object, and describes it in the result if it existed."""
     editor, key = batch.editor(operation.target.volume), operation.target.path.encode()
     current = objects.find_object(editor.tree, key)
     if current is not None and current.inode.version == version:
@@ -127,7 +127,7 @@ def _delete_version(
 
 
 def _remove(editor: VolumeEditor, node: Node) -> None:
-    # In the change log, the delete of a path with a final "/" stands for the whole tree.
+    # A directory with entries stays. Logging a delete of it would stand for its whole tree.
     stays = node.inode.kind == DIRECTORY and node.inode.size > 0
     objects.remove_object(editor, node)
     editor.record("attributes" if stays else "delete", node)

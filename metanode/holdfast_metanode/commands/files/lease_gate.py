@@ -1,4 +1,4 @@
-"""Holds back the operations that others' leases are in the way of, and orders deferred changes."""
+"""Blocks operations that conflict with others' subtree leases, and orders deferred changes."""
 
 from __future__ import annotations
 
@@ -21,28 +21,28 @@ _UNSEEN = frozenset(
         *(ops.CreateUpload, ops.PutPart, ops.CopyPart, ops.AbortUpload),
     )
 )
-"""They neither read nor change what is at their path, so they recall no lease on it."""
+"""Operations that neither read nor change the file at their path, and so recall no lease."""
 _READING = (ops.Allocate, ops.Lock)
 _COPYING = (ops.Copy, ops.CopyPart)
 _ON_TREES = (ops.Rename, ops.Delete)
 _HIDDEN = (ops.Compact, ops.Link)
-"""They outdate the cache of a mount that has no lease now, and that cannot tell from the log."""
+"""Operations that make a mount's cache stale without an entry in the change log."""
 
 
 class SubtreeLeaseGate:
-    """For one batch. `save` must end it."""
+    """Enforces subtree leases for one batch. Call `save` at the end of the batch."""
 
     def __init__(self, batch: Batch) -> None:
         self._batch = batch
         self.held_back: dict[int, HoldfastError] = {}
-        """By volume. Its later operations are held back too, so that they stay in order."""
+        """The error by volume. Later operations on that volume get it too, to stay in order."""
         self._own: dict[tuple[int, int], tuple[SubtreeLeaseName, ns.SubtreeLease]] = {}
-        """By volume and id: the delegations under which deferred changes were applied."""
+        """The delegations under which deferred changes were applied, by volume and lease id."""
 
     def before(self, operation: ops.Operation, is_on_path: bool) -> None:
-        """Raises `in_use` unless an operation that is not deferred may be applied.
+        """Raises `in_use` if a subtree lease blocks this operation, which is not a deferred one.
 
-        It also recalls leases behind a held-back operation, so that all of them end together.
+        Even after an earlier operation was blocked, it recalls leases, so that all end together.
         """
         if self._own:  # The operation may concern those delegations.
             self.save()
@@ -59,7 +59,7 @@ class SubtreeLeaseGate:
             raise self.held_back[target.volume]
 
     def after(self, operation: ops.Operation) -> None:
-        """Follows `before`, once the operation has been applied."""
+        """Counts an applied operation if the change log does not show it."""
         if type(operation) in _HIDDEN:
             self._batch.editor(operation.target.volume).volume.hidden_changes += 1
 
@@ -145,7 +145,7 @@ class SubtreeLeaseGate:
         return name, lease
 
     def save(self) -> None:
-        """Stores how far the delegations have come."""
+        """Stores the progress of the delegations whose deferred changes were applied."""
         for (volume, _), own in self._own.items():
             self._batch.leases(volume).put(DELEGATION, *own)
         self._own.clear()

@@ -20,7 +20,7 @@ from holdfast_metanode.state.namespace.slice_copies import SliceOwner, find_reen
 from holdfast_proto import namespace_pb2 as ns
 
 ALLOCATED_MAX = 16_385
-"""Enough for a file of the largest size."""
+"""The most slices that one operation allocates: enough for a file of the largest size."""
 _RENEWED_MAX = 4096
 
 
@@ -33,8 +33,8 @@ _RENEWED_MAX = 4096
 def allocate(batch: Batch, operation: ops.Allocate, result: ns.OperationResult) -> None:
     """Leases new slices, and returns their write secrets.
 
-    A put that could not be committed now is refused before its upload. `size` is that of such a
-    put. Without shapes, this only checks it.
+    If the slices are for a put of `size` bytes, it first checks that the put could be committed
+    now, to spare a useless upload. Without shapes, it only makes that check.
     """
     editor = batch.editor(operation.target.volume)
     volume, shapes = editor.volume, operation.shapes
@@ -67,13 +67,13 @@ def lease_slices(
 ) -> None:
     """Leases a slice of each shape, and adds their write secrets to `result`.
 
-    After a change of redundancy, a writer may hold the spaces of any former pool. It is told the
-    present ones. One that cannot be told is given slices that lie in all those pools.
+    After a change of redundancy, a writer may still use the spaces of a former pool. The result
+    gives it the current spaces. If it cannot accept them, its slices are recorded in every pool.
     """
     shapes, writer, tenant_number = operation.shapes, batch.writer, owner.tenant_number
     batch.check_storage(owner, shapes)
     others: list[str] = []
-    # The chunks of another site's writer are put by this site's gateway, which asks where.
+    # Another site's writer puts chunks through this site's gateway, which looks up the pool.
     if not batch.caller.site and (change := find_reencoding(writer, tenant_number, owner.id)):
         if operation.takes_spaces:
             result.spaces.extend(catalog.chunk_spaces(writer, owner)[:STANDARD_CLASSES])

@@ -22,7 +22,7 @@ _LEASE_MS_MAX = 600_000
     audited=False,
 )
 def open_session(batch: Batch, operation: ops.OpenSession, result: ns.OperationResult) -> None:
-    """Starts a session, and returns its id."""
+    """Starts a lock session, and returns its id."""
     locks, lease_ms = batch.locks(operation.target.volume), _checked(operation.lease_ms)
     result.session = batch.new_id()
     locks.open_session(result.session, lease_ms)
@@ -36,7 +36,7 @@ def open_session(batch: Batch, operation: ops.OpenSession, result: ns.OperationR
     audited=False,
 )
 def renew_session(batch: Batch, operation: ops.RenewSession, result: ns.OperationResult) -> None:
-    """A lease of 0 ends the session."""
+    """Renews a lock session, or ends it if `lease_ms` is 0."""
     locks = batch.locks(operation.target.volume)
     if operation.lease_ms:
         locks.renew_session(operation.context.session, _checked(operation.lease_ms))

@@ -71,7 +71,7 @@ def put_part(batch: Batch, operation: ops.PutPart, result: ns.OperationResult) -
     source_needs=(Action.READ,),
 )
 def copy_part(batch: Batch, operation: ops.CopyPart, result: ns.OperationResult) -> None:
-    """As `put_part`, with a range of another file, whose data is shared."""
+    """Adds or replaces a part whose content is a range of another file. The data is shared."""
     source, start = find_source(batch, operation), operation.offset
     if start + operation.size > source.size:
         raise InvalidArgument(f"the range ends beyond the source's {source.size} bytes")

@@ -1,4 +1,4 @@
-"""Declares the operations that add and move names, and gives them what the caller's key implies."""
+"""The operations that create, link and rename files, with the limits of the caller's key."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def mkdir(batch: Batch, operation: ops.Mkdir, result: ns.OperationResult) -> Non
 
 @declare(ops.Symlink, translation.read_symlink, needs=(Action.CREATE,), makes_version=True)
 def symlink(batch: Batch, operation: ops.Symlink, result: ns.OperationResult) -> None:
-    """Whoever follows the link needs access to its target, as its maker does."""
+    """Creates a symbolic link, confined to the paths that its creator may access."""
     editor, target = batch.editor(operation.target.volume), operation.target
     limit = operation.limit if editor.level >= levels.EXPORTS else None
     if limit is not None and limit.ByteSize() > _LIMIT_BYTES_MAX:
@@ -43,7 +43,7 @@ def symlink(batch: Batch, operation: ops.Symlink, result: ns.OperationResult) ->
         links.confine(editor, node, link_limit(batch, target), limit)
 
 
-# The new name can be read and written, so the key must be allowed both at the old one.
+# A file can be read and written through the new link, so the key needs both on the source.
 @declare(
     ops.Link,
     translation.read_link,

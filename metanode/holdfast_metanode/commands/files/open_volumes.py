@@ -12,28 +12,28 @@ from holdfast_proto import meta_pb2 as meta
 class _SharedSlices(Slices):
     def begin_command(self, now_ms: int, grace_ms: int) -> None:
         self._now_ms, self.grace_ms, self.touched = now_ms, grace_ms, 0
-        vars(self).pop("pages", None)  # It may hold the drafts of operations that failed.
+        vars(self).pop("pages", None)  # The cache may hold pages of failed operations.
 
 
 class OpenVolumes:
-    """Holds the records of volumes, of their directories and of usage back until `save`."""
+    """Buffers the records of volumes, their directories and tenants' usage until `save`."""
 
     def __init__(self, writer: Writer) -> None:
         self._writer = writer
         self.slices = _SharedSlices(writer, 0, 0)
         self.editors: dict[int, VolumeEditor] = {}
-        """By the id of the volume."""
+        """The open editors, by volume id."""
         self._usages: dict[int, meta.VolumeUsage] = {}
 
     def usage(self, tenant_number: int) -> meta.VolumeUsage:
-        """Returns what a tenant's volumes hold. All of its editors count in this one record."""
+        """Returns the usage of a tenant's volumes, in one record that all its editors update."""
         usage = self._usages.get(tenant_number)
         if usage is None:
             usage = self._usages[tenant_number] = catalog.usage_of(self._writer, tenant_number)
         return usage
 
     def save(self) -> None:
-        """Writes what was held back."""
+        """Writes the buffered records."""
         for editor in self.editors.values():
             editor.save()
         for tenant_number in {editor.volume.tenant_number for editor in self.editors.values()}:

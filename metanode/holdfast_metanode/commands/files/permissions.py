@@ -15,7 +15,7 @@ from holdfast_metanode.state.rights import VolumeRights
 from holdfast_proto import namespace_pb2 as ns
 
 _FOR_CREATORS = {ops.Update, ops.SetAttributes}
-"""A mount creates a file empty, and then fills it with these."""
+"""The operations with which a mount fills a file that it has created empty."""
 _NEVER_REPLACING = {ops.Create, ops.Mkdir, ops.Symlink, ops.Link}
 _NEVER_REPLACING |= {ops.PutPart, ops.CopyPart, ops.AbortUpload}
 _OnUpload = ops.PutPart | ops.CopyPart | ops.AbortUpload | ops.CompleteUpload
@@ -29,7 +29,7 @@ def rights_of(batch: Batch, volume_id: int) -> VolumeRights:
 def check_paths(batch: Batch, declared: FileOperation, operation: ops.Operation) -> None:
     """Raises PermissionDenied unless the key has the declared actions on the operation's paths.
 
-    It completes a path that can only mean the directory of a prefix.
+    It adds the final "/" to a path that the key permits only as a directory.
     """
     rights, needs, exact = (
         rights_of(batch, operation.target.volume),
@@ -49,7 +49,7 @@ def check_paths(batch: Batch, declared: FileOperation, operation: ops.Operation)
 
 
 def check_effects(batch: Batch, declared: FileOperation, operation: ops.Operation) -> None:
-    """Raises if a key with rules has too little for what the operation would find at its path."""
+    """Raises unless the key's rules permit what the operation does to existing files."""
     rights, path = rights_of(batch, operation.target.volume), operation.target.path
     tree = batch.editor(operation.target.volume).tree
     if not rights.allows(Action.WRITE, path):
@@ -72,7 +72,7 @@ def check_effects(batch: Batch, declared: FileOperation, operation: ops.Operatio
 
 
 def creator_of(batch: Batch, target: ops.Target) -> str:
-    """Returns the caller's mark, if it may go on to fill a new file only because it made it."""
+    """Returns the caller's creator id if it may create but not write the file, and else ""."""
     caller = batch.caller
     if caller.key is None or rights_of(batch, target.volume).allows(Action.WRITE, target.path):
         return ""
@@ -80,19 +80,19 @@ def creator_of(batch: Batch, target: ops.Target) -> str:
 
 
 def link_limit(batch: Batch, target: ops.Target) -> links.Limit:
-    """Returns the limit that the key leaves on the links that it makes or moves."""
+    """Returns the paths to which the key confines the symbolic links that it makes or moves."""
     return rights_of(batch, target.volume).reach()
 
 
 def _check_new(rights: VolumeRights, tree: Tree, operation: ops.Operation) -> None:
     if isinstance(operation, ops.Allocate) and operation.shapes and not operation.size:
-        return  # It does not stand for a put.
+        return  # This allocation is not for a put.
     path = encode_literal(operation.target.path)
     found = objects.find_object(tree, path)
     if found is not None and isinstance(operation, ops.Undelete):
-        return  # It leaves a file that exists alone.
+        return  # An undelete does not replace an existing file.
     if found is None and not is_directory_path(path):
-        found = tree.exact(path + b"/")  # A file of its name would hide it.
+        found = tree.exact(path + b"/")  # A new file would hide a directory of that name.
     if found is not None and operation.target.if_absent:
         raise AlreadyExists(f"{found.quoted} already exists")
     if found is not None:
@@ -102,7 +102,7 @@ def _check_new(rights: VolumeRights, tree: Tree, operation: ops.Operation) -> No
 def _check_own_file(
     batch: Batch, rights: VolumeRights, tree: Tree, operation: ops.Operation
 ) -> None:
-    """What has been stored stays as it is: the creator can only add to the end."""
+    """Raises unless the caller created the file, and the operation leaves its bytes unchanged."""
     node = find_target(tree, operation.target)
     starts = []
     if isinstance(operation, ops.Update):
@@ -115,7 +115,7 @@ def _check_own_file(
 
 
 def _check_not_revealed(rights: VolumeRights, tree: Tree, operation: ops.Rename) -> None:
-    """A rename must not bring what the key cannot read to where it can."""
+    """Raises if a rename would move what the key cannot read to a path that it can read."""
     named = encode_literal(operation.source.path)
     tree.check_parent(named, operation.source.parent)
     source = tree.find_guarded(named, operation.source.inode).path.decode()

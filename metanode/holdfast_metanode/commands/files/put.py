@@ -21,14 +21,14 @@ def _read_put(message: ns.WriteOperation, target: ops.Target, context: ops.Conte
 
 @declare(ops.Put, _read_put, needs=(Action.CREATE,), makes_version=True)
 def put(batch: Batch, operation: ops.Put, result: ns.OperationResult) -> None:
-    """The file gets a new inode, so other hard links keep the old content."""
+    """Writes a whole file. It gets a new inode, so other hard links keep the old content."""
     target, data = operation.target, operation.data
     editor = batch.editor(target.volume)
     _, replaced = rules.find_replaced(editor, target)
     inode = new_inode(FILE, batch.now_ms)
     if operation.attributes is not None:
         rules.set_attributes(inode, operation.attributes)
-    if editor.granted_inode:  # It stands for a mount's `create` and its first `update`.
+    if editor.granted_inode:  # This put replaces a mount's `create` and its first `update`.
         inode.edited = True
     if inline := data.inline:
         rules.check_inline(data, 0)

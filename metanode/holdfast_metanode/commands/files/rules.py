@@ -15,7 +15,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 
 def find_target(tree: Tree, target: Target) -> Node:
-    """Returns what an operation changes, if its guard and conditions hold."""
+    """Returns the node that an operation changes, after checking its inode and conditions."""
     path = encode_literal(target.path)
     if target.as_object:
         node = versions.find_version(tree, path, target.version)

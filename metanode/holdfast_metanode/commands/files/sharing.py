@@ -1,4 +1,4 @@
-"""Holds back the operations of a batch that a shared volume cannot take now."""
+"""Blocks the operations of a batch that a volume shared between sites cannot accept now."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ _INVISIBLE = (
     *(ops.Lock, ops.OpenSession, ops.RenewSession),
     *(ops.AcquireLease, ops.ExtendLease, ops.ResumeLease, ops.ReleaseLease),
 )
-"""They change nothing that another site caches."""
+"""Operations that change nothing that another site caches."""
 
 
 class SharingGate:
-    """For one batch, in a cluster that is a site."""
+    """Enforces the rules of shared volumes for one batch, in a cluster that is a site."""
 
     def __init__(self, batch: Batch) -> None:
         self._batch = batch
         self._passed: set[tuple[int, bool]] = set()
         self.held_back: dict[int, HoldfastError] = {}
-        """By volume. Its later operations are held back too, so that they stay in order."""
+        """The error by volume. Later operations on that volume get it too, to stay in order."""
 
     def check(self, operation: ops.Operation) -> None:
         """Raises unless the operation may be applied. This recalls read leases."""
@@ -35,12 +35,12 @@ class SharingGate:
         if number in self.held_back:
             raise self.held_back[number]
         batch, kind = self._batch, type(operation)
-        if not number:  # It renews slices, or is for a topic.
+        if not number:  # The operation renews slices, or is for a topic.
             if batch.caller.site and kind is not ops.Renew:
                 raise PermissionDenied("only volumes are shared with other sites")
             return
         try:
-            if kind is ops.Allocate:  # It changes no file, but checks the conditions of a put.
+            if kind is ops.Allocate:  # An allocation only checks a put's conditions.
                 check_served(batch.writer, batch.editor(number).volume, batch.now_ms)
             elif (passed := (number, kind not in _INVISIBLE)) not in self._passed:
                 volume = batch.caller.open_volume(batch.writer, number)
@@ -55,7 +55,7 @@ class SharingGate:
             raise
 
     def note_failure(self, volume_id: int, error: HoldfastError) -> None:
-        """Tells a writer whose slices are not known here that the previous home may have them."""
+        """Adds to an error about unknown slices the hint that the previous home may have them."""
         if isinstance(error, Expired) and not error.details:
             shared = records.find_shared(self._batch.writer, volume_id)
             if shared is not None and shared.sharing.previous_home:
@@ -63,7 +63,10 @@ class SharingGate:
                 self.held_back[volume_id] = not_now("an earlier write must be sent again")
 
     def allocate_at_former_home(self, operation: ops.Operation, result: ns.OperationResult) -> bool:
-        """Lets a write that began before a move finish its upload. Returns whether it is one."""
+        """Serves an allocation for a volume whose home has moved away, and returns True if so.
+
+        This lets a write that began before the move finish its upload.
+        """
         batch = self._batch
         if not isinstance(operation, ops.Allocate):
             return False
@@ -79,7 +82,7 @@ class SharingGate:
         return True
 
     def _check_site(self, volume: ns.VolumeRecord) -> None:
-        """The site was admitted before the command was logged, perhaps before an unshare."""
+        """Checks the calling site again, since the volume may have been unshared meanwhile."""
         if (site := self._batch.caller.site) and not volume.snapshot:
             shared = records.find_shared(self._batch.writer, volume.id)
             if shared is None or site not in shared.sharing.sites:

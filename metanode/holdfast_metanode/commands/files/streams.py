@@ -1,4 +1,4 @@
-"""The operations on topics that travel in batches. Their `path` is the name of the topic."""
+"""The operations on topics that are sent in batches. Their `path` is the name of the topic."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def allocate(batch: Batch, operation: ops.AllocateRecords, result: ns.OperationR
     needs=(),
 )
 def append(batch: Batch, operation: ops.AppendRecords, result: ns.OperationResult) -> None:
-    """Gives offsets to record batches that lie end to end, inline or in one new slice.
+    """Assigns offsets to consecutive record batches, which are inline or in one new slice.
 
     Each batch succeeds or fails on its own.
     """
@@ -106,7 +106,7 @@ def new_producer(batch: Batch, operation: ops.NewProducer, result: ns.OperationR
     checks_room_from=levels.DISK_FAULTS,
 )
 def commit_offset(batch: Batch, operation: ops.CommitOffset, result: ns.OperationResult) -> None:
-    """Stores a group's position in one partition. Only a new group needs room within the limit."""
+    """Stores a group's offset in one partition. Only a new group is checked against the quota."""
 
     def check_growth(is_new_group: bool) -> None:
         (batch.check_room if is_new_group else batch.check_store)()
@@ -131,7 +131,7 @@ def commit_offset(batch: Batch, operation: ops.CommitOffset, result: ns.Operatio
 def store_membership(
     batch: Batch, operation: ops.StoreMembership, result: ns.OperationResult
 ) -> None:
-    """Stores the members of a group. Those of topics that the key may not read are left alone."""
+    """Stores a group's members, unless the stored ones use topics that the key may not read."""
     caller = batch.caller
     caller.require_group(operation.group)
     if caller.key is not None and batch.change.cluster().level >= levels.RECOVERY:
@@ -149,7 +149,7 @@ def store_membership(
         work = memberships.store(batch.change, *group)
     except (QuotaExceeded, StorageFull):
         if batch.change.hot.level >= levels.DISK_FAULTS:
-            # The group is alive all the same, so its offsets must not expire.
+            # The group is still active, so its offsets must not expire.
             end_ms = batch.now_ms + limits.MEMBERSHIP_MS
             batch.other_work += memberships.note_end(batch.writer, *group, end_ms)
         raise
@@ -173,7 +173,7 @@ def _open_topic(batch: Batch, operation: ops.OnTopic, action: Action) -> pb.Topi
 def _checked(
     batch: Batch, topic: pb.TopicRecord, operation: ops.AppendRecords
 ) -> tuple[list[Summary], FileExtent | None]:
-    """Returns the batches of an append, and where they lie unless they are inline."""
+    """Validates an append. Returns its batch summaries, and its extent unless it is inline."""
     count, rest = divmod(len(operation.summaries), SUMMARY.size)
     if rest or count > limits.BATCHES_PER_OPERATION_MAX or len(operation.data.pieces) > 1:
         raise InvalidArgument("an append has too many record batches or slices")
@@ -218,12 +218,12 @@ def _check_records(topic: pb.TopicRecord, batch: Summary, contents: Contents, no
 class _OpenTopicSegment:
     partition: int
     position: int
-    """Of its first byte in the data of the append."""
+    """The offset of the segment's first byte in the data of the append."""
     segment: pb.Segment
 
 
 class _Appender:
-    """Gathers neighboring batches of a partition into segments."""
+    """Gathers consecutive record batches of a partition into topic segments."""
 
     def __init__(
         self, batch: Batch, log: TopicLog, inline: bytes, stored: FileExtent | None
@@ -237,7 +237,7 @@ class _Appender:
     def add(
         self, summary: Summary, position: int, appended: ns.AppendedBatch, *, is_pipelined: bool
     ) -> None:
-        """Gives a batch its offset, or raises why it gets none."""
+        """Assigns a record batch its offset, or raises the error that rejects the batch."""
         topic, current = self._log.topic, self._open
         if current and (
             (current.partition, current.position + current.segment.bytes)

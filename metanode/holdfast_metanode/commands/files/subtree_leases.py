@@ -27,14 +27,14 @@ from holdfast_proto import namespace_pb2 as ns
     level=levels.RECOVERY,
 )
 def acquire(batch: Batch, operation: ops.AcquireLease, result: ns.OperationResult) -> None:
-    """Recalls nothing: if the subtree is in use, the result has no lease.
+    """Grants a subtree lease, or none if the subtree is in use. It recalls no other lease.
 
     Asking for a delegation upgrades the caller's lease, and replaces its granted inode numbers.
     """
     target, name = operation.target, _name_of(operation)
     kind = DELEGATION if operation.is_delegation else READ_LEASE
     volume, leases = batch.editor(target.volume).volume, batch.leases(target.volume)
-    if kind == DELEGATION:  # No change that its holder has accepted may be denied afterwards.
+    if kind == DELEGATION:  # Deferred changes must not be denied later, so check the rights now.
         rights = rights_of(batch, target.volume)
         is_suspended = volume.versioning == ns.VERSIONING_SUSPENDED
         deleting = Action.DELETE if is_suspended else Action.DELETE_CURRENT
@@ -81,7 +81,7 @@ def acquire(batch: Batch, operation: ops.AcquireLease, result: ns.OperationResul
     level=levels.RECOVERY,
 )
 def extend(batch: Batch, operation: ops.ExtendLease, _: ns.OperationResult) -> None:
-    """Keeps a recalled delegation for another period."""
+    """Extends the deadline of a recalled delegation by another period."""
     leases, name = batch.leases(operation.target.volume), _name_of(operation)
     if leases.find(name, [DELEGATION]) is not None:
         leases.extend(name)
@@ -96,7 +96,7 @@ def extend(batch: Batch, operation: ops.ExtendLease, _: ns.OperationResult) -> N
     level=levels.RECOVERY,
 )
 def resume(batch: Batch, operation: ops.ResumeLease, _: ns.OperationResult) -> None:
-    """Its holder can then see what others have changed meanwhile, and deliver what still fits."""
+    """Resumes a lapsed delegation, so that its holder can send the changes that still apply."""
     volume = batch.editor(operation.target.volume).volume
     leases, name = batch.leases(volume.id), _name_of(operation)
     found = leases.find(name, [DELEGATION, LAPSED_DELEGATION])
@@ -118,7 +118,7 @@ def resume(batch: Batch, operation: ops.ResumeLease, _: ns.OperationResult) -> N
     level=levels.RECOVERY,
 )
 def release(batch: Batch, operation: ops.ReleaseLease, result: ns.OperationResult) -> None:
-    """The result says whether the lease was held until now."""
+    """Releases a subtree lease. The result says whether it was still held."""
     leases, name = batch.leases(operation.target.volume), _name_of(operation)
     leases.describe(name, result)
     for kind in (*HELD, LAPSED_DELEGATION):

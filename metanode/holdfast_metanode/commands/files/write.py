@@ -70,7 +70,7 @@ def _write_at(
 
 @declare(ops.Update, read_update, needs=(Action.WRITE,), makes_version=True)
 def update(batch: Batch, operation: ops.Update, result: ns.OperationResult) -> None:
-    """The result has the new layout, unless that is large."""
+    """Applies a mount's changes to a file. The result has the new layout, unless it is large."""
     editor = batch.editor(operation.target.volume)
     node = rules.find_regular_file(editor, operation.target)
     content = StoredContent(batch, editor, node.inode, result)
@@ -90,7 +90,7 @@ def update(batch: Batch, operation: ops.Update, result: ns.OperationResult) -> N
     makes_version=True,
 )
 def truncate(batch: Batch, operation: ops.Truncate, result: ns.OperationResult) -> None:
-    """Sets the size. What is added reads as zeros."""
+    """Sets a file's size. Any added range reads as zeros."""
     editor = batch.editor(operation.target.volume)
     node = rules.find_regular_file(editor, operation.target)
     rules.check_file_size(operation.size)

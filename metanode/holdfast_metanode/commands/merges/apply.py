@@ -1,7 +1,7 @@
 """The command that takes one step of a merge. Most merges need only one.
 
-No step holds up Raft for long. Readers of the origin see all changes of a merge or none, and its
-writers wait from the first step to the last.
+Steps are short, so that they do not stall Raft. Readers of the origin see all changes of a merge or
+none, and its writers wait from the first step to the last.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ def _authorized(
 
 
 def _digest_of(command: records.MergeCommand) -> bytes:
-    """Returns what all steps of one merge have in common."""
+    """Returns a digest of the request that is the same for all steps of one merge."""
     same = records.MergeCommand(request=command.request)
     same.batch.principal.CopyFrom(command.batch.principal)
     same.request.client_id, same.request.sequence, same.request.is_continued = b"", 0, False
@@ -108,7 +108,7 @@ def _check_may_begin(
     origin: ns.VolumeRecord,
     selection: Selection,
 ) -> None:
-    """Raises unless the request fits the clone, and recalls the leases that are in the way."""
+    """Raises unless a merge may begin, and recalls the leases that conflict with it."""
     require_unleased(change, source, [DELEGATION])
     if request.if_state not in ("", state_name(source), state_name(source, request.paths)):
         raise ConditionFailed(

@@ -1,4 +1,4 @@
-"""Records the changes of a merge in the audit log, once only the switch is left."""
+"""Records the changes of a merge in the audit log, in the last phase before the switch."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _KINDS = {
 
 
 def audit_changes(step: Step) -> Iterator[None]:
-    """Yields after each record. A file that is put is a copy from the clone."""
+    """Writes the audit records, and yields after each. A put counts as a copy from the clone."""
     staged, clone = step.progress.staged, step.clone.volume
     is_audited = staged.audit or clone.audit == "all"
     if not is_audited or step.is_refused or step.command.request.is_dry_run:

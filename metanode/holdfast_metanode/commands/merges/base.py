@@ -25,7 +25,6 @@ class NextBase(Editor):
         self._paths = ChangePaths(writer, layer, self.tree, rows)
 
     def record(self, kind: str, node: Node, source: str = "") -> None:
-        """See `Editor`."""
         self._paths.add(kind, node, source)
 
     def remove(self, path: bytes) -> None:

@@ -18,14 +18,14 @@ _ADVICE = "merge other paths, and copy its rows with SQL or a program"
 
 
 class DatasetGuard:
-    """For one step."""
+    """Checks the changes of one merge step for tables and vector indexes."""
 
     def __init__(self, step: Step) -> None:
         self._step = step
         self._checked: set[bytes] = set()
 
     def check(self, change: Difference) -> None:
-        """Raises FailedPrecondition, whichever side is preferred."""
+        """Raises FailedPrecondition if merging `change` would damage one, whichever side wins."""
         for node in filter(None, (change.before, change.after)):
             if node.path.endswith(_TABLE_SUFFIX):
                 self._check_table(node.path, change)
@@ -35,7 +35,7 @@ class DatasetGuard:
                 self._check_index(node.path[:end])
 
     def _check_table(self, path: bytes, change: Difference) -> None:
-        """Only its deletion can be merged, because Iceberg's files name their volume."""
+        """Raises unless the change deletes the table. Iceberg's files name their volume."""
         found, name = self._step.origin.tree.exact(path), shortened(path.decode())
         if change.after is not None:
             raise FailedPrecondition(f"{name} is a table, which cannot be merged: {_ADVICE}")
@@ -46,7 +46,7 @@ class DatasetGuard:
             )
 
     def _check_index(self, directory: bytes) -> None:
-        """Two histories of an index need not share a path, and yet the newer hides the other."""
+        """Raises if both sides changed a vector index: the newer history would hide the other."""
         step, name = self._step, shortened(directory.decode())
         if directory in self._checked:
             return

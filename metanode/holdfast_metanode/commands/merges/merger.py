@@ -32,11 +32,11 @@ from holdfast_metanode.state.namespace.locations import known_paths
 from holdfast_proto import namespace_pb2 as ns
 
 _NAMES_MAX = 100_000
-"""With the limit of changes, it bounds the time for which the origin's writers wait."""
+"""The most names that one merge compares. This bounds how long the origin's writers wait."""
 _RENAME_ROUNDS = 3
-"""A rename may have to wait for another that frees its path."""
+"""The number of passes over the renames, since one may depend on another that frees its path."""
 _RENAMES, _DELETIONS, _PUTS = b"R", b"D", b"P"
-"""The queues of the plan. Each holds paths."""
+"""The key prefixes of the plan's queues of paths."""
 _Phase = ns.MergeProgress
 
 
@@ -49,7 +49,7 @@ class Merger:
         self._conflict = step.conflict
 
     def run(self) -> None:
-        """Goes on until the step has done enough work, or only the switch is left."""
+        """Runs the phases until the step has done enough work, or only the switch is left."""
         progress = self._progress
         phases: dict[int, Callable[[], Iterator[None]]] = {
             _Phase.FIND_RENAMES: self._find_changes,
@@ -77,7 +77,7 @@ class Merger:
         return _Phase.Phase.values()[progress.phase + 1]
 
     def _queue(self, name: bytes) -> bytes:
-        """After renames, the plan of the first comparison no longer holds."""
+        """Returns a queue's key. The comparison after renames replaces the first one's plan."""
         return name + (b"2" if self._progress.rename_rounds else b"1")
 
     # ------------------------------------------------------------------------ planning
@@ -109,7 +109,7 @@ class Merger:
             yield
 
     def _check_left_behind(self, old: bytes, new: bytes) -> None:
-        """Merging only the old path of a rename would delete what the clone has only moved."""
+        """Raises if only the old path of a rename is selected, which would delete the file."""
         if self._origin.may_list_in_clone(new):
             raise FailedPrecondition(
                 f"{shortened(old.decode())} was renamed to {shortened(new.decode())} in the clone: "
@@ -117,7 +117,7 @@ class Merger:
             )
 
     def _plan(self, change: Difference) -> None:
-        """What lies in a directory is deleted before it, and put after it."""
+        """Queues a change. A directory's entries are deleted before it, and put after it."""
         self._progress.differences += 1
         number = self._progress.differences
         if change.is_renamed:
@@ -147,7 +147,7 @@ class Merger:
         return self._clone.rows.get(inode_key(number)) is not None
 
     def _rename(self, source: bytes, after: Node) -> bool:
-        """Returns whether the base has taken the rename."""
+        """Repeats a rename in the base and the origin. Returns False if it cannot be repeated."""
         base, origin, path = self._base.tree, self._origin.tree, after.path
         if not _is_free(base, path) or (source.endswith(b"/") and path.startswith(source)):
             return False
@@ -161,18 +161,18 @@ class Merger:
             return False
         try:
             names.rename(self._base, rename_of(source, path))
-        except InvalidArgument:  # Only S3 can have such a key.
+        except InvalidArgument:  # The path is valid only as an S3 key.
             return False
         if not is_deleted:
             self._origin.rename(source, after)
         return True
 
     def _is_in_origin(self, node: Node) -> bool:
-        """Returns whether the origin has this, or a successor of it, and not only its name."""
+        """Returns whether the origin has `node` or a newer version, and not another file there."""
         origin = self._origin.tree
         if (found := origin.exact(node.path)) is None:
             return False
-        if node.number > self._clone.volume.origin_inode_last:  # An earlier merge has brought it.
+        if node.number > self._clone.volume.origin_inode_last:  # An earlier merge added the node.
             return node.path.endswith(b"/") or is_equivalent(found, node)
         return found.number == node.number or origin.rows.get(inode_key(node.number)) is None
 
@@ -194,7 +194,7 @@ class Merger:
             yield
 
     def _applies(self, change: Difference, found: Node | None) -> bool:
-        """Returns whether the origin, which has `found` at the path, takes the clone's side."""
+        """Returns whether the clone's change applies to the origin, which has `found` there."""
         path, before, after, _ = change
         if is_equivalent(found, before):
             return True
@@ -267,7 +267,7 @@ def _directories(path: bytes) -> list[bytes]:
 
 
 def _twin(path: bytes) -> bytes:
-    """Returns the path of a file with a directory's name, or the reverse. A mount shows one."""
+    """Adds or removes the final "/". A mount can show only one of these two paths."""
     return path[:-1] if path.endswith(b"/") else path + b"/"
 
 

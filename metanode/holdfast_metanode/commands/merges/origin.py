@@ -19,7 +19,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 _Kind = ns.WriteOperation
 _LINKED_MAX = 1000
-"""Files with names that they do not store. The names of further ones become copies."""
+"""The most hard-linked files with unknown names that a merge tracks. Further ones are copied."""
 
 
 class Origin:
@@ -35,7 +35,7 @@ class Origin:
         self._clone_rights = permissions.rights_of(batch, clone.volume.id)
 
     def require(self, path: bytes, action: Action) -> None:
-        """Raises unless the key may read a path in the clone, and has `action` on it here."""
+        """Raises unless the key may read `path` in the clone, and do `action` in the origin."""
         if self.batch.caller.key is not None:
             self._clone_rights.require(path.decode(), Action.READ, exact=True)
             self._rights.require(path.decode(), action, exact=True)
@@ -46,11 +46,11 @@ class Origin:
         return self._rights.allows(Action.CREATE, text) and self._clone_rights.may_stat(text)
 
     def may_list_in_clone(self, path: bytes) -> bool:
-        """Returns whether the key sees a path of the clone."""
+        """Returns whether the key may list a path of the clone."""
         return self._clone_rights.allows(Action.LIST, path.decode())
 
     def set_attributes(self, file: Node, source: Node) -> None:
-        """Changes a file in place, so that programs which have it open can go on."""
+        """Copies attributes onto a file in place, so that its open handles stay valid."""
         copy_attributes(source.inode, file.inode)
         file.inode.ctime_ns = self._editor.now_ms * 1_000_000
         self._editor.update(file.number, file.inode)
@@ -58,7 +58,7 @@ class Origin:
         self._progress.changes += 1
 
     def put(self, source: Node) -> None:
-        """Creates or replaces a path. Files that are hard links in the clone become that here."""
+        """Creates or replaces a path. Hard links in the clone become hard links in the origin."""
         clone, volume = self._clone.volume, self.tree.volume
         if source.inode.extents and clone.redundancy != volume.redundancy:
             raise Unsupported(
@@ -93,7 +93,7 @@ class Origin:
         self._progress.changes += 1
 
     def _link(self, source: Node) -> bool:
-        """Returns False if the origin has the file under no other name that the key may change."""
+        """Hard-links `source` to another of its names in the origin. Returns whether it could."""
         paths, linked = list(known_paths(self._clone, source.number)), self._progress.linked
         if source.number in linked or (
             len(paths) < source.inode.links and len(linked) < _LINKED_MAX
@@ -124,7 +124,7 @@ class Origin:
         return operation
 
     def _limit(self, source: Node) -> links.Limit:
-        """A link leads no further than it did in the clone, or than the key that merges can go."""
+        """Returns a link's limit: its limit in the clone, narrowed to the merging key's paths."""
         if source.inode.kind == FILE:
             return None
         return links.narrowed(links.limit_of(self._clone, source), self._rights.reach())

@@ -1,4 +1,4 @@
-"""Gives one tree a file or directory of another. Both then share its data."""
+"""Copies a file or directory from one tree to another. Both trees then share its data."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _CONTENT = ("etag", "target", "inline", "extents", "hole_bytes", "special", "dev
 
 
 def copy_attributes(source: ns.Inode, target: ns.Inode) -> None:
-    """Copies what a user can set."""
+    """Copies the attributes that a user can set."""
     for field in ("mode", "uid", "gid", "mtime_ns", "atime_ns"):
         setattr(target, field, getattr(source, field))
     for field in ("metadata", "tags", "xattrs"):
@@ -24,7 +24,7 @@ def copy_attributes(source: ns.Inode, target: ns.Inode) -> None:
 
 
 def place(editor: Editor, source: Node) -> Node:
-    """Puts a copy of `source` at its path, whatever the quotas. A directory keeps its entries."""
+    """Puts a copy of `source` at its path, ignoring quotas. A directory keeps its entries."""
     path, _, inode = source
     is_directory = inode.kind == DIRECTORY
     copy = new_inode(FILE if is_directory else inode.kind, editor.now_ms)

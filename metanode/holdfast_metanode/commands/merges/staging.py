@@ -14,7 +14,7 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 
 _WRITERS_TURN_MS = 500
-"""Longer than a writer pauses that has had to wait for a merge."""
+"""The pause after a long merge. It is longer than the retry delay of a writer that waited."""
 _STAGED_FIELDS = (
     *("id", "tenant_number", "name", "redundancy", "versioning", "audit"),
     *("inode_last", "used_bytes", "files", "position"),
@@ -22,13 +22,13 @@ _STAGED_FIELDS = (
 
 
 def check_turn(origin: ns.VolumeRecord, now_ms: int) -> None:
-    """Raises `not_now` just after a long merge, so that several of them starve no writer."""
+    """Raises `not_now` just after a long merge, so that a series of merges starves no writer."""
     if 0 <= now_ms - origin.long_merge_ended_ms < _WRITERS_TURN_MS:
         raise not_now(f"other merges into volume {origin.name!r} are in progress")
 
 
 def begin(change: Change, origin: ns.VolumeRecord, source: ns.VolumeRecord, digest: bytes) -> None:
-    """Fixes the state of the clone, and gives the origin's next state its layers."""
+    """Freezes the clone's state, and creates the layers in which the merge is staged."""
     writer, progress = change.writer, origin.merge
     progress.digest, progress.clone_layer = digest, layers.freeze(writer, source)
     progress.clone_position = source.position
@@ -45,7 +45,7 @@ def begin(change: Change, origin: ns.VolumeRecord, source: ns.VolumeRecord, dige
     progress.origin_layer, progress.origin_position = origin.layer, origin.position
     catalog.put_volume(writer, origin)
     assert isinstance(writer, Ledger), "commands write through the ledger"
-    writer.settle()  # The new layers get their tenant from the record, while it names them.
+    writer.settle()  # Assigns the new layers to the tenant while the record still names them.
 
 
 def is_valid(reader: Reader, origin: ns.VolumeRecord) -> bool:
@@ -61,9 +61,9 @@ def is_valid(reader: Reader, origin: ns.VolumeRecord) -> bool:
 
 
 def hold(change: Change, origin: ns.VolumeRecord, seed: bytes) -> None:
-    """Stores the progress, and keeps writers out until the next step is due.
+    """Stores the merge's progress, and blocks the origin's writers until the next step is due.
 
-    The lease is recalled from the start. So no mount gets one, and it expires without the client.
+    Its subtree lease is recalled at once, so no mount gets one, and it expires if the client stops.
     """
     leases = WritableSubtreeLeases(change.writer, origin, change.appended_to)
     if not origin.merge.lease:
@@ -101,7 +101,7 @@ def switch(
 
 
 def end(change: Change, origin: ns.VolumeRecord) -> None:
-    """Lets the writers in, and drops whatever is still staged."""
+    """Unblocks the origin's writers, and drops whatever is still staged."""
     leases = WritableSubtreeLeases(change.writer, origin, change.appended_to)
     if leases.find(name := SubtreeLeaseName(b"", origin.merge.lease), [READ_LEASE]) is not None:
         leases.remove(READ_LEASE, name)

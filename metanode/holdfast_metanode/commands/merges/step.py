@@ -20,13 +20,13 @@ from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
 
 _WORK_MAX = 4000
-"""Rows after which the rest is left to the next step, so that Raft keeps its pace."""
+"""The rows that one step may touch, so that it does not stall Raft."""
 _PAGE_ROWS = 64
 _WORK_PER_ROW = 4
 
 
 class Step:
-    """`save` must end it. The caller then stores the origin's record."""
+    """The state of one merge step. Call `save` at the end, and then store the origin's record."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class Step:
         self.outcome = ns.MergeOutcome()
         volumes = OpenVolumes(writer)
         self.batch = Batch(change, command.batch, volumes)
-        # The usage of the tenant and the quotas count only once the whole result is known.
+        # Usage and quotas are applied only when the whole result is known, so count separately.
         staged, level = progress.staged, change.hot.level
         usage = meta.VolumeUsage(used_bytes=staged.used_bytes, files=staged.files)
         self._editor = VolumeEditor(writer, staged, usage, volumes.slices, change.now_ms, level)
@@ -55,7 +55,7 @@ class Step:
 
     @property
     def is_over(self) -> bool:
-        """Whether it has done enough work."""
+        """Whether the step has done enough work."""
         trees = self.clone, self.base.tree
         lookups = sum([tree.lookups * (1 + tree.rows.depth // 8) for tree in trees])
         return self.batch.work + lookups > _WORK_MAX
@@ -73,7 +73,7 @@ class Step:
         return self.command.request.prefer == ns.MergeRequest.CLONE
 
     def plan(self, queue: bytes, key: bytes, value: bytes | None) -> None:
-        """Adds to one of the plan's queues, or with None removes from it."""
+        """Adds an item to one of the plan's queues, or removes it if `value` is None."""
         self.batch.other_work += 1
         if value is None:
             self.writer.delete(self._prefix + queue + key)
@@ -81,7 +81,7 @@ class Step:
             self.writer.put(self._prefix + queue + key, value)
 
     def planned(self, queue: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yields the keys and values of a queue behind the cursor, which moves along."""
+        """Yields the keys and values of a queue after the cursor, and advances the cursor."""
         prefix, progress = self._prefix + queue, self.progress
         while rows := list(islice(self.writer.scan(prefix, progress.cursor + b"\0"), _PAGE_ROWS)):
             for key, value in rows:
@@ -90,7 +90,7 @@ class Step:
                 yield progress.cursor, value
 
     def save(self) -> None:
-        """Writes what was held back. The staged record must not replace the origin's own."""
+        """Writes the buffered rows, but not the staged record: it would replace the origin's."""
         Editor.save(self._editor)
         self.base.save()
         catalog.put_volume(self.writer, self.base.volume)

@@ -22,14 +22,14 @@ def _level(operation: records.JoinNode) -> int:
 
 @declare("join_node", level=_level)
 def apply(change: Change, operation: records.JoinNode) -> records.Result:
-    """A known node keeps its id, groups and weight; with a new incarnation it holds nothing, but
-    for durable blocks.
+    """Adds a data node, or readmits a known one with its id, groups and weight.
 
-    It is down until its first heartbeat says that it serves; a draining node goes on draining.
-    From level `HOLDERS` on every join raises the epoch, which fences durable writes: a restarted
-    node never serves under an epoch that its previous process saw.
-    Raises InvalidArgument for a field outside its range, NotFound for an id that was removed or
-    never given, QuotaExceeded.
+    A new incarnation has lost all but its durable blocks. A node is down until a heartbeat says
+    that it serves, and a draining node keeps draining. From level `HOLDERS` on, every join raises
+    the epoch to fence durable writes: a restarted node never serves under an epoch that its
+    previous process saw.
+
+    Raises InvalidArgument, NotFound (a removed or unknown id) or QuotaExceeded.
     """
     before = change.map()
     node_id = operation.id
@@ -79,7 +79,7 @@ def _enter(
     entering = _node(node_id, operation)
     counters.node_last = node_id
     change.put_counters(counters)
-    # The newest id is the highest, so that the others keep their places in the table.
+    # The new node has the highest id, so appending it keeps the other nodes' slots unchanged.
     after = replace(before, epoch=before.epoch + 1, nodes=(*before.nodes, entering))
     return node_id, after
 

@@ -93,7 +93,7 @@ def split_groups(change: Change, operation: records.SplitGroups) -> records.Resu
     restarts_moves = change.cluster().level >= levels.SPLIT_MOVES
     for group, record in moves:
         if restarts_moves:
-            # A report under way names groups by their old numbers, which are other blocks now.
+            # Ignore reports in flight: they use the old group numbers, which now mean other blocks.
             record.since_epoch = after.epoch
         for part in range(group * factor, (group + 1) * factor):
             change.put_move(part, record)

@@ -18,13 +18,13 @@ from holdfast_proto import command_pb2 as records
 
 @declare("remove_node", level=levels.INITIAL)
 def apply(change: Change, operation: records.RemoveNode) -> records.Result:
-    """Raises NotFound, and FailedPrecondition for one that still holds blocks unless forced."""
+    """Removes a node, which must be empty unless forced. Raises NotFound, FailedPrecondition."""
     before = change.map()
     node = before.node(operation.node)
     first, owned = before.groups_of(node.id, 1).size, before.groups_of(node.id).size
     left = before.groups_left_on(node.id).size
     is_empty = owned == 0 and left == 0
-    # Nobody waits for one that is out, unless it has durable blocks on its flash.
+    # A node that is out can be removed at once, unless its flash has durable blocks.
     is_gone = node.state is NodeState.OUT and not before.may_hold(before.slot_of(node.id))
     idle = is_gone or (is_empty and node.state in (NodeState.DRAINING, NodeState.OUT))
     if not idle and not operation.force:
@@ -35,7 +35,7 @@ def apply(change: Change, operation: records.RemoveNode) -> records.Result:
         )
     level = change.cluster().level
     without = _without(before, node.id, level)
-    # Before that, moves went on waiting for the removed node until groups were placed anew.
+    # Below this level, moves keep waiting for the removed node until the next placement.
     if level >= levels.HANDOVER:
         _hand_over(change, without, node.id)
     if keeps_holders(before):
@@ -64,7 +64,7 @@ def _advice(state: NodeState) -> str:
 
 
 def _hand_over(change: Change, after: ClusterMap, removed: int) -> None:
-    """What the removed node had yet to take over is taken over by the owners that are left."""
+    """Reassigns the moves that waited only for the removed node to the remaining owners."""
     for group, record in list(change.moves()):
         if removed in record.pending:
             record.pending.remove(removed)
@@ -76,7 +76,7 @@ def _hand_over(change: Change, after: ClusterMap, removed: int) -> None:
 def _close_gaps(
     change: Change, before: ClusterMap, without: ClusterMap, node_id: int
 ) -> ClusterMap:
-    """`without` after a move: the owners behind the removed node move up and are pending.
+    """Returns the map `without` with the remaining owners shifted up, as pending moves.
 
     A moving group that lost its only owner goes back to one of its holders. Its move would
     otherwise end with nobody pending, and the holders would be forgotten.

@@ -24,9 +24,8 @@ _FROM = {
 def set_node_state(change: Change, operation: records.SetNodeState) -> records.Result:
     """Marks a data node up, down or out, as decided by the leader's failure detector.
 
-    A state that does not follow from the present one changes nothing. An out node stays out until
-    it joins again. Raises NotFound, InvalidArgument, and StaleEpoch when the node has another
-    incarnation than the one that was judged.
+    An impossible transition changes nothing. An out node stays out until it joins again. Raises
+    NotFound, InvalidArgument, or StaleEpoch if the node's incarnation has changed meanwhile.
     """
     before = change.map()
     node = before.node(operation.node)
@@ -46,9 +45,9 @@ def set_node_state(change: Change, operation: records.SetNodeState) -> records.R
 
 @declare("drain_node", level=levels.INITIAL)
 def drain_node(change: Change, operation: records.DrainNode) -> records.Result:
-    """Starts draining a data node: its groups are rebalanced to other nodes.
+    """Starts draining a data node, if it is not draining yet: its groups move to other nodes.
 
-    Draining twice is fine. Raises NotFound; FailedPrecondition for the last owner or one out.
+    Raises NotFound, or FailedPrecondition if the node is out or is the last possible owner.
     """
     before = change.map()
     node = before.node(operation.node)
@@ -91,7 +90,7 @@ def undrain_node(change: Change, operation: records.UndrainNode) -> records.Resu
 
 @declare("set_maintenance", level=levels.DISK_FAULTS)
 def set_maintenance(change: Change, request: MaintenanceRequest) -> records.Result:
-    """Begins, moves or ends the maintenance of a host. The leader has checked the request."""
+    """Begins, extends or ends a host's maintenance window. The leader has checked the request."""
     windows = maintenance.windows_of(change.reader, change.now_ms)
     windows.pop(request.host, None)
     if request.duration_s:

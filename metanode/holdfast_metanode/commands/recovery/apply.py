@@ -1,4 +1,4 @@
-"""The commands on backups, on recovery mode, and on what reveals lost or rolled-back data."""
+"""The commands on backups and recovery mode, and those that record lost or rolled-back data."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def _level(command: RecoveryCommand) -> int:
 
 @declare("recovery", level=_level)
 def apply(change: Change, command: RecoveryCommand) -> records.Result:
-    """Raises NotFound, QuotaExceeded or FailedPrecondition."""
+    """Applies one recovery step. Raises NotFound, QuotaExceeded or FailedPrecondition."""
     match command.WhichOneof("step"):
         case "resume":
             resume(change, command.resume)
@@ -96,7 +96,7 @@ def _begin_recovery(change: Change, rollback: Rollback) -> None:
 
 
 def _approve_orphans(change: Change) -> None:
-    """A new epoch sets the chunks that exist now apart from later ones."""
+    """Allows deleting the orphan chunks that exist now. A new epoch separates later ones."""
     record = recovery.recovery_of(change.reader)
     if record.is_recovering:
         raise FailedPrecondition(
@@ -108,7 +108,7 @@ def _approve_orphans(change: Change) -> None:
 
 
 def _revoke_keys(change: Change) -> None:
-    """A derived key is valid only while its parent exists, so it needs no revocation."""
+    """Revokes the restored access keys. Derived keys become invalid with their parents."""
     if not recovery.recovery_of(change.reader).generation:
         raise FailedPrecondition("this cluster was never restored")
     for tenant in list(change.tenants()):

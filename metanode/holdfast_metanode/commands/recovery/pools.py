@@ -25,7 +25,7 @@ from holdfast_proto.recovery_pb2 import PoolName, Relocations, ReportedPool
 
 
 def adopt_pools(change: Change, reported: Iterable[ReportedPool]) -> list[PoolName]:
-    """Adds the pools that the state lacks. Returns those that `end_search` must let go of."""
+    """Adds the pools that the state lacks. Returns those that `end_search` must release."""
     adopted = []
     for each in reported:
         name = each.tenant_number, each.redundancy
@@ -36,7 +36,7 @@ def adopt_pools(change: Change, reported: Iterable[ReportedPool]) -> list[PoolNa
         if known is None:
             pool.slices = 1
             adopted.append(PoolName(tenant_number=name[0], redundancy=name[1]))
-        else:  # It was emptied and removed after the backup, and later created again.
+        else:  # The pool was removed after the backup, and later created again.
             pool.volumes, pool.slices = known.volumes, known.slices
             _replace_spaces(change, each.tenant_number, known, pool)
         change.writer.put(catalog.pool_key(*name), pool.SerializeToString())
@@ -46,7 +46,7 @@ def adopt_pools(change: Change, reported: Iterable[ReportedPool]) -> list[PoolNa
 def renumber_pools(change: Change, dropped: Container[int]) -> None:
     """Gives new spaces to the pools that were emptied and removed after the backup.
 
-    A data node never serves a space again that it has dropped. `dropped` has their first spaces.
+    Data nodes never serve a dropped space again. `dropped` has the first space of each such pool.
     """
     for key, value in list(change.reader.scan(tables.POOLS)):
         old = records.PoolRecord.FromString(value)
@@ -114,7 +114,7 @@ def _replace_spaces(
 
 
 def relocate(change: Change, items: Iterable[Relocations.Item]) -> None:
-    """Moves the records of slices. Their volumes and topics are then re-encoded as they were."""
+    """Records the pools in which lost slices were found, and re-encodes their owners again."""
     writer, record = change.writer, recovery.recovery_of(change.reader)
     slices, sources = Slices(writer, change.now_ms, 0), dict[tuple[int, str], str]()
     for item in items if record.is_searching else ():

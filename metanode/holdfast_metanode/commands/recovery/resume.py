@@ -24,14 +24,14 @@ from holdfast_proto.streams_pb2 import TopicRecord
 # Counters skip one gap for each restore since the state was current. So a second restore of the
 # same backup also stays clear of what was issued after the first.
 _NAMESPACE_IDS_GAP = 10**9
-"""Smaller than the others, because sites keep their tag above bit 40 of an id."""
+"""This gap is smaller than the others, because a site's tag starts at bit 40 of an id."""
 _BACKUPS_GAP = 10**6
 _EPOCHS_GAP = 1 << 16
-"""Clients may know maps that no data node has reported."""
+"""The epochs to skip, because clients may know maps that no data node has reported."""
 
 
 def resume(change: Change, known: NodeKnowledge) -> None:
-    """Does nothing unless the cluster waits for its data nodes."""
+    """Resumes a restored cluster with what its data nodes report, if it is waiting for them."""
     record = recovery.recovery_of(change.reader)
     if not record.awaits_nodes:
         return
@@ -62,7 +62,7 @@ def resume(change: Change, known: NodeKnowledge) -> None:
 
 
 def _mark_keys(change: Change) -> None:
-    """Times cannot tell a restored key from a new one, because they may have been set back."""
+    """Marks all access keys as restored. Timestamps cannot show this: time may be set back."""
     for row, value in list(change.writer.scan(tables.ACCESS_KEYS)):
         key = records.AccessKeyRecord.FromString(value)
         key.is_restored = True
@@ -84,7 +84,7 @@ def _adopt(change: Change, reported: ClusterMap) -> ClusterMap:
         owners = [node.id for node in adopted.owners_of(group)]
         move = records.MoveRecord(since_epoch=adopted.epoch, pending=owners)
         for node in adopted.previous_of(group):
-            if node.id not in owners:  # Its rank is not known, and the lowest is safe.
+            if node.id not in owners:  # The holder's rank is not known, and 0 is safe.
                 move.holders.add(node=node.id, rank=0)
         change.put_move(group, move)
     return settle(change, adopted)

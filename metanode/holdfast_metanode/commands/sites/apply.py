@@ -67,7 +67,7 @@ def _level(command: pb.SiteCommand) -> int:
 
 @declare("change_sites", level=_level)
 def apply(change: Change, command: pb.SiteCommand) -> records.Result:
-    """A command that raises changes nothing."""
+    """Applies a site command in a savepoint, so that an error changes nothing."""
     handler = _HANDLERS.get(kind := command.WhichOneof("command"))
     if handler is None:
         raise InvalidArgument("the command on sites is not known")
@@ -78,7 +78,7 @@ def apply(change: Change, command: pb.SiteCommand) -> records.Result:
             if kind in _MAY_END_SHARINGS and purges.has_identities(change):
                 purges.end_sharings(change)
             return records.Result(site=reply)
-    # Other sites choose this input. A bug that it provokes must not stop every member.
+    # This input comes from other sites. A bug that it triggers must not stop every member.
     except (
         ArithmeticError,
         AssertionError,

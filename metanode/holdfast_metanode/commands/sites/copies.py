@@ -27,9 +27,9 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
 CACHE_PREFIX = "sites/"
-"""Of the names of the hidden spaces that cache chunks."""
+"""The name prefix of the hidden spaces that cache other sites' chunks."""
 _TRANSIT_S = 30
-"""For how long a site that may not cache keeps a chunk on its way to or from a client."""
+"""How long a site that may not cache keeps a chunk in transit to or from a client."""
 
 
 def add_volume(change: Change, tenant_number: int, entry: pb.DirectoryEntry) -> int:
@@ -56,7 +56,7 @@ def add_volume(change: Change, tenant_number: int, entry: pb.DirectoryEntry) -> 
 
 
 def free_id(reader: Reader, wire_id: int) -> int:
-    """Returns the id here of another site's volume or snapshot. Raises if it is not free."""
+    """Returns the local id for another site's volume or snapshot. Raises if it is taken."""
     number = records.stored_id(records.local_site(reader), wire_id)
     last = int.from_bytes(reader.get(tables.NAMESPACE_ID_LAST) or b"", "big")
     if not wire_id >> records.TAG_SHIFT or last < number < 1 << records.TAG_SHIFT or not number:
@@ -67,7 +67,7 @@ def free_id(reader: Reader, wire_id: int) -> int:
 
 
 def make_away(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) -> None:
-    """Stores a volume as one without files. The caller has taken care of its layers and usage."""
+    """Stores an empty volume whose home is elsewhere. The caller handles old layers and usage."""
     writer = change.writer
     volume.home, volume.is_away = shared.sharing.home, True
     layers.set_base(writer, volume, 0)
@@ -82,7 +82,7 @@ def make_away(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) 
 
 
 def fit_cache(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) -> None:
-    """Gives a volume its cache. When the right to cache has changed, an empty one replaces it."""
+    """Creates a volume's cache spaces, or replaces them if the right to cache has changed."""
     tenant = change.tenant_of_number(volume.tenant_number)
     is_uncached = records.local_site(change.reader).info.name in shared.sharing.uncached
     ttl_s = _TRANSIT_S if is_uncached else 0
@@ -150,13 +150,13 @@ def drop_replica(writer: Writer, volume_id: int) -> None:
 
 
 def release(writer: Writer, *numbers: int) -> None:
-    """Drops one reference to each of the layers that are not 0."""
+    """Drops one reference to each of these layers, skipping the number 0."""
     for layer in filter(None, numbers):
         layers.add_reference(writer, layer, -1)
 
 
 def count_volume(writer: Writer, volume: ns.VolumeRecord, sign: int) -> None:
-    """Adds a volume and its content to its tenant's usage, or takes them off."""
+    """Adds a volume and its content to its tenant's usage, or subtracts them if `sign` is -1."""
     usage = catalog.usage_of(writer, volume.tenant_number)
     usage.volumes += sign
     usage.used_bytes += sign * (volume.used_bytes + volume.upload_bytes)

@@ -18,7 +18,7 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
 _DIVERGED_MAX = 16
-"""The home lists this many of one site's diverged copies of a volume."""
+"""The most diverged copies of one volume that the home lists for one site."""
 _PURGED_SITES_MAX = 256
 _KEPT = (
     "the home was restored from a backup that does not know this replica, so it is kept as it is. "
@@ -38,7 +38,7 @@ _INDEPENDENT = (
 
 
 def merge_directory(change: Change, command: pb.SiteCommand) -> None:
-    """A volume that cannot be accepted is reported back, and does not hold up the others."""
+    """Merges a peer's directory. A refused volume is reported back, and blocks no other one."""
     writer, directory = change.writer, command.merge_directory.directory
     peer, local = records.get_peer(writer, command.site), records.local_site(writer)
     if directory.version < peer.directory_version:
@@ -88,9 +88,9 @@ def merge_directory(change: Change, command: pb.SiteCommand) -> None:
 def _entries_of(
     change: Change, peer: pb.PeerRecord, directory: pb.Directory
 ) -> list[pb.DirectoryEntry]:
-    """Returns the entries that count. Withdrawals come first, because they free names.
+    """Returns the entries to merge, with withdrawals first because they free names.
 
-    A namesake of a removed site counts once it shows that the volume's home has given it a copy.
+    A new site with a removed site's name is ignored until the volume's home has given it a copy.
     """
     if not purges.has_identities(change):
         return directory.entries[:SHARED_MAX]
@@ -108,18 +108,18 @@ def _entries_of(
 
 
 def _note_home(change: Change, shared: pb.SharedVolume, entry: pb.DirectoryEntry) -> None:
-    """Stores what this site must still know when it is cut off from the home."""
+    """Stores the parts of the home's entry that this site needs if it is later cut off."""
     if not purges.has_identities(change):
         return
     before = shared.SerializeToString(deterministic=True)
     if shared.is_orphan:
-        records.announce(change.writer)  # The gateway takes up replication again.
+        records.announce(change.writer)  # The gateway resumes replication.
     shared.is_orphan, shared.is_suspended = False, entry.is_suspended
     _note_purges(change, shared, entry)
     if not entry.HasField("snapshots"):
         shared.ClearField("snapshots")
     elif not (entry.gaps and _is_replica_newer(change, shared.id, entry)):
-        shared.snapshots.CopyFrom(entry.snapshots)  # A restore, however, has deleted nothing.
+        shared.snapshots.CopyFrom(entry.snapshots)  # Not if a restore has only lost them.
     if shared.SerializeToString(deterministic=True) != before:
         records.put_shared(change.writer, shared)
 
@@ -134,7 +134,7 @@ def _note_purges(change: Change, shared: pb.SharedVolume, entry: pb.DirectoryEnt
 def _note_unlisted(
     change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume, directory: pb.Directory
 ) -> None:
-    """Drops the cache of a volume that its home does not list. A replica may be the last copy."""
+    """Drops a volume that its home no longer lists, but keeps a replica: it may be the last."""
     if shared.is_handing_over:
         return
     if _was_restored(change, shared, directory) and _has_data(change, volume):
@@ -148,12 +148,12 @@ def _note_unlisted(
 
 
 def _generation(change: Change, home: pb.Directory) -> int:
-    """With identities, only the restores count, so that a new home does not look restored."""
+    """Returns the home's generation. With site identities, it counts only the restores."""
     return home.generation - home.first_generation * purges.has_identities(change)
 
 
 def _was_restored(change: Change, shared: pb.SharedVolume, home: pb.Directory) -> bool:
-    """Returns whether the home may have been restored since this site last took its sharing."""
+    """Returns whether the home may have been restored since this site last adopted its sharing."""
     is_same = shared.home_generation in (home.generation, _generation(change, home))
     return change.cluster().level >= levels.RECOVERY and not is_same
 
@@ -182,7 +182,7 @@ def _is_replica_newer(change: Change, volume_id: int, entry: pb.DirectoryEntry) 
 
 
 def _keep_replica(change: Change, shared: pb.SharedVolume) -> None:
-    """The home does not stop for a replica that it has forgotten, so that is no standby."""
+    """Keeps a replica that its home has forgotten, and so no longer treats as its standby."""
     shared.problems[records.local_site(change.reader).info.name] = _KEPT
     shared.sharing.standby, shared.sharing.fence_ms = "", 0
     records.put_shared(change.writer, shared)
@@ -191,7 +191,7 @@ def _keep_replica(change: Change, shared: pb.SharedVolume) -> None:
 def _merge(
     change: Change, peer: pb.PeerRecord, entry: pb.DirectoryEntry, asked: pb.PeerDirectory
 ) -> str:
-    """Returns why the entry's sharing is not followed, or nothing. Raises if it is not valid."""
+    """Merges one entry. Returns why its sharing is refused, or "". Raises if it is invalid."""
     reader, site, new = change.reader, peer.info.name, entry.sharing
     local = records.local_site(reader)
     tenant_number = change.tenant_number(entry.tenant)
@@ -206,7 +206,7 @@ def _merge(
     if (volume.tenant_number, volume.name) != (tenant_number, entry.name):
         raise InvalidArgument(f"a different volume there has the id {entry.id}")
     old = shared.sharing
-    # A restored home's sharing holds although its version may be lower than the one here.
+    # A restored home's sharing is adopted even if its version is lower than the local one.
     is_home = volume.is_away and site == old.home == new.home
     is_restored = is_home and _was_restored(change, shared, asked.directory)
     if is_restored:
@@ -223,7 +223,7 @@ def _merge(
     ):
         shared.problems[local.info.name] = _HOMELESS
     is_independent = _is_independent(change, peer, entry, volume, shared)
-    # A promoted replica may have passed the home on since, so it need not name itself.
+    # A promoted replica may have moved the home on since, so it need not be the home itself.
     has_moved_on = new.epoch > old.epoch and new.home != local.info.name
     may_claim = site in (*old.replicas, shared.guard, *shared.unconfirmed)
     may_claim |= shared.is_orphan and new.home == site and has_moved_on
@@ -260,9 +260,9 @@ def _is_independent(
     volume: ns.VolumeRecord,
     shared: pb.SharedVolume,
 ) -> bool:
-    """Returns whether an entry shows a promotion that must not replace the volume known here.
+    """Returns whether an entry shows a promotion that must not replace the local volume.
 
-    Only a replica's promotion does. To be offered a replica afterwards changes nothing.
+    Only a site that had a replica may replace it. A replica offered afterwards does not count.
     """
     site, old = peer.info.name, shared.sharing
     if not purges.has_identities(change) or site == old.home:
@@ -277,7 +277,7 @@ def _is_independent(
 
 
 def _rival_refusal(change: Change, site: str, theirs: pb.Sharing, ours: pb.Sharing) -> str:
-    """Returns the refusal for a site that offers a volume which a promotion has taken from it."""
+    """Returns the refusal for a former home that still offers the volume, or else ""."""
     is_offer = theirs.home == site and ours.home in theirs.sites
     is_rival = is_offer and homes.is_promoted_since(theirs, ours)
     return _INDEPENDENT if is_rival and purges.has_identities(change) else ""
@@ -286,7 +286,7 @@ def _rival_refusal(change: Change, site: str, theirs: pb.Sharing, ours: pb.Shari
 def _merge_unknown(
     change: Change, site: str, tenant_number: int, entry: pb.DirectoryEntry, directory: pb.Directory
 ) -> str:
-    """As `_merge`, for a volume that is not shared here."""
+    """Merges an entry for a volume that is not shared here. Returns the same as `_merge`."""
     reader, new, local = change.reader, entry.sharing, records.local_site(change.reader)
     own = catalog.volume_of_id(reader, records.stored_id(local, entry.id))
     if own and (own.tenant_number, own.name) == (tenant_number, entry.name):
@@ -302,7 +302,8 @@ def _merge_unknown(
             return TWO_HOMES
     if new.home == site and local.info.name in new.sites:
         _, added = records.get_shared(reader, copies.add_volume(change, tenant_number, entry))
-        purges.remove_purges(change, records.purges(reader, added.id))  # It has a later home.
+        # The volume has a newer home.
+        purges.remove_purges(change, records.purges(reader, added.id))
         if _was_restored(change, added, directory):
             added.home_generation = _generation(change, directory)
             records.put_shared(change.writer, added)
@@ -325,7 +326,7 @@ def _follow(
         return
     if purges.has_identities(change):
         shared.problems.clear()
-        shared.is_orphan = new.home in shared.removed  # Its next directory may end that.
+        shared.is_orphan = new.home in shared.removed  # The home's next directory may clear this.
     shared.sharing.CopyFrom(new)
     if new.home == name:
         homes.take_over(change, volume, shared)
@@ -343,7 +344,7 @@ def _follow(
 def _confirm(
     shared: pb.SharedVolume, site: str, theirs: pb.Sharing, asked: pb.PeerDirectory
 ) -> None:
-    """Notes, at the home, what a site believed when it was asked, or later."""
+    """Records, at the home, which version of the sharing a site has confirmed."""
     ours = shared.sharing
     shared.seen[site] = theirs.version if theirs.epoch == ours.epoch else 0
     if asked.asked_at_version >= shared.returned_version and _rank(theirs) <= _rank(ours):
@@ -368,7 +369,7 @@ def _follow_rules(change: Change, peer: pb.PeerRecord, directory: pb.Directory) 
 
 
 def _note_diverged(change: Change, shared: pb.SharedVolume, site: str, numbers: list[int]) -> None:
-    """Only a site that has had the volume is believed. This must precede `_note_peer`."""
+    """Records a site's diverged copies, if it ever had the volume. Call before `_note_peer`."""
     sharing = shared.sharing
     known = [copy.number for copy in sharing.diverged if copy.site == site]
     if numbers != known and (known or site in sharing.sites or site in shared.seen):
@@ -383,7 +384,7 @@ def _note_peer(
     wire_id = records.wire_id(records.local_site(change.reader), shared.id)
     refusal = directory.problems.get(wire_id, pb.VolumeRefusal())
     shared.problems.pop(site, None)
-    # What was wrong with an earlier sharing may have been put right since.
+    # Ignore a refusal of an older version of the sharing, whose cause may have been fixed.
     if refusal.reason and refusal.version == sharing.version and site in sharing.sites:
         shared.problems[site] = refusal.reason[:500]
     if not is_listed:

@@ -20,9 +20,9 @@ from holdfast_proto import sites_pb2 as pb
 from holdfast_proto.accounts_pb2 import TENANT_STATE_SUSPENDED
 
 _FROZEN_MS = 8_000
-"""The longest time for which the final round of a move holds up changes."""
+"""The longest time for which the final round of a move blocks changes."""
 _MOVED_CHANGES_MAX = 10_000
-"""The part of the change log that moves with the home."""
+"""The most change log entries that move to the new home."""
 
 
 def is_idle(
@@ -72,7 +72,7 @@ def begin_export(change: Change, command: pb.SiteCommand) -> pb.SiteReply:
 def _may_resume(
     change: Change, volume: ns.VolumeRecord, export: pb.Export, has: pb.BeginExport
 ) -> bool:
-    """A round that is stuck starts again once its source has changed, which may be the remedy."""
+    """Returns whether the round can continue. A stuck one restarts if its source has changed."""
     running = export.round
     if not running.is_resumable or running.point != has.unfinished or running.is_final:
         return False
@@ -102,7 +102,7 @@ def _next_round(
     digest = digest_of(reader, volume, change.hot.level)
     if not (missing or is_final or export.base_digest != digest):
         return
-    # Snapshots that are taken faster than they are copied must not keep the volume itself back.
+    # Limit the due snapshots, or a steady stream of new ones would starve the volume itself.
     if export.HasField("due_revision"):
         due = [snapshot for snapshot in missing if snapshot.revision <= export.due_revision]
     elif has_identities(change):
@@ -117,7 +117,7 @@ def _next_round(
 
 
 def _end_round(writer: Writer, volume: ns.VolumeRecord, export: pb.Export, point: int) -> None:
-    """Makes the state that the replica has the base of the next round, if it is still held."""
+    """Ends a round. The replica's state becomes the next base, if this site still has it."""
     ended = export.round
     if ended.point and ended.point == point:
         release(writer, export.base_layer)

@@ -28,9 +28,9 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
 _PROMOTION_EPOCHS = 1 << 20
-"""A promotion outranks the moves that the old home may have made meanwhile."""
+"""A promotion skips this many epochs, to outrank any moves that the old home has made."""
 _SKIPPED_NUMBERS = 1 << 32
-"""After a promotion, no ETag, version or inode number of a lost change is used again."""
+"""A promotion skips this many numbers, so no lost change's ETag, version or inode is reused."""
 _CLOCK_SKEW_MS = 2_000
 
 
@@ -81,7 +81,7 @@ def take_over(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) 
 
 
 def promote(change: Change, command: pb.SiteCommand) -> None:
-    """Makes this site's replica the home, once the old home and its leases must have stopped."""
+    """Makes this site's replica the home. It serves once the old home's leases have expired."""
     request, name = command.promote, records.local_site(change.reader).info.name
     found = catalog.find_volume(change.reader, command.tenant_number, request.name)
     replica = records.replica_of(change.reader, found.id if found else 0)
@@ -113,14 +113,14 @@ def promote(change: Change, command: pb.SiteCommand) -> None:
 
 
 def is_promoted_since(old: pb.Sharing, new: pb.Sharing) -> bool:
-    """Returns whether moves alone cannot have led from one sharing to a later one."""
+    """Returns whether a promotion, and not only moves, lies between two sharings."""
     return new.epoch // _PROMOTION_EPOCHS > old.epoch // _PROMOTION_EPOCHS
 
 
 def give_way(
     change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume, sharing: pb.Sharing
 ) -> None:
-    """Fences a home that a promotion has replaced. Its files stay in a volume of another name."""
+    """Steps down as the home after another site's promotion, keeping the files under a new name."""
     writer, kept = change.writer, ns.VolumeRecord()
     keep_change_log(writer, volume)
     volume.ClearField("position_held")
@@ -160,7 +160,7 @@ def _with_home(old: pb.Sharing, home: str, epoch: int) -> pb.Sharing:
 
 
 def _remove_snapshots(writer: Writer, volume: ns.VolumeRecord) -> list[ns.VolumeRecord]:
-    """Returns the snapshots, which keep their layers. Calls on them are sent to the new home."""
+    """Removes and returns a volume's snapshots. Their layers stay, and calls are redirected."""
     snapshots = list(catalog.scan_volumes(writer, volume.tenant_number, volume.name))
     for snapshot in snapshots:
         catalog.remove_volume(writer, snapshot)

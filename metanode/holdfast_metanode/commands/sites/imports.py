@@ -35,12 +35,12 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
 _COPYING = 2**64 - 1
-"""A slice is allocated to this, which is no volume, until all its chunks have arrived."""
+"""The placeholder volume id that owns a slice until all its chunks have arrived."""
 _KEY_BYTES_MAX = 500
 
 
 def begin_import(change: Change, command: pb.SiteCommand) -> None:
-    """Starts a round in place of an unfinished one."""
+    """Starts a round of replication, and drops any unfinished one."""
     writer, started = change.writer, command.begin_import
     volume, shared = records.get_shared(writer, command.volume)
     replica = records.replica_of(writer, volume.id)
@@ -69,7 +69,7 @@ def begin_import(change: Change, command: pb.SiteCommand) -> None:
 def is_newer(
     replica: pb.Replica, gaps: Iterable[ns.PositionGap], kept: Container[int] = ()
 ) -> bool:
-    """Returns whether a replica has what a restore has undone, apart from the snapshots `kept`."""
+    """Returns whether a replica has data that its home lost in a restore, ignoring `kept`."""
     dropped = [each for each in replica.snapshots if each.id not in kept]
     return any(
         gap.after < replica.head.record.position < gap.until
@@ -79,7 +79,7 @@ def is_newer(
 
 
 def _check_not_newer(replica: pb.Replica, started: pb.Round) -> None:
-    """A restored home must not overwrite the only copy of what its backup lacked."""
+    """Raises if the round would overwrite data that the restored home no longer has."""
     if is_newer(replica, started.gaps, started.snapshots):
         raise FailedPrecondition(
             "the home was restored from a backup, and this replica is newer, so replication "
@@ -214,9 +214,9 @@ def commit_import(change: Change, command: pb.SiteCommand) -> None:
 
 
 def _kept_although_deleted(replica: pb.Replica, done: pb.Round) -> list[int]:
-    """Returns the newest deleted snapshots, one for each that the replica still lacks.
+    """Returns the newest deleted snapshots, one for each snapshot that the replica still lacks.
 
-    Otherwise a rotation of snapshots over a slow link could leave it without any.
+    Keeping them ensures that snapshot rotation over a slow link does not leave it with none.
     """
     listed = set(done.snapshots)
     missing = listed - {done.record.id, *(snapshot.id for snapshot in replica.snapshots)}
@@ -248,9 +248,9 @@ def _check_slice(
         raise _not_collected()
     if record.redundancy == volume.redundancy:
         is_usable = True
-    elif record.allocated_to == _COPYING:  # It is completed in the pool in which it was begun.
+    elif record.allocated_to == _COPYING:  # The slice is completed in its original pool.
         is_usable = command.takes_spaces and has_identities(change)
-    else:  # It is copied into the volume's pool once a file refers to it.
+    else:  # The slice is copied into the volume's pool once a file refers to it.
         is_usable = has_identities(change) or has_changes(change.reader, volume.tenant_number)
     if not is_usable or (record.tenant_number, record.size_class) != (
         volume.tenant_number,

@@ -13,9 +13,9 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
 _QUIET_MS = 2_000
-"""No lease is granted so soon after a change or a recall, so that writers get their turn."""
+"""The pause after a change or recall in which no read lease is granted, so writers can proceed."""
 _LEASES_MAX = 64
-"""On one volume. A gateway that has stopped leaves its leases behind until they are recalled."""
+"""The most read leases on one volume. A stopped gateway's leases stay until they are recalled."""
 
 
 def held_lease(reader: Reader, volume_id: int, site: str, holder: bytes) -> int:
@@ -27,7 +27,7 @@ def held_lease(reader: Reader, volume_id: int, site: str, holder: bytes) -> int:
 def may_grant(
     reader: Reader, volume: ns.VolumeRecord, shared: pb.SharedVolume, now_ms: int
 ) -> bool:
-    """Returns whether a new lease would hold up no change that is known of."""
+    """Returns whether a new read lease may be granted without blocking a known change."""
     if volume.is_away or volume.audit == "all" or shared.sharing.moving_to:
         return False
     if now_ms < max(shared.recalled_at_ms, changed_at_ms(reader, volume)) + _QUIET_MS:
@@ -38,7 +38,7 @@ def may_grant(
 
 
 def grant_lease(change: Change, command: pb.SiteCommand) -> pb.SiteReply:
-    """Returns the holder's lease, or 0 if it cannot have one now."""
+    """Grants a read lease. The reply has its serial number, or 0 if none is possible now."""
     writer, holder = change.writer, command.grant_lease
     volume, shared = records.get_shared(writer, command.volume)
     serial = held_lease(writer, volume.id, command.site, holder)
@@ -55,7 +55,7 @@ def grant_lease(change: Change, command: pb.SiteCommand) -> pb.SiteReply:
 
 
 def release_leases(change: Change, command: pb.SiteCommand) -> None:
-    """Removes recalled leases: those that a site has given up, or without a site, expired ones."""
+    """Removes recalled read leases that a site gave up or, if no site is named, that expired."""
     serials = set(command.release_leases.serials)
     for lease in list(records.read_leases(change.reader)):
         if lease.is_recalled and lease.serial in serials and command.site in ("", lease.site):

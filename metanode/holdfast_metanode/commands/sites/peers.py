@@ -34,14 +34,14 @@ def init(change: Change, command: pb.SiteCommand) -> None:
             "its address and labels"
         )
     if purges.has_identities(change):
-        # A site of level 9 knows a home only by its name and generation. It thus takes a rebuilt
-        # home for a restored one, and keeps its replicas.
+        # A site at level 9 identifies a home only by its name and generation. With a new
+        # generation, it treats a rebuilt home as a restored one, and keeps its replicas.
         command.init.first_generation = command.init.info.tag << 8
     records.put_local_site(change.writer, command.init)
 
 
 def invite(change: Change, command: pb.SiteCommand) -> None:
-    """Trusts a certificate for one pairing. The oldest invitations make room."""
+    """Trusts a certificate for one pairing. The oldest invitations are dropped at the limit."""
     local = records.local_site(change.reader)
     kept = [each for each in local.invites if each.expires_at_ms > change.now_ms]
     del local.invites[:]
@@ -50,7 +50,7 @@ def invite(change: Change, command: pb.SiteCommand) -> None:
 
 
 def add_peer(change: Change, command: pb.SiteCommand) -> None:
-    """A pairing that is repeated with the same sites succeeds again."""
+    """Pairs this site with another. Repeating the same pairing succeeds again."""
     local, info = records.local_site(change.reader), command.add_peer.info
     is_known = check_new_peer(change.reader, info)
     if certificate := command.add_peer.invite:
@@ -110,7 +110,7 @@ def update_site(change: Change, command: pb.SiteCommand) -> None:
 
 
 def remove_site(change: Change, command: pb.SiteCommand) -> None:
-    """Removes a peer and its links. The volumes that still name it note its identity."""
+    """Removes a peer and its links. Volumes that still name the peer record its identity."""
     peer = records.get_peer(change.reader, command.remove_site.name)
     _separate(change, peer.info.name, list(peer.tenants), force=command.remove_site.force)
     for volume, shared in records.shared_volumes(change.reader):
@@ -124,7 +124,7 @@ def remove_site(change: Change, command: pb.SiteCommand) -> None:
 
 
 def forget_site(change: Change, command: pb.SiteCommand) -> None:
-    """Takes the operator's word that the copies at a removed site are gone."""
+    """Drops the purges that wait for a removed site: the operator says its copies are gone."""
     name = command.forget_site.name
     if not (lost := purges.lost_purges(change.reader, name)):
         raise NotFound(

@@ -22,7 +22,7 @@ from holdfast_proto.residency_pb2 import ResidencyRule
 
 
 def set_policy(change: Change, command: pb.SiteCommand) -> None:
-    """Replaces or clears a policy. That of a volume includes the rules that it has inherited."""
+    """Replaces or clears a residency policy. For a volume, this replaces inherited rules too."""
     request, local = command.set_policy, records.local_site(change.reader).info
     tenant, rule = change.tenant(request.tenant), request.rule
     rules = [rule] if request.HasField("rule") else []
@@ -38,7 +38,7 @@ def set_policy(change: Change, command: pb.SiteCommand) -> None:
     if request.volume:
         volume = catalog.get_volume(change.reader, tenant.number, request.volume)
         if (record := diverged.find(change.reader, volume)) is not None:
-            del record.sharing.residency[:]  # The way to its files when the home is gone.
+            del record.sharing.residency[:]  # This frees the files if the home is gone.
             diverged.put(change.writer, tenant.number, record)
         _carry(change, volume, rules)
         enforce(change, volume)
@@ -50,7 +50,7 @@ def set_policy(change: Change, command: pb.SiteCommand) -> None:
 
 
 def adopt_rules(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) -> None:
-    """Keeps a volume that has just got its home here under the rules of its former home."""
+    """Applies the former home's residency rules to a volume whose home has just moved here."""
     local = records.local_site(change.reader)
     _carry(change, volume, [it for it in shared.sharing.residency if not _is_own(it, local)])
     for site in sorted(shared.removed):
@@ -59,7 +59,7 @@ def adopt_rules(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume
 
 
 def _is_own(rule: ResidencyRule, local: pb.LocalSite) -> bool:
-    """Returns whether a rule is the tenant's policy at this site, not at an earlier namesake."""
+    """Returns whether a rule comes from this site, and not from an earlier one of its name."""
     is_same_cluster = local.first_generation in (0, rule.first_generation)
     return rule.tenant_site == local.info.name and is_same_cluster
 
@@ -77,14 +77,14 @@ def _carry(change: Change, volume: ns.VolumeRecord, rules: list[ResidencyRule]) 
 
 
 def enforce_for_tenant(change: Change, tenant_number: int) -> None:
-    """As `enforce`, for each of a tenant's volumes whose home is here."""
+    """Calls `enforce` for each of a tenant's volumes whose home is here."""
     for volume in list(catalog.scan_volumes(change.reader, tenant_number)):
         if not volume.is_away:
             enforce(change, volume)
 
 
 def enforce(change: Change, volume: ns.VolumeRecord) -> None:
-    """Takes from each site what it may not have, and starts the replicas that are required."""
+    """Withdraws the copies that a volume's policies forbid, and adds the required replicas."""
     reader = change.reader
     rules, shared = residency.rules_of(reader, volume), records.find_shared(reader, volume.id)
     if shared is not None:
@@ -115,7 +115,7 @@ def _restrict(
 
 
 def _add_replicas(change: Change, volume: ns.VolumeRecord, rules: list[ResidencyRule]) -> None:
-    """Such a replica is not the standby, so losing the link to it does not stop the home."""
+    """Adds the required replicas. None is a standby, so a lost link does not stop the home."""
     reader = change.reader
     for peer in records.peers(reader):
         site = peer.info.name

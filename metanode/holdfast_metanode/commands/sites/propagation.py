@@ -1,6 +1,6 @@
-"""Brings the changes of any command or background job to the other sites of a volume.
+"""Propagates the changes of any command or background job to the other sites of a volume.
 
-A command need not know of sites. This compares the records of the volumes that it has written.
+Commands need not know of sites: this module compares the volume records that they have written.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from holdfast_metanode.state.sites.revisions import note_change, visible_part
 from holdfast_proto import namespace_pb2 as ns
 
 _EXEMPT = (
-    "write_files",  # `SharingGate` holds back single operations, so that the others go on.
+    "write_files",  # `SharingGate` blocks single operations, so that the others proceed.
     "recovery",  # A restored cluster must resume before it can hear from any site.
 )
 
 
 def is_propagated(change: Change, operation: str) -> bool:
-    """Returns whether a command runs in `propagating`. A new kind of command does."""
+    """Returns whether a command runs in `propagating`, which is the default for new kinds."""
     hot = change.hot
     return operation not in _EXEMPT and hot.is_site and hot.level >= levels.SITE_IDENTITIES
 

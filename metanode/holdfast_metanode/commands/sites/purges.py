@@ -1,7 +1,7 @@
-"""Follows the copies that were taken from other sites, until each of those says that it is gone.
+"""Tracks the copies that were withdrawn from other sites, until each site confirms the deletion.
 
-While the home waits for a site, the volume's `SharedVolume` names it. After a forced unshare, a
-move or the deletion of the volume, a `Purge` does, which holds up nothing.
+While the home waits for a site, the volume's `SharedVolume` names that site. After a forced
+unshare, a move or the deletion of the volume, a `Purge` record names it, and blocks nothing.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from holdfast_proto import sites_pb2 as pb
 
 
 def has_identities(change: Change) -> bool:
-    """Returns whether all members tell sites by their identities, and keep purges."""
+    """Returns whether the feature level supports site identities and purge records."""
     return change.hot.level >= levels.SITE_IDENTITIES
 
 
@@ -29,14 +29,14 @@ def add_purge(
     purge.tenant_number = volume.tenant_number
     purge.entry.CopyFrom(entry_of(change, volume, shared, purge.site))
     for names in (purge.entry.sharing.sites, purge.entry.sharing.replicas):
-        names[:] = [name for name in names if name != purge.site]  # A namesake may be there.
+        names[:] = [name for name in names if name != purge.site]  # A new site may have that name.
     data = purge.SerializeToString(deterministic=True)
     if change.writer.put(records.purge_key(purge), data) != data:
         records.announce(change.writer)
 
 
 def remove_purges(change: Change, purges: list[pb.Purge]) -> None:
-    """Stops following these copies."""
+    """Deletes these purge records."""
     for purge in purges:
         change.writer.delete(records.purge_key(purge))
     if purges:
@@ -50,7 +50,7 @@ def withdraw_purges(change: Change, volume: ns.VolumeRecord, peer: pb.PeerRecord
 
 
 def keep_rules(change: Change, volume: ns.VolumeRecord) -> None:
-    """Lets the policy of a volume that is being deleted go on reporting its purges."""
+    """Copies a deleted volume's residency rules into its purges, so that they stay reported."""
     for purge in records.purges(change.reader, volume.id) if volume.residency else ():
         purge.rules.extend(volume.residency)
         change.writer.put(records.purge_key(purge), purge.SerializeToString(deterministic=True))
@@ -65,8 +65,8 @@ def lost_purges(reader: Reader, site: str, volume_id: int = 0) -> list[pb.Purge]
 def is_purged(directory: pb.Directory, wire_id: int, version: int) -> bool:
     """Returns whether a site has dropped a volume that its directory does not list.
 
-    A site below level 10 confirms nothing. But it lists every copy, unless the tenant is not linked
-    there, and then it refuses the volume.
+    A site below level 10 sends no confirmations. It lists every copy that it has, unless the tenant
+    is not linked there, in which case it reports a problem with the volume.
     """
     if directory.confirms_purges:
         return directory.purged.get(wire_id, 0) >= version
@@ -87,7 +87,7 @@ def confirm_purges(change: Change, peer: pb.PeerRecord, directory: pb.Directory)
 
 
 def ended_sharings(reader: Reader, now_ms: int) -> list[tuple[ns.VolumeRecord, pb.SharedVolume]]:
-    """Returns the volumes that no other site uses, and that wait for none."""
+    """Returns the shared volumes that no other site uses, and that wait for no site."""
     return [
         (volume, shared)
         for volume, shared in records.shared_volumes(reader)

@@ -11,7 +11,7 @@ from holdfast_proto import sites_pb2 as pb
 
 
 def note_heartbeat(change: Change) -> None:
-    """Precedes every command on sites, so that none is applied before a return is noticed."""
+    """Notes the time, and detects a return from downtime. It runs before each site command."""
     writer = change.writer
     if is_returning(writer, change.now_ms) and (local := records.find_local_site(writer)):
         records.put_local_site(writer, local)
@@ -26,8 +26,8 @@ def note_heartbeat(change: Change) -> None:
 
 
 def skip_versions(writer: Writer, gap: int) -> None:
-    """After a restore, numbers this site's directory and leases above any that a gateway or a peer
-    has seen. They would ignore it otherwise."""
+    """Advances this site's directory and lease versions after a restore. Gateways and peers would
+    ignore versions that they have already seen."""
     if (local := records.find_local_site(writer)) is not None:
         local.version += gap
         local.lease_changes += gap

@@ -46,7 +46,7 @@ def share(change: Change, command: pb.SiteCommand) -> None:
         return
     if request.replica and site not in sharing.replicas:
         sharing.replicas.append(site)
-        if change.cluster().level >= levels.RECOVERY:  # The site may have refused to lose it.
+        if change.cluster().level >= levels.RECOVERY:  # Clear a refusal to drop the replica.
             shared.problems.pop(site, None)
     if request.HasField("fence_ms"):
         _set_fence(change, shared, request, request.fence_ms)
@@ -54,7 +54,7 @@ def share(change: Change, command: pb.SiteCommand) -> None:
 
 
 def unshare(change: Change, command: pb.SiteCommand) -> None:
-    """With force, a site that is not the home can drop its own copy."""
+    """Stops sharing a volume with a site. With force, a non-home site drops its own copy."""
     request, reader = command.unshare, change.reader
     volume = catalog.find_volume(reader, command.tenant_number, request.name)
     is_own_copy = request.force and request.site == records.local_site(reader).info.name
@@ -64,7 +64,7 @@ def unshare(change: Change, command: pb.SiteCommand) -> None:
     shared = open_shared(change, command.tenant_number, request.name)
     if request.site not in records.known_sites(shared) - {shared.sharing.home}:
         if request.force and request.site in [it.site for it in records.purges(reader, shared.id)]:
-            records.put_shared(change.writer, shared)  # It was unshared with force already.
+            records.put_shared(change.writer, shared)  # The volume was already unshared with force.
             return
         raise FailedPrecondition(f"volume {request.name!r} is not shared with {request.site!r}")
     _check_not_required(change, shared, request)
@@ -72,13 +72,13 @@ def unshare(change: Change, command: pb.SiteCommand) -> None:
     if request.force and peer is None and request.site in records.keepers(shared.sharing):
         purges.remove_purges(change, purges.lost_purges(reader, request.site, shared.id))
     if request.force and (peer is None or command.tenant_number not in peer.tenants):
-        set_diverged(shared.sharing, request.site, [])  # It can no longer report their deletion.
+        set_diverged(shared.sharing, request.site, [])  # The site cannot report their deletion.
     _note_discarded(change, shared, request.site)
     withdraw(change, shared, request.site, keep_cache=False, force=request.force)
 
 
 def _note_discarded(change: Change, shared: pb.SharedVolume, site: str) -> None:
-    """Only a user's unshare drops a replica that is newer than its restored home."""
+    """Records a user's unshare, which alone may drop a replica newer than its restored home."""
     is_restored = purges.has_identities(change) and _volume(change, shared).gaps
     if is_restored and site in shared.sharing.replicas:
         shared.discarded.append(site)
@@ -94,10 +94,10 @@ def set_diverged(sharing: pb.Sharing, site: str, numbers: list[int]) -> None:
 def withdraw(
     change: Change, shared: pb.SharedVolume, site: str, *, keep_cache: bool, force: bool = False
 ) -> None:
-    """Takes a site's replica away, or the whole volume. The site purges it when it learns this.
+    """Withdraws a site's replica, or the whole volume. The site purges it when it learns this.
 
-    A standby, or a replica that a returned home waits for, still fences the home until then,
-    unless `force` vouches that it is never promoted.
+    Until then, a standby, or a replica that a restarted home waits for, still fences the home,
+    unless `force` asserts that it will never be promoted.
     """
     sharing = shared.sharing
     has_copy = purges.has_identities(change) and may_have(change, shared, site)
@@ -127,7 +127,7 @@ def withdraw(
 
 
 def withdraw_from_removed(change: Change, shared: pb.SharedVolume, site: str) -> None:
-    """Makes a volume whose home is here name a removed site no more, except in a purge."""
+    """Takes a removed site out of the sharing of a volume whose home is here, leaving a purge."""
     peer = records.find_peer(change.reader, site)
     is_back = peer is not None and not records.is_namesake(shared, peer)
     if not is_back and site in records.known_sites(shared):
@@ -139,9 +139,9 @@ def withdraw_from_removed(change: Change, shared: pb.SharedVolume, site: str) ->
 
 
 def end_for_deletion(change: Change, volume: ns.VolumeRecord) -> None:
-    """Ends the sharing of a volume that is being deleted, or raises why it must stay.
+    """Ends the sharing of a volume that is being deleted, or raises if it must stay.
 
-    Replicas that a policy requires cannot be unshared, so they go with the volume.
+    Replicas that a policy requires cannot be unshared, so they are deleted with the volume.
     """
     reader, (_, shared) = change.reader, records.get_shared(change.reader, volume.id)
     sharing, required = shared.sharing, []
@@ -151,7 +151,7 @@ def end_for_deletion(change: Change, volume: ns.VolumeRecord) -> None:
         raise FailedPrecondition(
             f"volume {volume.name!r} is shared with site {sites[0]!r}: unshare it first"
         )
-    # The volume's own policy would no longer report what other sites still keep.
+    # Once the volume is deleted, its policy could not report the copies that other sites keep.
     why = residency.why_not_movable(shared)
     for copy in sharing.diverged:
         why = diverged.advice(volume.name, copy)
@@ -185,7 +185,7 @@ def move_home(change: Change, command: pb.SiteCommand) -> None:
 
 
 def open_shared(change: Change, tenant_number: int, name: str) -> pb.SharedVolume:
-    """Returns the record of a volume whose home is here, and starts one if need be."""
+    """Returns the sharing record of a volume whose home is here, or a new one if it has none."""
     local = records.local_site(change.reader)
     volume = catalog.get_volume(change.reader, tenant_number, name)
     if volume.home:

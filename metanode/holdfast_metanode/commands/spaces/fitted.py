@@ -18,9 +18,9 @@ from holdfast_proto import command_pb2 as records
 
 
 def add_fitted_spaces(change: Change, tenant_number: int, spaces: MutableSequence[int]) -> None:
-    """Appends the fitted classes to the spaces of all standard classes, if the level allows it.
+    """Adds the fitted size classes to a full list of standard ones, if the level allows it.
 
-    They have the terms of the space of the largest chunks, so they need nothing new of the cluster.
+    They copy the settings of the last standard space, so they require nothing new of the cluster.
     """
     if len(spaces) != STANDARD_CLASSES or change.cluster().level < FITTED_LEVEL:
         return

@@ -19,7 +19,7 @@ from holdfast_metanode.state.topology.requirements import (
 from holdfast_proto import command_pb2 as records
 
 SPACES_PER_TENANT_MAX = 65_536
-"""Spaces of one tenant; equal on all members."""
+"""The most spaces of one tenant. All members must agree on it."""
 
 
 def _level(operation: records.CreateSpace) -> int:
@@ -32,10 +32,9 @@ def _level(operation: records.CreateSpace) -> int:
 def create_space(change: Change, operation: records.CreateSpace) -> records.Result:
     """Creates a space, or returns the tenant's existing space of that name.
 
-    Two callers who create the same space both get it. Rows of groups become as wide as it needs.
-    Raises SpaceMismatch when it exists with other properties, InvalidArgument, NotFound for the
-    tenant, QuotaExceeded; FailedPrecondition where a block's shards, or durable blocks, have too
-    few nodes or hosts.
+    The placement groups get more owners if the space needs them. Raises SpaceMismatch if it exists
+    with other properties, InvalidArgument, NotFound for the tenant, QuotaExceeded, or
+    FailedPrecondition if there are too few nodes or hosts for its shards or durable blocks.
     """
     tenant = change.tenant_of_number(operation.tenant_number)
     found = change.find_space(tenant.number, operation.name)
@@ -100,7 +99,7 @@ def check_places(group_count: int, redundancy: Redundancy) -> None:
 
 
 def spec_of(operation: records.CreateSpace, tenant: str, number: int) -> SpaceSpec:
-    """What is asked for. tenant: its name. Raises InvalidArgument."""
+    """Returns the requested spec for the tenant of this name. Raises InvalidArgument."""
     redundancy = Redundancy.parse(operation.redundancy or "single")
     storage_class = operation.storage_class or CACHE
     all_owners = redundancy.owners if storage_class == DURABLE else 0

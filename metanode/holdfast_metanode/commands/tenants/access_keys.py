@@ -24,7 +24,7 @@ def create_access_key(change: Change, key: records.AccessKeyRecord) -> records.R
 
 
 def add_key(change: Change, key: records.AccessKeyRecord) -> records.Result:
-    """Stores a new key or role. Also removes a few keys that have ended, or they would pile up."""
+    """Stores a new key or role, and removes a few expired keys so that they do not pile up."""
     tenant, writer = change.tenant_of_number(key.tenant_number), change.writer
     if (existing := access.stored_access_key(writer, key.info.id)) is not None:
         if key.info.parent:  # Another gateway has just derived the same key.
@@ -34,7 +34,7 @@ def add_key(change: Change, key: records.AccessKeyRecord) -> records.Result:
         _count_derived(change, parent)
     if role := access.stored_access_key(writer, key.info.role.id):
         _count_issued(change, role)
-    # Ids are random, so the ones behind the new id are a random sample.
+    # Ids are random, so those that follow the new id are a random sample.
     ids = access.access_key_ids(writer, tenant.number, after=key.info.id)
     for key_id in list(islice(ids, _SEARCHED_FOR_EXPIRY)):
         other = access.stored_access_key(writer, key_id)
@@ -57,7 +57,7 @@ def _has_ended(change: Change, key: namespace_pb2.AccessKeyInfo) -> bool:
 
 
 def _count_derived(change: Change, parent: records.AccessKeyRecord) -> None:
-    """Keeps one access key from using up its tenant's limit."""
+    """Counts a derived key against its parent, so that one key cannot use up the tenant's limit."""
     if not _count(change, parent, DERIVED_KEY_PERIOD_MS, DERIVED_KEYS_MAX):
         raise QuotaExceeded(
             f"access key {parent.info.id} has derived {DERIVED_KEYS_MAX} keys in this half hour, "
@@ -89,11 +89,12 @@ def revoke_access_key(change: Change, operation: records.RevokeAccessKeyCommand)
     """Revokes an access key. Raises NotFound."""
     tenant = change.tenant_of_number(operation.tenant_number)
     key = access.stored_access_key(change.reader, operation.id)
-    if key is not None and not key.info.subject:  # The ended key of a role could be renewed.
+    if key is not None and not key.info.subject:  # A role's invalid key could still be renewed.
         key = access.find_access_key(change.reader, operation.id)
     if key is None or key.tenant_number != tenant.number or key.HasField("trust"):
         raise NotFound(f"tenant {tenant.name!r} has no access key {shortened(operation.id)}")
-    if key.info.parent or key.info.subject:  # Deriving or renewing it must not bring it back.
+    # Keep the record, to block a new derivation or renewal.
+    if key.info.parent or key.info.subject:
         key.is_revoked = True
         access.put_access_key(change.writer, key)
         return records.Result(access_key=key)
@@ -114,7 +115,7 @@ def retire(change: Change, tenant: records.TenantRecord, key_id: str, *, is_revo
 def note_key_uses(change: Change, command: namespace_pb2.KeyUses) -> records.Result:
     """Stores when access keys were last used.
 
-    The use of a key is also one of its parent and its role. A refusal is not a use.
+    A use also counts for the key's parent and role. A refused request does not count.
     """
     for key_id, at_ms in sorted(command.used_at_ms.items()):
         key = access.find_access_key(change.reader, key_id)

@@ -33,9 +33,9 @@ def _level(operation: records.DeleteTenant) -> int:
 
 @declare("delete_tenant", level=_level)
 def apply(change: Change, operation: records.DeleteTenant) -> records.Result:
-    """With its data, a large tenant is only marked, and garbage collection deletes the rest.
+    """Deletes a tenant. If it has much data, it is marked, and garbage collection finishes.
 
-    Raises NotFound, FailedPrecondition.
+    Raises NotFound or FailedPrecondition.
     """
     tenant = change.tenant(operation.name)
     if not operation.with_data:
@@ -77,7 +77,7 @@ def sweep_tenants(change: Change) -> None:
 
 
 def _delete_some(change: Change, number: int) -> bool:
-    """Returns whether the tenant is gone."""
+    """Deletes a bounded part of a tenant's data, and returns whether the tenant is gone."""
     reader, owner, budget = change.reader, records.Principal(tenant_number=number), _ROWS_PER_STEP
     _continue_at(change, number, change.now_ms)
     while budget > 0:
@@ -163,7 +163,7 @@ def _check_backups(change: Change, tenant: records.TenantRecord) -> None:
 
 
 def _holding_backup(change: Change, tenant: records.TenantRecord) -> int | None:
-    """The tenant's pools go with it, and with them the chunks that backups refer to."""
+    """Returns the id of a backup that may refer to chunks in the tenant's pools, or None."""
     pools = change.reader.scan(catalog.pool_key(tenant.number, ""))
     if not any(records.PoolRecord.FromString(value).slices for _, value in pools):
         return None

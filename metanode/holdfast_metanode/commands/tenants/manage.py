@@ -16,9 +16,9 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 
 TENANTS_MAX = 65_536
-"""Tenants of one cluster; equal on all members."""
+"""The most tenants in one cluster. All members must agree on it."""
 KEYS_MAX = 2
-"""API keys of a tenant that are valid at a time; equal on all members."""
+"""The number of a tenant's API keys that are valid at one time. All members must agree on it."""
 
 
 @declare("create_tenant", level=levels.INITIAL)
@@ -127,7 +127,7 @@ def set_tenant_qos(change: Change, operation: meta.TenantQosRequest) -> records.
 def rotate_key(change: Change, operation: records.RotateKey) -> records.Result:
     """Adds a new API key to a tenant. The previous key stays valid until it is revoked.
 
-    The oldest key goes when there are two. Raises NotFound.
+    If the tenant already has two keys, the older one is dropped. Raises NotFound.
     """
     tenant = change.tenant(operation.name)
     keys = [operation.key, *tenant.keys][:KEYS_MAX]

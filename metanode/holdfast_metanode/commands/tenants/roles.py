@@ -17,7 +17,7 @@ from holdfast_proto import command_pb2 as records
 
 @declare("put_role", level=levels.RECOVERY)
 def put_role(change: Change, command: records.PutRole) -> records.Result:
-    """Creates or replaces a role. A change of its trust or its rules ends its keys."""
+    """Creates or replaces a role. Changing its trust or rules invalidates the keys it issued."""
     role, name = command.role, command.role.info.role.name
     stored = access.find_role(change.reader, role.tenant_number, name)
     if stored is None:
@@ -37,7 +37,7 @@ def put_role(change: Change, command: records.PutRole) -> records.Result:
 
 @declare("delete_role", level=levels.RECOVERY)
 def delete_role(change: Change, command: records.DeleteRole) -> records.Result:
-    """Deletes a role, which ends its keys. Raises NotFound."""
+    """Deletes a role, which invalidates the keys that it issued. Raises NotFound."""
     tenant = change.tenant_of_number(command.tenant_number)
     role = access.find_role(change.reader, tenant.number, command.name)
     if role is None:
@@ -49,7 +49,7 @@ def delete_role(change: Change, command: records.DeleteRole) -> records.Result:
 
 @declare("assume_role", level=levels.RECOVERY)
 def assume_role(change: Change, key: records.AccessKeyRecord) -> records.Result:
-    """Creates the key of a session, or renews it. A repetition does no harm."""
+    """Creates or renews the access key of a role session. It is safe to repeat."""
     if not access.has_current_role(change.reader, key.info):
         raise Busy(f"role {key.info.role.name!r} has just changed: try again")
     stored = access.stored_access_key(change.reader, key.info.id)
@@ -62,9 +62,9 @@ def assume_role(change: Change, key: records.AccessKeyRecord) -> records.Result:
     change.audit_note = f"id={key.info.id}"
     if stored.info.role == key.info.role and stored.info.expires_at_ms > change.now_ms:
         stored.info.expires_at_ms = max(stored.info.expires_at_ms, key.info.expires_at_ms)
-        # With another salt, a concurrent call has created the key, and its secret is in use.
+        # A different salt means that a concurrent call created the key, so keep that secret.
         if stored.secret.salt == key.secret.salt:
-            stored.secret.CopyFrom(key.secret)  # It follows a rotation of the cluster secret.
+            stored.secret.CopyFrom(key.secret)  # The cluster secret may have been rotated.
         key, change.is_audited = stored, False
     access.put_access_key(change.writer, key)
     return records.Result(access_key=key)

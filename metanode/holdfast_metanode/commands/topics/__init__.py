@@ -1,1 +1,1 @@
-"""Commands that manage and maintain topics. Appends travel in batches, like file operations."""
+"""Commands that manage and maintain topics. Appends are sent in batches, like file operations."""

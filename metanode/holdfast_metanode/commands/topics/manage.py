@@ -38,7 +38,7 @@ def _level(command: records.TopicCommand) -> int:
 
 @declare("create_topic", level=_level)
 def create(change: Change, command: records.TopicCommand) -> records.Result:
-    """With `exist_ok`, returns the topic of that name if there is one."""
+    """Creates a topic. With `exist_ok`, returns the topic of that name if there is one."""
     caller, request, writer = _caller(change, command), command.request, change.writer
     caller.require_topic(request.topic)
     found = topics.find_topic(writer, caller.tenant_number, request.topic)
@@ -115,12 +115,12 @@ def update(change: Change, command: records.TopicCommand) -> records.Result:
 
 @declare("delete_topic", level=levels.VOLUMES)
 def delete(change: Change, command: records.TopicCommand) -> records.Result:
-    """Garbage collection removes the topic's rows and data afterwards."""
+    """Deletes a topic. Garbage collection removes its rows and data afterwards."""
     topic, writer = _open(change, command, Action.MANAGE), change.writer
     if strictness(topic.audit) > strictness(
         change.tenant_of_number(topic.tenant_number).default_audit
     ):
-        # A new topic of this name would start at the lower level.
+        # A new topic of this name would start at the tenant's lower default audit level.
         _caller(change, command).require_tenant_key("deleting an audited topic")
     topic_tables.end_table(change, topic)
     writer.delete(tables.u64_key(tables.TOPICS, topic.id))
@@ -151,7 +151,7 @@ def delete_records(change: Change, command: records.TopicCommand) -> records.Res
 
 @declare("delete_offsets", level=levels.VOLUMES)
 def delete_offsets(change: Change, command: records.TopicCommand) -> records.Result:
-    """Whoever may commit a group's offsets may also delete them."""
+    """Deletes a group's committed offsets. It needs the same rights as committing them."""
     request = command.request
     _caller(change, command).require_group(request.group)
     topic = _open(change, command, Action.READ)
@@ -247,9 +247,9 @@ def _replace(log: TopicLog, slices: Slices, partition: int, run: pb.MergeSegment
 
 @declare("compact_segments", level=levels.RECOVERY)
 def compact_segments(change: Change, command: pb.CompactSegments) -> records.Result:
-    """Replaces runs of segments by what the leader's compactor has kept of them, in order.
+    """Replaces runs of topic segments by their compacted form, in order.
 
-    Raises Expired if the topic's settings, a run or a lease are not what the compactor saw.
+    Raises Expired if the settings, a run or a slice lease have changed since the compactor read.
     """
     topic = topics.topic_of_id(change.writer, command.topic)
     if topic is None or topic.settings != command.settings:
@@ -263,6 +263,6 @@ def compact_segments(change: Change, command: pb.CompactSegments) -> records.Res
                 raise Expired("segments have changed during their compaction")
         if command.HasField("end"):
             log.end_compaction(command.partition, command.end)
-    finally:  # The runs before one that fails have been replaced.
+    finally:  # Keep the runs that were replaced before a failure.
         log.save()
     return records.Result()

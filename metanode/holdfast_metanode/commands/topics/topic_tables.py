@@ -1,6 +1,6 @@
-"""Gives a topic its table, and lends the table to one gateway at a time.
+"""Links a topic to its table, and lets one gateway at a time claim the work of filling it.
 
-A claim only saves work. The offsets in the table keep each record from being written twice.
+A claim only avoids wasted work. The table's offsets keep a record from being written twice.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import streams_pb2 as pb
 
 _CLAIM_MS = 30_000
-"""After this long, another gateway takes over from one that has not reported."""
+"""How long a claim lasts without a report, before another gateway may take over."""
 _RETRY_MS, _RETRY_MS_MAX = 5000, 160_000
 _FAILURES_MAX = 32
 _PROBLEM_CHARACTERS_MAX = 1000
@@ -31,7 +31,7 @@ _PROBLEM_CHARACTERS_MAX = 1000
 
 @contextmanager
 def adding_key(change: Change, command: records.TopicCommand) -> Iterator[None]:
-    """Stores the key of the table that a request names, and revokes it if the block refuses.
+    """Adds the access key for a request's table, and revokes it if the `with` block fails.
 
     Raises InvalidArgument and QuotaExceeded.
     """
@@ -61,7 +61,7 @@ def _revoke(change: Change, tenant_number: int, key_id: str) -> None:
 
 
 def set_table(change: Change, log: TopicLog, command: records.TopicCommand, before: str) -> None:
-    """Applies new settings to the table of a topic, which was `before`."""
+    """Applies a topic's new table settings. `before` is the name of its previous table."""
     topic = log.topic
     if command.request.settings.HasField("table"):
         end_table(change, topic)
@@ -86,7 +86,7 @@ def end_table(change: Change, topic: pb.TopicRecord) -> None:
 
 @declare("claim_table", level=levels.TOPIC_TABLES)
 def claim_table(change: Change, _: pb.TableClaim) -> records.Result:
-    """Returns the topic whose table has been due longest."""
+    """Claims and returns the topic whose table has been due the longest."""
     if (topic := table_progress.first_due(change.reader, change.now_ms)) is None:
         return records.Result()
     table_progress.queue_at(change.writer, topic, change.now_ms + _CLAIM_MS)
@@ -96,7 +96,7 @@ def claim_table(change: Change, _: pb.TableClaim) -> records.Result:
 
 @declare("report_table", level=levels.TOPIC_TABLES)
 def report_table(change: Change, report: pb.TableReport) -> records.Result:
-    """Releases the records that a table has, and queues it again unless it is up to date."""
+    """Records a table's progress, and queues the table again unless it is up to date."""
     topic, now_ms = topics.topic_of_id(change.reader, report.topic), change.now_ms
     if topic is None or not topic.settings.table:
         return records.Result()
@@ -107,7 +107,7 @@ def report_table(change: Change, report: pb.TableReport) -> records.Result:
         partition = log.partition(number)
         if offset != partition.table_offset:
             partition.table_offset = min(offset, partition.end_offset)
-            progress.failures = 0  # A partition that cannot be read must not slow down the others.
+            progress.failures = 0  # One unreadable partition must not delay the others.
             log.trim_by(number, now_ms)
             log.compact_by(number, now_ms)
     progress.problem = report.problem[:_PROBLEM_CHARACTERS_MAX]

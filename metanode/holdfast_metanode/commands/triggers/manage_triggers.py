@@ -27,10 +27,10 @@ from holdfast_proto.triggers_pb2 import TriggerRecord, TriggerScan
 
 @declare("put_trigger", level=levels.VOLUMES)
 def put(change: Change, command: records.TriggerCommand) -> records.Result:
-    """A replaced trigger keeps its progress, and acts with the rights of the caller from then on.
+    """Creates or replaces a trigger, which keeps its progress and gets the caller's rights.
 
-    An equal definition changes nothing, unless the trigger's key has ended: every worker of a
-    function registers its trigger when it starts.
+    An equal definition changes nothing, unless the trigger's key is no longer valid, because every
+    worker of a function registers its trigger when it starts.
     """
     caller, request, spec = _caller_of(change, command), command.request, command.request.spec
     check_spec(spec)
@@ -66,7 +66,7 @@ def put(change: Change, command: records.TriggerCommand) -> records.Result:
 
 @declare("backfill_trigger", level=levels.VOLUMES)
 def backfill(change: Change, command: records.TriggerCommand) -> records.Result:
-    """A scan that is under way starts over, because the new one includes its files."""
+    """Starts a scan that publishes the existing files. A scan in progress starts over."""
     trigger = _controlled_trigger(change, command)
     _start_backfill(trigger)
     triggers.store_trigger(change.writer, trigger)
@@ -75,7 +75,7 @@ def backfill(change: Change, command: records.TriggerCommand) -> records.Result:
 
 @declare("delete_trigger", level=levels.VOLUMES)
 def delete(change: Change, command: records.TriggerCommand) -> records.Result:
-    """The events that it has published stay in the topic."""
+    """Deletes a trigger. The events that it has published stay in the topic."""
     trigger = _controlled_trigger(change, command)
     triggers.remove_trigger(change.writer, trigger)
     return records.Result(trigger=trigger)

@@ -27,7 +27,7 @@ from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
 
 _BUDGET = 2000
-"""Rows for each kind of work in one step."""
+"""The rows that one step may process for each kind of work."""
 _POSTPONED_MS = 5_000
 
 
@@ -44,7 +44,7 @@ def has_work(reader: Reader, now_ms: int) -> bool:
 
 @declare("collect_garbage", level=levels.VOLUMES)
 def apply(change: Change, command: records.CollectGarbage) -> records.Result:
-    """Everything that the command names is checked again, so a stale one does no harm."""
+    """Takes one step. Everything in the command is checked again, so a stale one is harmless."""
     writer = change.writer
     slices = Slices(writer, change.now_ms, command.grace_ms)
     _forget_slices(change, slices, command)
@@ -92,7 +92,7 @@ def _forget_slices(change: Change, slices: Slices, command: records.CollectGarba
 
 
 def _index_layers(change: Change, layer: int, is_store_full: bool, budget: int) -> int:
-    """An index adds rows. Without room for them, the layers wait for the next snapshot or clone."""
+    """Indexes the layers beneath `layer`. Without room, that waits for a snapshot or clone."""
     tenant_number = tenant_of_layer(change.reader, layer)
     try:
         has_room = not is_store_full and not change.allowance(tenant_number).is_full()
@@ -117,9 +117,9 @@ def _resume_orphans(change: Change) -> None:
 
 
 def _must_pause(change: Change, editor: VolumeEditor) -> bool:
-    """A sweep adds rows if it hides the files of a snapshot or clone, or keeps versions.
+    """Returns whether an overdrawn tenant's orphan sweep must pause, because it would add rows.
 
-    In the second case it goes on whenever the tenant has deleted the versions that it can see.
+    It adds rows in a volume with frozen layers, or with versions until the tenant deletes those.
     """
     if not change.allowance(editor.volume.tenant_number).is_overdrawn():
         return False
@@ -129,7 +129,7 @@ def _must_pause(change: Change, editor: VolumeEditor) -> bool:
 
 
 def _sweep_orphans(change: Change, slices: Slices, volume_id: int, budget: int) -> int:
-    """From level 9 on, this also drops the changes beyond a `changes_kept` that was lowered."""
+    """Sweeps a volume's orphans. From level 9 on, it also trims the log to `changes_kept`."""
     writer, queue_key = change.writer, tables.u64_key(tables.ORPHAN_QUEUE, volume_id)
     volume = catalog.volume_of_id(writer, volume_id)
     if volume is None or volume.HasField("merge"):  # The end of a merge queues it again.

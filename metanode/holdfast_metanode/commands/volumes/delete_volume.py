@@ -25,7 +25,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 @declare("delete_volume", level=levels.VOLUMES)
 def apply(change: Change, command: records.VolumeCommand) -> records.Result:
-    """A volume with files or snapshots needs `force`. Its clones are not affected."""
+    """Deletes a volume, but not its clones. One with files or snapshots needs `force`."""
     caller, request, writer = caller_of(change, command), command.request, change.writer
     caller.require_volume(request.name, Action.MANAGE)
     require_history_right(caller, request.name, "delete a volume or snapshot")

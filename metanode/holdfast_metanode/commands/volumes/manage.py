@@ -81,7 +81,7 @@ def update_volume(change: Change, command: records.VolumeCommand) -> records.Res
     if request.set_lifecycle:
         require_history_right(caller, volume.name, "change lifecycle rules")
     apply_settings(change, caller, volume, request)
-    require_unleased(change, volume)  # Quotas, versioning and the audit level concern mounts.
+    require_unleased(change, volume)  # Mounts must learn of the new settings.
     if caller.creator_id != volume.creator:
         volume.creator = ""
     if versioning := request.versioning:
@@ -92,8 +92,9 @@ def update_volume(change: Change, command: records.VolumeCommand) -> records.Res
         update_settings(change.writer, volume, request)
         change_redundancy(change, caller, volume, command)
     if request.HasField("changes_kept") and keeps_accounts(change):
-        queue_orphans(change.writer, volume)  # Their sweep also trims the change log.
-    note_change(change.writer, volume, change.now_ms, change.hot.level)  # Settings lie apart.
+        queue_orphans(change.writer, volume)  # The orphan sweep also trims the change log.
+    # Note the change explicitly, because the settings are stored outside the volume's record.
+    note_change(change.writer, volume, change.now_ms, change.hot.level)
     catalog.put_volume(change.writer, volume)
     describe_reencoding(change.reader, volume)
     return records.Result(volume=volume)

@@ -19,7 +19,7 @@ from holdfast_metanode.state.topology.requirements import (
 from holdfast_proto import command_pb2 as records
 
 _DEFAULTS = ((6, "ec:4+2"), (4, "ec:2+2"), (3, "mirror:3"), (2, "mirror:2"), (0, "single"))
-"""The default redundancy from each number of hosts on."""
+"""Pairs of a minimum number of hosts and the default redundancy for it."""
 
 
 def default_redundancy(cluster_map: ClusterMap) -> str:
@@ -30,9 +30,9 @@ def default_redundancy(cluster_map: ClusterMap) -> str:
 def open_pool(
     change: Change, tenant_number: int, text: str, chunk_bytes_max: int, *, force: bool
 ) -> records.PoolRecord:
-    """Returns a pool, and creates it if need be. Raises before it changes anything.
+    """Returns a pool, and creates it if necessary. Raises before it changes anything.
 
-    It does without the largest size class if that exceeds `chunk_bytes_max`, as on a small flash.
+    A new pool omits the largest size class if that exceeds `chunk_bytes_max`, as on small flash.
     """
     pool = catalog.find_pool(change.reader, tenant_number, text)
     if pool is not None:
@@ -52,7 +52,7 @@ def open_pool(
 def space_terms(
     tenant_number: int, redundancy: Redundancy, chunk_bytes: int
 ) -> records.CreateSpace:
-    """Returns the terms of the space of one size class in a pool."""
+    """Returns the request that creates a pool's space for one size class."""
     scheme = chunk_redundancy(redundancy, chunk_bytes)
     return records.CreateSpace(
         tenant_number=tenant_number,
@@ -77,12 +77,12 @@ def remove_unused_pools(change: Change, tenant_number: int, *, with_garbage: boo
 
 
 def _write_quorum(redundancy: Redundancy) -> int:
-    """One owner may be down."""
+    """Returns the write quorum that lets one owner be down."""
     return max(1, redundancy.owners - 1)
 
 
 def _durable_hosts(cluster_map: ClusterMap) -> int:
-    """A node that is down for a moment counts, so that it does not lower the default for good."""
+    """Counts the hosts with flash. Down nodes count, so an outage does not lower the default."""
     states = (NodeState.UP, NodeState.DOWN)
     nodes = cluster_map.nodes
     return len(hosts_of([n for n in nodes if n.takes_durable and n.weight and n.state in states]))

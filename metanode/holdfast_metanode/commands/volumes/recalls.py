@@ -1,4 +1,4 @@
-"""Recalls leases on subtrees, and takes those away that their holders do not release."""
+"""Recalls subtree leases, and revokes those that their holders do not release."""
 
 from __future__ import annotations
 
@@ -35,10 +35,10 @@ def change_leases(change: Change, command: records.LeaseCommand) -> records.Resu
         volume_id, name = recalled_by(expired.key)
         if value and (volume := catalog.volume_of_id(writer, volume_id)) is not None:
             WritableSubtreeLeases(writer, volume, change.appended_to).expire(name, change.now_ms)
-            if name.id == volume.merge.lease:  # Its client has gone.
+            if name.id == volume.merge.lease:  # The merge's client has stopped.
                 drop_merge(writer, volume)
             catalog.put_volume(writer, volume)
-        if writer.get(expired.key) == value:  # It had no lease left.
+        if writer.get(expired.key) == value:  # The recall's lease no longer exists.
             writer.delete(expired.key)
     return records.Result()
 

@@ -81,7 +81,7 @@ def _check_room(change: Change, owner: SliceOwner, new: Redundancy, room_bytes: 
     """Raises FailedPrecondition if the result cannot fit, even without the old copies."""
     running = find_reencoding(change.reader, owner.tenant_number, owner.id) or pb.ReencodingRecord()
     old = Redundancy.parse(running.source or owner.redundancy)
-    # The sizes of sparse, copied and inline files overstate their flash.
+    # `used_bytes` overstates the flash that sparse, copied and inline files take, so cap it.
     stored_bytes = account_of(change.reader, owner.tenant_number).stored_bytes
     used_bytes = max(it.used_bytes for it in (owner, *_snapshots_of(change.writer, owner)))
     data_bytes = min(used_bytes, stored_bytes * old.data // old.owners)
@@ -95,7 +95,7 @@ def _check_room(change: Change, owner: SliceOwner, new: Redundancy, room_bytes: 
 
 
 def _has_relative_in(change: Change, owner: SliceOwner, redundancy: str) -> bool:
-    """A clone, a sibling or the origin in that pool may have put all of the data there."""
+    """Returns whether a clone, sibling or origin uses that pool, which may then have the data."""
     if not isinstance(owner, ns.VolumeRecord):
         return False
     family = {owner.name, owner.origin.partition("@")[0]} - {""}
@@ -106,13 +106,13 @@ def _has_relative_in(change: Change, owner: SliceOwner, redundancy: str) -> bool
 
 
 def restart_change(writer: Writer, owner: SliceOwner, source: str) -> None:
-    """Lists an owner's slices again, because some have turned out to lie in the pool `source`."""
+    """Restarts an owner's re-encoding, because some of its slices are in the pool `source`."""
     record = find_reencoding(writer, owner.tenant_number, owner.id) or pb.ReencodingRecord()
     _start(writer, owner, record, record.source or source)
 
 
 def inherit_change(writer: Writer, source: ns.VolumeRecord, clone: ns.VolumeRecord) -> None:
-    """Gives a clone a change of its own if the pool may lack slices of the volume `source`."""
+    """Starts a re-encoding for a clone, if its `source` still has slices to re-encode."""
     name = source.tenant_number, source.id
     if next(writer.scan(owner_key(tables.REENCODING_QUEUE, *name)), None):
         running = find_reencoding(writer, *name) or pb.ReencodingRecord()
@@ -130,8 +130,11 @@ def _start(writer: Writer, owner: SliceOwner, record: pb.ReencodingRecord, sourc
 def _keep_pools(
     writer: Writer, tenant_number: int, record: pb.ReencodingRecord, kept: Collection[str]
 ) -> None:
-    """A client of 0.2.0 puts chunks into the spaces that it was once told of. If those were removed
-    just before, a data node might accept a chunk and then drop it."""
+    """Keeps the former pools `kept` from being removed, and releases the others.
+
+    A 0.2.0 client keeps writing to the spaces that it knows. If they had just been removed, a data
+    node might accept a chunk and then drop it.
+    """
     for names, sign in ((record.kept, -1), (kept, 1)):
         for name in names:
             catalog.count_in_pool(writer, tenant_number, name, slices=sign)
@@ -149,7 +152,7 @@ def _level(step: pb.ReencodeSlices) -> int:
 
 @declare("reencode_slices", level=_level)
 def reencode_slices(change: Change, step: pb.ReencodeSlices) -> records.Result:
-    """Queues slices, begins copies and completes them. Any step may finish the change.
+    """Queues slices, and begins and completes their copies. Any step may finish the re-encoding.
 
     Raises Expired if the redundancy has changed since the leader looked, and QuotaExceeded.
     """
@@ -187,7 +190,7 @@ def reencode_slices(change: Change, step: pb.ReencodeSlices) -> records.Result:
 def _begin(
     change: Change, slices: Slices, owner: SliceOwner, wanted: Iterable[bytes]
 ) -> list[bytes]:
-    """Charges the new copies to the tenant. Raises QuotaExceeded if it has no room for any."""
+    """Begins and charges copies of slices. Raises QuotaExceeded if there is room for none."""
     allowance, added_bytes, refusal = change.allowance(owner.tenant_number), 0, None
     begun, notes_birth = [], change.cluster().level >= levels.DISK_FAULTS
     for slice_id in wanted:
@@ -214,7 +217,7 @@ def _begin(
 
 
 def _complete(writer: Writer, slices: Slices, owner: SliceOwner, slice_id: bytes) -> int:
-    """Takes a slice off the queue if it is copied or unused. Returns the bytes that it counted."""
+    """Dequeues a slice if it is copied or unused, and returns its queued size in bytes."""
     if not slices.complete_copy(slice_id, owner.redundancy):
         return 0
     key = owner_key(tables.REENCODING_QUEUE, owner.tenant_number, owner.id) + slice_id
@@ -222,9 +225,9 @@ def _complete(writer: Writer, slices: Slices, owner: SliceOwner, slice_id: bytes
 
 
 def _finish(change: Change, owner: SliceOwner, record: pb.ReencodingRecord) -> None:
-    """Tells clients of the new spaces, now that these have everything."""
+    """Switches the owner to the new pool's spaces, which now hold all of its slices."""
     writer, tenant_number = change.writer, owner.tenant_number
-    # The other sites of a shared volume have caches for only so many size classes.
+    # A shared volume keeps its number of size classes, because other sites have caches for those.
     is_shared = isinstance(owner, ns.VolumeRecord) and owner.home
     classes = len(owner.spaces) if is_shared else STANDARD_CLASSES
     set_spaces(
@@ -262,7 +265,7 @@ def _forget_owner(change: Change, tenant_number: int, owner_id: int) -> None:
 
 @declare("release_copies", level=levels.RECOVERY)
 def release_copies(change: Change, command: pb.ReleaseCopies) -> records.Result:
-    """Skips a slice that has gained a user since the leader looked."""
+    """Releases unneeded copies of slices, except of those that gained a user meanwhile."""
     slices = Slices(change.writer, change.now_ms, command.grace_ms)
     for item in command.items:
         slices.keep_copies(item.slice, item.links, item.kept)

@@ -22,7 +22,7 @@ _QUOTAS = ("quota_bytes", "quota_files")
 
 
 def caller_of(change: Change, command: records.VolumeCommand) -> Caller:
-    """Returns who asks. Raises NotFound for the tenant, Unauthenticated."""
+    """Returns the command's caller. Raises NotFound for the tenant, or Unauthenticated."""
     change.tenant_of_number(command.principal.tenant_number)
     return Caller.of(change.reader, command.principal, change.now_ms)
 
@@ -38,7 +38,7 @@ def managed_volume(change: Change, command: records.VolumeCommand) -> ns.VolumeR
 
 
 def is_bound(change: Change, caller: Caller) -> bool:
-    """Returns whether the caller can shed no quota or audit level. Earlier releases let it."""
+    """Returns whether the caller is an access key that the level binds to quotas and auditing."""
     return caller.key is not None and change.cluster().level >= levels.RECOVERY
 
 
@@ -52,7 +52,7 @@ def require_history_right(caller: Caller, name: str, what: str) -> None:
 def apply_settings(
     change: Change, caller: Caller, volume: ns.VolumeRecord, request: ns.VolumeRequest
 ) -> None:
-    """Copies the settings that the request has. Raises InvalidArgument, PermissionDenied."""
+    """Copies the request's settings to `volume`. Raises InvalidArgument or PermissionDenied."""
     if request.changes_kept > CHANGES_KEPT_MAX:
         raise InvalidArgument(
             f"changes_kept is {request.changes_kept}, and the limit is {CHANGES_KEPT_MAX}"
@@ -88,11 +88,10 @@ def draft_volume(
     request: ns.VolumeRequest,
     source: ns.VolumeRecord | None = None,
 ) -> ns.VolumeRecord:
-    """Returns the record of a new volume, without storing it. A clone inherits the audit level of
-    its `source`.
+    """Returns the record of a new volume, without storing it.
 
-    One that an access key makes also inherits the quotas of `source`, and the quotas and audit
-    level of a volume of its name that an access key has deleted.
+    A clone inherits the audit level of `source`. If an access key creates the volume, it also gets
+    the quotas of `source`, and the limits of a volume of its name that an access key deleted.
     """
     check_volume_name("volume", name)
     caller.require_volume(name, Action.MANAGE)

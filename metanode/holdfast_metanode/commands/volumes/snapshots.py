@@ -32,7 +32,7 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
 _INDEXED_AT_ONCE = 128
-"""Rows. Garbage collection indexes the rest."""
+"""The rows that a snapshot indexes at once. Garbage collection indexes the rest."""
 
 
 @declare("snapshot_volume", level=levels.VOLUMES)

@@ -28,7 +28,7 @@ def is_complete(reader: Reader) -> bool:
 
 
 def advance(writer: Writer) -> None:
-    """Takes one step, which is all that a small store needs. No ledger may be unsettled."""
+    """Takes one step of the census, which completes a small store. Ledgers must be settled."""
     census = census_of(writer) or CensusRecord()
     if census.phase == CensusRecord.COMPLETE:
         return
@@ -68,7 +68,7 @@ def _count(writer: Writer, census: CensusRecord) -> None:
 def _next_rows(
     reader: Reader, census: CensusRecord, prefixes: Iterable[bytes], count: int
 ) -> list[tuple[bytes, bytes]]:
-    """Returns the next rows of the tables, and moves `next_key` on. It is empty after the last."""
+    """Returns the next rows of the tables, and advances `next_key`, or empties it at the end."""
     rows: list[tuple[bytes, bytes]] = []
     start = census.next_key
     for prefix in prefixes:

@@ -13,7 +13,7 @@ from holdfast_proto import command_pb2 as records
 
 _ACCOUNT = struct.Struct(">QQ")
 _OWNER = struct.Struct(">IQ")
-"""The tenant of an id, and the number of rows that keep the id."""
+"""A row of `tables.OWNERS`: the tenant of an id, and the number of rows that refer to the id."""
 _LAYER_ROWS, _SLICES, _VOLUMES = map(ord, (tables.LAYER_ROWS, tables.SLICES, tables.VOLUMES))
 _layer_of = struct.Struct(">xQ").unpack_from
 _KNOWN_IDS_MAX = 4096
@@ -33,7 +33,7 @@ def account_of(reader: Reader, tenant_number: int) -> Account:
 
 
 def census_of(reader: Reader) -> records.CensusRecord | None:
-    """Returns how far the accounts are complete, or None if none are kept yet."""
+    """Returns the progress of the census, or None if no accounts are kept yet."""
     data = reader.get(tables.CENSUS)
     return None if data is None else records.CensusRecord.FromString(data)
 
@@ -80,17 +80,17 @@ _Saved = tuple[Savepoint[Any], _Unsettled | None]
 
 
 class Ledger:
-    """A `Writer` that notes by how much each change grows its owner. `settle` stores the sums.
+    """A `Writer` that tracks how much each write grows its owner. `settle` stores the sums.
 
-    Until the census has begun it only passes calls on, as members of an older release require.
-    It can serve many commands, as long as the census stands still and nothing else writes.
+    Until the census has begun it only passes calls on, as members of an older release require. It
+    can serve many commands, as long as the census does not advance and nothing else writes.
     """
 
     def __init__(self, writer: Writer) -> None:
         self._writer = writer
         self.get, self.scan, self.scan_backwards = writer.get, writer.scan, writer.scan_backwards
         self.put_companion = writer.put
-        """As `put`, for a table whose rows are charged with those of another."""
+        """Writes a row without charging it, because it is charged with a row of another table."""
         census = census_of(writer)
         self.is_active = census is not None
         """Whether the cluster keeps accounts."""
@@ -99,12 +99,10 @@ class Ledger:
         self._unsettled = _Unsettled()
         self._tenants_of_ids: dict[int, int] = {}
         self.written_volumes: dict[int, bytes | None] = {}
-        """By id, the earlier records of volumes that were stored or deleted. The caller clears it.
-        """
+        """The previous records of the volumes that were written, by id. The caller clears this."""
 
     @property
     def fingerprint(self) -> int:
-        """See `Writer.fingerprint`."""
         return self._writer.fingerprint
 
     @property
@@ -117,7 +115,6 @@ class Ledger:
         return self._unsettled.limited_bytes
 
     def put(self, key: bytes, value: bytes) -> bytes | None:
-        """See `Writer.put`."""
         previous = self._writer.put(key, value)
         table = key[0]
         if table == _LAYER_ROWS and self._is_complete:  # Most rows are of this table.
@@ -140,9 +137,9 @@ class Ledger:
         return previous
 
     def replace(self, key: bytes, value: bytes, tenant_number: int, extra_bytes: int) -> None:
-        """As `put`, without decoding the row, if it is small and stays with its tenant.
+        """Overwrites a small row of a known tenant. Unlike `put`, it does not decode the row.
 
-        `extra_bytes` is by how much the charge for its companions grows.
+        `extra_bytes` is the growth of the charge for its companion rows.
         """
         previous = self._writer.put(key, value)
         assert previous is not None, "a row that is replaced exists"
@@ -152,7 +149,6 @@ class Ledger:
             unsettled.limited_bytes += nbytes
 
     def delete(self, key: bytes) -> bytes | None:
-        """See `Writer.delete`."""
         previous = self._writer.delete(key)
         if key[0] == _LAYER_ROWS and self._is_complete and previous is not None:
             nbytes = plain_row_bytes(len(key) + len(previous))
@@ -167,7 +163,6 @@ class Ledger:
         return previous
 
     def savepoint(self) -> Savepoint[_Saved]:
-        """See `Writer.savepoint`."""
         unsettled = self._unsettled
         is_empty = not (unsettled.id_bytes or unsettled.tenant_bytes)
         saved = self._writer.savepoint(), None if is_empty else unsettled.copy()
@@ -179,7 +174,7 @@ class Ledger:
         self._tenants_of_ids.clear()
 
     def charge(self, rule: owners.Rule, key: bytes, value: bytes, sign: int) -> None:
-        """Adds a row to its owner's account, or takes it off. A `sign` of 0 only notes its id."""
+        """Adds (`sign` 1) or subtracts (-1) a row in its owner's account. 0 only notes its id."""
         owner, nbytes = rule.owner(key, value), sign * owners.row_bytes(rule, key, value)
         unsettled = self._unsettled
         if rule.is_by_id:
@@ -213,7 +208,7 @@ class Ledger:
         return growths
 
     def _settle_owner(self, number: int, unsettled: _Unsettled, new_owners: dict[int, int]) -> int:
-        """Counts the rows that keep an id, and returns its tenant. It may fill `new_owners`."""
+        """Updates an id's count of rows, and returns its tenant. It may fill `new_owners`."""
         tenant_number, rows = stored = _owner_of(self._writer, number)
         if not tenant_number:
             if not new_owners:

@@ -24,7 +24,7 @@ def default_share(state_bytes_max: int, free_bytes: int) -> int:
 
 
 class Allowance:
-    """One tenant's account and limits at the start of a command. Methods take the growth since."""
+    """A tenant's account and limits at a command's start. The methods take any later growth."""
 
     def __init__(self, reader: Reader, tenant: records.TenantRecord, share_bytes: int) -> None:
         """`share_bytes` is the limit of a tenant that has none of its own, or 0."""
@@ -35,7 +35,7 @@ class Allowance:
 
     @classmethod
     def of(cls, view: StateView, tenant: records.TenantRecord, share_bytes: int) -> Allowance:
-        """Returns the allowance of a tenant. Its share applies only beside other tenants."""
+        """Returns a tenant's allowance. The default share applies only if there are others."""
         return cls(view.reader, tenant, share_bytes if view.counters().tenants > 1 else 0)
 
     def is_full(self, added_bytes: int = 0) -> bool:
@@ -43,7 +43,7 @@ class Allowance:
         return 0 < self._limit_bytes <= self._used.metadata_bytes + added_bytes
 
     def is_overdrawn(self, added_bytes: int = 0) -> bool:
-        """Returns whether it has also used up the margin that is kept for deletes and locks."""
+        """Returns whether the tenant has also used up the margin for deletes and locks."""
         return 0 < self._limit_bytes * 5 // 4 <= self._used.metadata_bytes + added_bytes
 
     def refusal(self) -> QuotaExceeded:

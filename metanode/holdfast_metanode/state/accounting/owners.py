@@ -1,4 +1,4 @@
-"""Says for each table of the store whose its rows are. A table without a rule cannot be written."""
+"""Defines who owns the rows of each table. A table without a rule cannot be written."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ _COMPANION_BYTES = 64
 
 
 class Rule(NamedTuple):
-    """Whose the rows of one table are."""
+    """Says how to find the owner of a row of one table."""
 
     owner: Callable[[bytes, bytes], int]
-    """Returns, for a key and its value, the number of the tenant or else an id."""
+    """Returns the owner of a key and its value: a tenant number, or an id if `is_by_id`."""
     is_by_id: bool = False
-    """The owner is the id of a volume, topic or layer's rows. `tables.OWNERS` has its tenant."""
+    """Whether the owner is a volume, topic or layer id, whose tenant is in `tables.OWNERS`."""
     keeps_id: bool = True
-    """False for rows that never outlast all other rows of their id, so need not be counted."""
+    """Whether the rows count as references to their id. Rows that never go last need not."""
     extra_bytes: Callable[[bytes], int] | None = None
-    """Returns, for a value, what the row's companions in other tables are charged."""
+    """Returns, for a row's value, the charge for its companion rows in other tables."""
 
 
 def _number_at(offset: int, length: int) -> Callable[[bytes, bytes], int]:
@@ -64,7 +64,7 @@ _OF_CLUSTER = (
     tables.TENANTS,
     tables.VOLUME_USAGE,
 )
-"""Only operators make these tables grow."""
+"""Tables that are charged to no tenant, because only operators make them grow."""
 _COMPANIONS = (
     tables.HELD_SLICES,
     tables.INDEX_QUEUE,
@@ -77,7 +77,7 @@ _COMPANIONS = (
     tables.SESSION_RESULTS,
     tables.SLICE_QUEUE,
 )
-"""Each of their rows goes with a row of another table, which is charged for it."""
+"""Tables whose rows each accompany a row of another table, which is charged for both."""
 
 RULES: dict[bytes, Rule | None] = {
     **dict.fromkeys((*_OF_CLUSTER, *_COMPANIONS)),
@@ -146,11 +146,11 @@ RULES: dict[bytes, Rule | None] = {
     tables.VOLUME_TRIGGERS: _id_at(1),
     tables.VOLUMES: _id_at(1),
 }
-"""By the first one or two bytes of a key. None: the table's rows are not charged themselves."""
+"""The rule for each table prefix of one or two bytes. None means that its rows are not charged."""
 
 AUDIT_TABLES = (tables.AUDIT_HEADS, tables.AUDIT_ORDER, tables.AUDIT_RECORDS)
 NAMING_TABLES = (tables.VOLUMES, tables.TOPICS, tables.REPLICAS)
-"""Their rows say whose a new id is. A replica's tenant is that of its volume, so it comes later."""
+"""Tables whose rows name the tenant of a new id. A replica needs its volume's, so it is last."""
 
 
 def rule_of(key: bytes) -> Rule | None:
@@ -166,9 +166,9 @@ def row_bytes(rule: Rule, key: bytes, value: bytes) -> int:
 
 @lru_cache(maxsize=_PAGE_BYTES)
 def plain_row_bytes(length: int) -> int:
-    """Returns what a row without companions is charged for its key and value.
+    """Returns the charge for a row of this length, without companion rows.
 
-    LMDB gives a row of over half a page whole pages.
+    LMDB stores a row that is larger than half a page in whole pages.
     """
     nbytes = length + _ROW_OVERHEAD_BYTES
     return nbytes + -nbytes % _PAGE_BYTES if nbytes > _PAGE_BYTES // 2 else nbytes
@@ -191,10 +191,10 @@ def stored_chunk_bytes(redundancy: str, size_class: int) -> int:
 
 
 class Named(NamedTuple):
-    """What a row of `NAMING_TABLES` says."""
+    """The tenant, id and top layers that a row of `NAMING_TABLES` names."""
 
     tenant_number: int
-    """0 for a replica."""
+    """The tenant's number, or 0 for a replica."""
     id: int
     layers: list[int]
 

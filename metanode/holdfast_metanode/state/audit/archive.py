@@ -1,4 +1,4 @@
-"""The rows of the archive: the index of its segments, and what each account has caused."""
+"""The rows of the audit archive: the index of its segments, and the bytes of each account."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from holdfast_proto import audit_pb2 as audit
 
 CAPACITY = tables.u32_key(tables.AUDIT_SEGMENTS, 0) + b"\xfe"
 _ACCOUNTS = 0x80
-"""Added to the category in the keys of accounts, which so sort behind a tenant's segments."""
+"""Added to the category in account keys, so that they sort after a tenant's audit segments."""
 _ACCOUNT_BYTES_MAX = 256
 
 
@@ -28,7 +28,7 @@ def segment_key(log: bytes, segment: audit.AuditSegment) -> bytes:
 
 
 def is_segment_key(key: bytes) -> bool:
-    """Tells the index from the other rows of its table. `key` lacks the table's prefix."""
+    """Returns whether `key`, without the table's prefix, is that of an audit segment's row."""
     return key[4] < len(CATEGORIES)
 
 
@@ -65,7 +65,7 @@ def stored_bytes(segment: audit.AuditSegment) -> int:
 
 
 def account_of(reader: Reader, actor: str) -> str:
-    """Returns who is charged for an actor's records. Further keys gain no further room."""
+    """Returns the account for an actor's records: its role or parent key, if it has one."""
     key = stored_access_key(reader, actor.removeprefix("key:"))
     if key is not None and key.info.subject:
         return f"role:{key.info.role.id}"
@@ -79,5 +79,5 @@ def account_key(log: bytes, account: str) -> bytes:
 
 
 def account_bytes(reader: Reader, log: bytes, account: str) -> int:
-    """Returns the number at `account_key`."""
+    """Returns the bytes that an account has in the archive of a log."""
     return int.from_bytes(reader.get(account_key(log, account)) or b"", "big")

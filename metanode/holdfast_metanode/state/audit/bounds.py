@@ -1,4 +1,4 @@
-"""How large a log may grow where there is an archive, and whose calls are refused at a bound."""
+"""The size limits of audit logs that have an archive, and whose calls are refused at a limit."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_proto import audit_pb2 as audit
 
 _SMALLEST_CLUSTER = audit.AuditCapacity(store_bytes=16 << 20, flash_bytes=64 << 20)
-"""Assumed until the leader has noted the real capacity."""
+"""The capacity that is assumed until the leader has recorded the real one."""
 _STORE_PARTS = 64
-"""The rows of one log may take one such part of the store, and so may its index."""
+"""One log's rows may take 1/N of the metadata store, and so may its index."""
 _STORE_PARTS_OF_ALL_LOGS = 8
 _FLASH_PARTS = 32
 _INDEX_BYTES_PER_SEGMENT = 512
 _BACKLOG_PARTS_OF_ARCHIVE = 16
-"""The backlog is archived whatever the archive's size, so it must be small beside it."""
+"""The backlog is at most 1/N of the archive, because it is archived even if that is full."""
 _BURST_BYTES = 4 << 20
-"""What a few busy clients need, however small the flash is."""
+"""The least backlog by default, which a few busy clients need however small the flash is."""
 _RECENT = 8
 _FLOOD_SHARE = 1 / 16
 """An account floods a log if it has more than this share of its `_RECENT` newest segments."""
@@ -42,13 +42,13 @@ class Bounds:
     """The bounds of each log."""
 
     backlog_bytes: int
-    """Of its records in the metadata store."""
+    """The limit on a log's records in the metadata store."""
     archive_bytes: int
     segments: int
 
     @classmethod
     def of(cls, reader: Reader) -> Bounds | None:
-        """Returns None if the cluster has no archive."""
+        """Returns the current bounds, or None if the cluster has no archive."""
         if not has_archive(reader):
             return None
         state, noted = read_state(reader), reader.get(archive.CAPACITY)
@@ -65,7 +65,7 @@ class Bounds:
         return cls(backlog_bytes, archive_bytes, part_bytes // _INDEX_BYTES_PER_SEGMENT)
 
     def is_backlog_full(self, reader: Reader, head: audit.AuditLogHead, actor: str) -> bool:
-        """An actor with few recent records may go twice as far, so that no flood starves it."""
+        """Returns whether `actor` must wait. One with few recent records gets twice the room."""
         if not self.backlog_bytes <= head.used_bytes < 2 * self.backlog_bytes:
             return head.used_bytes >= self.backlog_bytes
         log, account = log_id(head.tenant_number, head.category), archive.account_of(reader, actor)
@@ -74,7 +74,7 @@ class Bounds:
         return own > _FLOOD_SHARE * sum(map(archive.stored_bytes, recent))
 
     def check_backlog(self, reader: Reader, head: audit.AuditLogHead, actor: str) -> None:
-        """Raises Busy until the leader has made room in the store."""
+        """Raises Busy if the log's backlog in the metadata store is full for this actor."""
         if self.is_backlog_full(reader, head, actor):
             raise Busy(
                 f"the {head.category} audit log grows faster than it moves to the data nodes: slow "

@@ -81,7 +81,7 @@ def fetch_records(
     request: pb.FetchRequest,
     reply: pb.FetchReply,
 ) -> Iterator[audit.AuditRecord]:
-    """Yields the records of a fetch. They name whole segments, since the caller can read those."""
+    """Yields a fetch's audit records. They cover whole topic segments, as the caller gets those."""
     for item, result in zip(request.items, reply.items, strict=True):
         if result.segments and topics[item.topic].audit == "all":
             first, end = result.segments[0].start_offset, result.segments[-1].end_offset

@@ -27,7 +27,7 @@ _EXPIRED_PER_COMMAND_MAX = 1000
 
 
 def log_id(tenant_number: int, category: str) -> bytes:
-    """Returns the five bytes that stand for a log in keys."""
+    """Returns the five bytes that identify an audit log in keys."""
     return tenant_number.to_bytes(4, "big") + bytes([CATEGORIES.index(Category(category))])
 
 
@@ -58,7 +58,7 @@ def is_expired(position: int, state: records.AuditState, now_ms: int) -> bool:
 def has_archive(reader: Reader) -> bool:
     """Returns whether full logs move to the data nodes, instead of evicting their records.
 
-    The archive never brings the first durable space, because that changes how groups are placed.
+    The archive never creates the first durable space, because that changes how groups are placed.
     """
     counters = records.CountersRecord.FromString(reader.get(tables.COUNTERS) or b"")
     cluster = records.ClusterRecord.FromString(reader.get(tables.CLUSTER) or b"")
@@ -75,7 +75,7 @@ class AuditLogs:
         self.state = read_state(writer)
 
     def append(self, record: audit.AuditRecord) -> None:
-        """Numbers and stores `record`. Without an archive, a full log loses its oldest."""
+        """Numbers and stores `record`. A full log without an archive drops its oldest ones."""
         state, log = self.state, log_id(record.tenant_number, record.category)
         head = self.head(log)
         limit_bytes = self._limit_bytes(head)
@@ -105,7 +105,7 @@ class AuditLogs:
         for key, log in oldest:
             if not is_expired(tables.u64_of(key), self.state, self._now_ms):
                 break
-            if read_head(self._writer, log).segments:  # A chain loses only its oldest end.
+            if read_head(self._writer, log).segments:  # Archived records must expire first.
                 continue
             self._writer.delete(key)
             if self._writer.get(tables.AUDIT_RECORDS + log + key[1:]) is not None:
@@ -133,7 +133,7 @@ class AuditLogs:
         return self._heads[log]
 
     def _limit_bytes(self, head: audit.AuditLogHead) -> int:
-        """When all logs together are too large, those beyond an equal share stop growing."""
+        """Returns a log's size limit. If all logs are too large, it is about an equal share."""
         state, retention = self.state, self.state.retention
         if state.is_store_full:
             share = 0
@@ -144,7 +144,7 @@ class AuditLogs:
         return min(retention.max_log_bytes, max(share, head.used_bytes, GUARANTEED_BYTES))
 
     def _drop_oldest(self, log: bytes) -> int:
-        """Returns the position of the dropped record, or 0. A damaged record is dropped too."""
+        """Drops a log's oldest record, even a damaged one. Returns its position, or 0."""
         oldest = next(self._writer.scan(tables.AUDIT_RECORDS + log), None)
         if oldest is None:
             return 0

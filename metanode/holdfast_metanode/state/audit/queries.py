@@ -25,13 +25,13 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_proto import audit_pb2 as audit
 
 _SEARCHED_MAX = 4000
-"""Rows that one page looks at, because Raft's messages share the event loop."""
+"""The most rows that one page examines, so that Raft's messages on the event loop do not wait."""
 _POSITION_LEAD_MS_MAX = 60_000
 """How far positions can run ahead of the time: 60 million records with one timestamp."""
 _Row = tuple[int, bytes | None]
 """A position, and the stored value unless the record is known not to match."""
 _SEGMENTS_PER_PAGE = 8
-"""Beside those that contain the cursor, of which each log can have one."""
+"""The most audit segments per page, not counting the one of each log that contains the cursor."""
 _NO_END = POSITION_MAX + 1
 
 
@@ -91,7 +91,7 @@ def _rows_of_all(reader: Reader, query: audit.AuditQuery) -> Iterator[_Row]:
 
 
 def start_of(query: audit.AuditQuery) -> int:
-    """Returns the first position that a search wants, or going back, the one before which."""
+    """Returns a search's first position or, for a backward search, its exclusive upper bound."""
     if not query.newest_first:
         return min(max(query.cursor + 1, query.since_ms * POSITIONS_PER_MS), POSITION_MAX)
     end = query.cursor or POSITION_MAX
@@ -122,7 +122,7 @@ def matches(record: audit.AuditRecord, query: audit.AuditQuery) -> bool:
 
 
 def list_logs(reader: Reader, tenant_number: int | None, cursor: bytes) -> audit.AuditLogsReply:
-    """Returns the heads of the logs behind `cursor`, and the retention."""
+    """Returns the heads of the logs after `cursor`, and the retention."""
     prefix = tables.AUDIT_HEADS
     if tenant_number is not None:
         prefix = tables.u32_key(prefix, tenant_number)
@@ -135,7 +135,7 @@ def list_logs(reader: Reader, tenant_number: int | None, cursor: bytes) -> audit
 
 
 def read_log(reader: Reader, tenant_number: int, category: str, after: int) -> audit.AuditReadReply:
-    """Returns the stored bytes of one log's records behind the position `after`."""
+    """Returns the stored bytes of one log's records after the position `after`."""
     check_choice("category", category, CATEGORIES)
     log = log_id(tenant_number, category)
     rows = reader.scan(tables.AUDIT_RECORDS + log, after.to_bytes(8, "big") + b"\0")
@@ -154,20 +154,20 @@ def read_log(reader: Reader, tenant_number: int, category: str, after: int) -> a
 class Search:
     """One page of a search of the metadata store and the archive together.
 
-    It reads the store at once, so that no transaction waits for data nodes. A *rank* is a position,
-    negated if the search goes back in time. The page is complete up to the rank `_end`, which moves
-    closer whenever a bound on its work or size is reached.
+    It reads the store first, so that no transaction waits for data nodes. A *rank* is a position,
+    negated if the search goes back in time. The page is complete up to the rank `_end`, which is
+    lowered whenever a limit on its work or size is reached.
     """
 
     def __init__(self, reader: Reader, tenant_number: int | None, query: audit.AuditQuery) -> None:
         self._query, self._sign = query, -1 if query.newest_first else 1
         self._limit = min(query.limit or PAGE_RECORDS_MAX, PAGE_RECORDS_MAX)
         self.stored = list_records(reader, tenant_number, query)
-        """The whole result, unless there are `segments`."""
+        """The matches in the metadata store. They are the whole result if `segments` is empty."""
         self._start = self._sign * start_of(query) + query.newest_first
         self._end = self._sign * self.stored.cursor if self.stored.more else _NO_END
         self.segments: list[audit.AuditSegment] = []
-        """Those that may have records for this page, the nearest first."""
+        """The audit segments that may have records for this page, the nearest first."""
         logs = archive.archived_logs(reader, tenant_number)
         scans = [self._scan(reader, log) for log in logs if self._is_wanted(reader, log)]
         ahead = 0

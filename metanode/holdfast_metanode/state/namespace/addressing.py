@@ -1,7 +1,7 @@
-"""Finds the inodes that an operation names, wherever they are now.
+"""Finds the current paths of the inodes that an operation names.
 
-An inode that has been moved stores its parent and name. One that has not is where the caller saw
-it. So volumes of earlier releases need no migration, and a create writes nothing for this.
+An inode that has been moved stores its parent and name. Any other is still where the caller saw it.
+So volumes of earlier releases need no migration, and a create writes nothing extra.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from holdfast_metanode.state.rights import VolumeRights
 from holdfast_proto import namespace_pb2 as ns
 
 _Location = tuple[int, bytes]
-"""A parent, and a name in it."""
+"""The inode number of a directory, and a name in that directory."""
 
 
 def check_not_reset(volume: ns.VolumeRecord, lineage: ns.Lineage) -> None:
@@ -35,10 +35,10 @@ def check_not_reset(volume: ns.VolumeRecord, lineage: ns.Lineage) -> None:
 def present_path(
     tree: Tree, rights: VolumeRights, path: str, directories: Sequence[int], inode: int
 ) -> str:
-    """Returns the path that an inode has now, or with 0 that of a name in the last directory.
+    """Returns the current path of `inode` or, if that is 0, of the name in the last directory.
 
-    `directories` are as in `Lineage`. It returns `path` itself if it finds none that the key may
-    list, so a caller learns nothing that a listing would not show.
+    `directories` are as in `Lineage`. If no path is found that the key may list, `path` itself is
+    returned, so a caller learns nothing that a listing would not show.
     """
     above, name = split(encode_literal(path))
     if not directories or len(directories) > above.count(b"/") + 1:

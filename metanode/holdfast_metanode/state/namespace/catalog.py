@@ -38,8 +38,8 @@ def find_volume(reader: Reader, tenant_number: int, name: str) -> ns.VolumeRecor
 def get_volume(
     reader: Reader, tenant_number: int, name: str, volume_id: int = 0
 ) -> ns.VolumeRecord:
-    """As `find_volume`. Raises NotFound, also if `volume_id` is given and is not the volume's,
-    and `moved` if the volume's home is another site."""
+    """Returns `volume` or `volume@snapshot`. Raises NotFound if it is missing or does not have the
+    given `volume_id`, and `moved` if its home is another site."""
     volume = find_volume(reader, tenant_number, name)
     owner = volume or find_volume(reader, tenant_number, name.partition("@")[0])
     if owner is not None and owner.is_away:
@@ -106,7 +106,7 @@ def _name_key(tenant_number: int, name: str) -> bytes:
 
 
 def pool_key(tenant_number: int, redundancy: str) -> bytes:
-    """Returns the key of a pool. With an empty redundancy, it is the prefix of all of a tenant."""
+    """Returns the key of a pool or, for an empty redundancy, the prefix of a tenant's pools."""
     return tables.u32_key(tables.POOLS, tenant_number) + redundancy.encode()
 
 
@@ -142,7 +142,7 @@ def spaces_holding(reader: Reader, record: records.SliceRecord) -> tuple[int, ..
 def count_in_pool(
     writer: Writer, tenant_number: int, redundancy: str, *, volumes: int = 0, slices: int = 0
 ) -> None:
-    """Counts the users of a pool. The pool of a deleted tenant is gone, and counts nothing."""
+    """Adds to a pool's counts of volumes and slices. Does nothing if the pool is gone."""
     if (pool := find_pool(writer, tenant_number, redundancy)) is not None:
         pool.volumes += volumes
         pool.slices += slices
@@ -182,7 +182,7 @@ def is_unlimited(volume: ns.VolumeRecord, usage: meta.VolumeUsage) -> bool:
 
 
 def describe_room(volume: ns.VolumeRecord, usage: meta.VolumeUsage) -> None:
-    """Adds to the record in a response by how much `check_quotas` would let the volume grow."""
+    """Sets `free_bytes` and `free_files` in a response's record to what the quotas still allow."""
     used_bytes = volume.used_bytes + volume.upload_bytes
     for field, limits in {
         "free_bytes": ((volume.quota_bytes, used_bytes), (usage.quota_bytes, usage.used_bytes)),
@@ -222,7 +222,7 @@ def _check(owner: str, unit: str, used: int, added: int, quota: int) -> None:
 def settings_of(reader: Reader, volume: ns.VolumeRecord) -> ns.VolumeSettings:
     """Returns a volume's properties and lifecycle rules. A snapshot has none.
 
-    They lie apart from the volume's record, which every batch of changes writes.
+    They are stored outside the volume's record, because every batch of changes rewrites that.
     """
     return ns.VolumeSettings.FromString(
         reader.get(rows_prefix(volume.private_rows) + SETTINGS) or b""

@@ -25,9 +25,9 @@ class ChangeLog:
         """The fields of the last record that the next one usually has too."""
         self._etag_format = f"{volume.id:x}-%x"
         self.origin = 0
-        """Is recorded with the next changes."""
+        """The origin to record with the following changes."""
         self.hops = 0
-        """Is recorded with the next changes."""
+        """The hop count to record with the following changes."""
 
     def next_etag(self) -> str:
         """Returns the ETag of the content that the next change writes. It is never reused."""
@@ -85,13 +85,13 @@ def next_position(volume: ns.VolumeRecord, position: int) -> int:
 
 
 def count_changes(volume: ns.VolumeRecord, after: int, until: int) -> int:
-    """Returns the number of changes behind the position `after`, up to and with `until`."""
+    """Returns the number of changes after the position `after`, up to and including `until`."""
     skipped = sum(max(0, min(gap.until, until) - max(gap.after, after)) for gap in volume.gaps)
     return max(0, until - after - skipped)
 
 
 def position_before(volume: ns.VolumeRecord, count: int) -> int:
-    """Returns the position that the newest `count` changes follow."""
+    """Returns the position just before the newest `count` changes."""
     position = volume.position - count
     for gap in reversed(volume.gaps):
         if position <= gap.until:
@@ -100,7 +100,7 @@ def position_before(volume: ns.VolumeRecord, count: int) -> int:
 
 
 def dropped_position(volume: ns.VolumeRecord) -> int:
-    """Returns the position behind which changes are kept, for readers or for triggers."""
+    """Returns the position after which changes are kept, for readers or for triggers."""
     dropped = position_before(volume, volume.changes_kept)
     if volume.HasField("position_held"):
         dropped = min(dropped, max(volume.position_held, position_before(volume, BACKLOG_MAX)))
@@ -117,7 +117,7 @@ def changed_at_ms(reader: Reader, volume: ns.VolumeRecord, position: int | None 
 def changes_after(
     reader: Reader, volume: ns.VolumeRecord, position: int
 ) -> Iterator[ns.ChangeRecord]:
-    """Yields the changes behind `position`. Raises Expired if some of them were dropped."""
+    """Yields the changes after `position`. Raises Expired if some of them were dropped."""
     dropped = dropped_position(volume)
     if position < dropped:
         raise Expired(

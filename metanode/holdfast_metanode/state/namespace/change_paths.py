@@ -17,7 +17,7 @@ _IN_PLACE = ("write", "attributes")
 
 
 class ChangePaths:
-    """Keeps the promise of `LayerRecord.has_paths` for the top layer of `rows`."""
+    """Maintains the invariant of `LayerRecord.has_paths` for the top layer of `rows`."""
 
     def __init__(self, writer: Writer, layer: int, tree: Tree, rows: WritableRows) -> None:
         self._writer = writer
@@ -28,7 +28,7 @@ class ChangePaths:
         """The paths whose entries the layer is known to have."""
 
     def add(self, kind: str, node: Node, source: str) -> None:
-        """Takes a change that has just been made, as the change log does."""
+        """Copies the entries that lead to a change. The arguments are those of the change log."""
         if source:
             if source.endswith("/"):
                 self._directories = {b""}
@@ -36,7 +36,7 @@ class ChangePaths:
         if kind not in _IN_PLACE:
             self._add_name(node.path)
             return
-        # The file may have further names, and its writer may know only one that it has lost.
+        # The file may have other hard links, and the writer's path may no longer be one of them.
         paths = {node.path} if self._add_name(node.path) == node.number else set()
         if len(paths) < node.inode.links:
             paths.update(known_paths(self._tree, node.number))
@@ -48,7 +48,7 @@ class ChangePaths:
             put_layer(self._writer, self._layer, record)
 
     def _add_name(self, path: bytes) -> int | None:
-        """Returns the inode number that the path has, if any."""
+        """Copies the entries along `path` into the layer. Returns its inode number, if any."""
         parent_path, name = split(path)
         self._add_directory(parent_path)
         if not name:

@@ -13,7 +13,7 @@ _PLAIN_DIRECTORY = new_inode(DIRECTORY, 0)
 
 
 def content_digest(inode: ns.Inode) -> bytes:
-    """Returns a digest of where the content is stored. Slices never change, so it identifies it."""
+    """Returns a digest of a file's layout, which identifies its content, as slices never change."""
     stored = len(inode.inline).to_bytes(4) + inode.inline + inode.extents
     return inode.dropped_digest or hashlib.blake2b(stored, digest_size=16).digest()
 
@@ -41,7 +41,7 @@ def is_same(first: Node | None, second: Node | None) -> bool:
 
 
 def is_equivalent(first: Node | None, second: Node | None) -> bool:
-    """As `is_same`, but trusts ETags. Two uploads of the same bytes through S3 have one ETag."""
+    """Like `is_same`, but trusts ETags, which are equal for S3 uploads of the same bytes."""
     if first is None or second is None:
         return first is second
     fields = {*changed_fields(first.inode, second.inode)}
@@ -60,7 +60,7 @@ def _differ(first: Mapping[str, object], second: Mapping[str, object]) -> bool:
 
 
 def _has_same_content(first: ns.Inode, second: ns.Inode) -> bool:
-    """A writer can choose its ETag, and can keep it through a compaction with other bytes."""
+    """Compares layouts as well as ETags, because a writer can keep an ETag for other bytes."""
     if _claims(first) != _claims(second):
         return False
     if first.dropped_digest or second.dropped_digest:

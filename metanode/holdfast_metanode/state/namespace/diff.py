@@ -1,8 +1,8 @@
 """Compares two states of a volume, in the order of the paths.
 
 It walks both trees at once. In a directory that both states have, it looks only at the names in the
-layers that they do not share, which `change_paths` keeps complete. Without that promise it reads
-all names, with the same result.
+layers that they do not share, which `change_paths` keeps complete. If a layer lacks `has_paths`, it
+reads all names, with the same result.
 """
 
 from __future__ import annotations
@@ -24,21 +24,21 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 
 _DISPLACED, _PRESENT = b"0", b"1"
-"""In a position, one of them precedes each name. What a rename has replaced comes first."""
+"""The markers before each name in a position. A file that a rename replaced sorts first."""
 
 
 class Difference(NamedTuple):
-    """What both states have at one place. Each node has its own state's path."""
+    """The nodes that two states have at one place. Each node has its path in its own state."""
 
     path: bytes
-    """In the later state. For what was deleted, the path that it would have there."""
+    """The path in the later state. A deleted file has the path that it would have there."""
     before: Node | None
     after: Node | None
     is_renamed: bool = False
 
 
 class _UnsharedNames(Rows):
-    """Makes deleted rows look like present ones: their names differ too."""
+    """Scans deleted rows as if they were present, because their names differ too."""
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return ((key, b"\1") for key, _ in (super().scan(prefix, start) if self.depth else ()))
@@ -48,8 +48,8 @@ class Diff:
     """Compares two layers within one transaction. Nothing may write to them meanwhile.
 
     Args:
-        volume: Names the volume in errors.
-        finds_renames: Without it, each path is compared with the same path alone.
+        volume: The volume to name in errors.
+        finds_renames: If False, each path is compared only with the same path.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class Diff:
         self._selection = selection
         self._names_read = 0
         self.left_behind: tuple[bytes, bytes] | None = None
-        """Both paths of a rename that the walk has met, if only the old one is selected."""
+        """The old and new path of a rename of which only the old path is selected."""
 
     @property
     def work(self) -> int:
@@ -82,7 +82,7 @@ class Diff:
         return self._names_read + lookups * (1 + depth // 8)
 
     def walk(self, cursor: bytes = b"") -> Iterator[tuple[bytes, Difference | None]]:
-        """Yields the position of each name that it looks at behind `cursor`, and what differs."""
+        """Yields the position of each name examined after `cursor`, and its difference or None."""
         before, after = (tree.exact(b"") for tree in (self._before, self._after))
         pending = [self._children(Difference(b"", before, after), b"", cursor)]
         while pending:
@@ -108,7 +108,7 @@ class Diff:
     def _children(
         self, directory: Difference, position: bytes, cursor: bytes
     ) -> Iterator[tuple[bytes, Difference, bytes | None]]:
-        """Yields what lies in a directory. What `cursor` leads through comes with its rest."""
+        """Yields a directory's entries. The one on the cursor's path has the cursor's rest."""
         head = cursor[: cursor.find(b"/") + 1 or None]
         start = head[1:], head[:1]
         for stem in self._selection.stems(directory.path):
@@ -155,9 +155,9 @@ class Diff:
         yield _PRESENT, Difference(path, Node(source, new, self._before.inode(new)), after, True)
 
     def _old_path(self, number: int) -> bytes | None:
-        """Returns where an inode was that the walk meets at two places, and None for any other.
+        """Returns the old path of an inode that was renamed within the selection, or None.
 
-        Two clones give the same numbers to different new inodes. Only an older number means one.
+        Only inodes of the shared layers count, as two clones may give new inodes the same number.
         """
         key, trees = inode_key(number), (self._before, self._after)
         if self._shared is None or self._shared.get(key) is None:
@@ -171,7 +171,7 @@ class Diff:
             self.left_behind = old, new
         if not all(path and self._selection.includes(path) for path in (old, new)):
             return None
-        # A merge of only the new path has given the base a copy there. That was not replaced.
+        # A merge of only the new path may have put a copy there, which the rename did not replace.
         present = self._before.exact(new)
         return None if present and self._shared.get(inode_key(present.number)) is None else old
 

@@ -16,7 +16,7 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 
 _WORK_MAX = 5000
-"""Rows after which a page ends even if it is not full."""
+"""The rows after which a page ends even if it is not full."""
 _PAGE_BYTES_MAX = 2 << 20
 
 
@@ -37,17 +37,17 @@ def clone_of(reader: Reader, state: ns.VolumeRecord) -> ns.VolumeRecord:
 
 
 def origin_name(clone: ns.VolumeRecord) -> str:
-    """Returns the volume in which a key needs its rights to see a clone's base.
+    """Returns the name of a clone's origin, in which a key needs rights to see the base.
 
-    The base has what was deleted from the clone before the key was handed out.
+    The base still has files that were deleted from the clone before the key was issued.
     """
     return clone.origin.partition("@")[0]
 
 
 def state_name(volume: ns.VolumeRecord, paths: Sequence[str] = ()) -> str:
-    """Returns a name that changes with any of a volume's bytes, and covers only `paths`, if any.
+    """Returns a token for a volume's current state and the selected `paths`, if any.
 
-    A compaction takes its bytes from the caller, and is not in the change log.
+    It counts hidden changes too, because a compaction can alter bytes without a change log entry.
     """
     name = f"{volume.id:x}-{volume.position + volume.hidden_changes:x}"
     chosen = b"\0".join(Selection.of_paths(paths).prefixes)

@@ -46,15 +46,15 @@ class VolumeEditor(Editor):
         self._paths = ChangePaths(writer, volume.layer, self.tree, rows) if has_paths else None
 
     def begin_command(self, now_ms: int) -> None:
-        """Goes on with the next command, whose work is counted as with a new editor."""
+        """Prepares for the next command, whose work is counted as with a new editor."""
         self.now_ms = self.log.now_ms = now_ms
         self.tree.lookups = 0
         self.tree.reset_directories()
 
     def save(self) -> None:
-        """Writes what was held back, except for the tenant's usage."""
+        """Writes the buffered records, except for the tenant's usage."""
         super().save()
-        # A group may add more changes than one command can.
+        # A group of commands may add more changes than one trim removes, so trim more.
         added = self.volume.position - self._first_position
         is_many = added > _TRIMMED_CHANGES_MAX // 2 and self.level >= levels.RECOVERY
         self.log.trim(_TRIMMED_CHANGES_MAX + added * is_many)
@@ -63,37 +63,31 @@ class VolumeEditor(Editor):
         catalog.put_volume(self.writer, self.volume)
 
     def check_quotas(self, nbytes: int, files: int) -> None:
-        """See `Editor`."""
         catalog.check_quotas(self.volume, self.usage, nbytes, files)
 
     def count(self, nbytes: int, files: int) -> None:
-        """See `Editor`."""
         catalog.count_usage(self.volume, self.usage, nbytes, files)
 
     def record(self, kind: str, node: Node, source: str = "") -> None:
-        """See `Editor`."""
         self.log.append(kind, node, source)
         self.add_path(kind, node, source)
 
     def add_path(self, kind: str, node: Node, source: str = "") -> None:
-        """Lets a diff find a change. `record` does this too."""
+        """Copies up the entries that let a diff find a change. `record` calls this too."""
         if self._paths is not None:
             self._paths.add(kind, node, source)
 
     def next_etag(self) -> str:
-        """See `Editor`."""
         return self.chosen_etag or self.log.next_etag()
 
     def is_retained(self, replaced: Node | None) -> bool:
-        """See `Editor`."""
         return versions.is_retained(self, replaced)
 
     def begin_version(self, key: bytes, replaced: Node | None) -> int:
-        """See `Editor`."""
         return versions.begin_version(self, key, replaced) if self.volume.versioning else 0
 
     def add_orphan(self, number: int) -> None:
-        """`sweep_orphans` empties the directory."""
+        """Queues a deleted directory for `sweep_orphans`, which empties it."""
         self.rows.put(ORPHAN + number.to_bytes(8, "big"), b"/")
         queue_orphans(self.writer, self.volume)
 

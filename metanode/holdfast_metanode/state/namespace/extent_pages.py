@@ -1,4 +1,4 @@
-"""The pages that hold the extents of much fragmented files, from level 9 on.
+"""The pages that hold the extents of heavily fragmented files, from level 9 on.
 
 `Inode.extents` and each page hold a *node* of a B-tree: either packed extents, or pointers to
 pages. A page never changes, is named by a hash of its node, and counts the stored inodes and pages
@@ -18,23 +18,23 @@ from holdfast_metanode.state import tables
 from holdfast_metanode.store.interface import Reader, Writer
 
 END = 1 << 64
-"""Lies behind every offset."""
+"""An offset beyond the end of every file."""
 _POINTER = struct.Struct("<16sQQQIx")
 _HEADER = struct.Struct(">IQ")
 _FREED_AT_ONCE = 16
-"""Pages beyond those that a change replaces. Garbage collection frees the rest."""
+"""The pages that a change frees beyond those it replaces. Garbage collection frees the rest."""
 
 
 class Pointer(NamedTuple):
-    """A page, and the extents that lie under it."""
+    """A pointer to a page, with a summary of the extents under it."""
 
     height: int
-    """1 for a page of extents."""
+    """The page's height in the tree, which is 1 for a page of extents."""
     page: bytes
     offset: int
     end: int
     length: int
-    """Of all those extents together."""
+    """The total length of the extents under the page."""
     extents: int
 
 
@@ -45,12 +45,12 @@ class _Page(NamedTuple):
 
 
 def is_paged(node: bytes) -> bool:
-    """Returns whether a node holds pointers. Its 1 + 45 n bytes are never 35 m, as extents are."""
+    """Returns whether a node holds pointers, whose 1 + 45 n bytes are no multiple of an extent."""
     return len(node) % layout.RECORD_BYTES != 0
 
 
 def pack_pointers(pointers: Sequence[Pointer]) -> bytes:
-    """Returns the node of pointers that have one height."""
+    """Packs pointers of equal height into a node."""
     return bytes([pointers[0].height]) + b"".join([_POINTER.pack(*it[1:]) for it in pointers])
 
 
@@ -66,7 +66,7 @@ def read_node(reader: Reader, page: bytes) -> bytes:
 
 
 def leaves(reader: Reader, node: bytes, start: int = 0, end: int = END) -> Iterator[bytes]:
-    """Yields packed extents in order, among which are all that lie from `start` to `end`."""
+    """Yields, in order, the nodes of packed extents that cover `start` to `end`."""
     if not is_paged(node):
         yield node
         return
@@ -88,7 +88,7 @@ class Pages:
         self._drafts: dict[bytes, _Page] = {}
 
     def draft(self, tenant_number: int, node: bytes) -> bytes:
-        """Returns the id of a page, which is stored only once a stored inode leads to it."""
+        """Returns the id of a new page, which is stored only when a stored inode refers to it."""
         page = hashlib.blake2b(node, digest_size=16).digest()
         self._drafts[page] = _Page(tenant_number, 0, node)
         return page

@@ -51,10 +51,10 @@ class ExtentTree:
     def __init__(self, reader: Reader, node: bytes) -> None:
         self._reader = reader
         self._items = _unpack(node)
-        """In the order of their offsets. Pointers stand for the parts that were not needed."""
+        """The extents by offset, with pointers in place of the pages that were not loaded."""
         self._written_bytes = self.stored_bytes
         self.changed = (END, 0)
-        """From the start of the first change to the end of the last new extent."""
+        """The range from the start of the first change to the end of the last new extent."""
 
     @property
     def loaded(self) -> int:
@@ -73,7 +73,7 @@ class ExtentTree:
 
     @property
     def dropped_bytes(self) -> int:
-        """How much the changes have overwritten or cut off."""
+        """The bytes that the changes have overwritten or cut off."""
         return self._written_bytes - self.stored_bytes
 
     def between(self, start: int, end: int) -> list[FileExtent]:
@@ -108,12 +108,12 @@ class ExtentTree:
         return _pack(items)
 
     def _load(self, start: int, end: int, *, wholly: bool) -> slice:
-        """Reads the pages at both ends of a range, or all in it, and returns the items in it."""
+        """Loads the pages at both ends of a range, or all in it. Returns its slice of items."""
         items = self._items
         while True:
             first = bisect_right(items, start, key=_END)
             last = bisect_left(items, end, first, key=_OFFSET)
-            if first == last:  # What is written into a gap joins a neighbor's page.
+            if first == last:  # A write into a gap joins a neighbor's page.
                 needed = [max(first - 1, 0)] if items else []
             elif wholly:
                 needed = list(range(first, last))

@@ -37,7 +37,7 @@ class Route(NamedTuple):
 
 
 class _Listed(NamedTuple):
-    """A name of a listing. One without a node only moves the cursor."""
+    """An entry of a listing. An entry without a node only advances the cursor."""
 
     key: bytes
     node: Node | None
@@ -69,12 +69,12 @@ class Follower:
                 raise NotFound(f"symbolic link {link.quoted} leads to a path that is too long")
             self._tree.followed.add(path)
         if not key.endswith(b"/") and any(it.path.startswith(_directory(path)) for it in links):
-            # Whoever walks the tree would never reach its end.
+            # Following it would make a recursive listing endless.
             raise NotFound(f"{shortened(key.decode())} leads to a directory that contains it")
         return Route(path, links)
 
     def _first_link(self, path: bytes) -> Node | None:
-        """A directory hides a link of its name from the paths below it."""
+        """Returns the first visible link in `path`. A directory hides a link of the same name."""
         found, _ = self._tree.deepest_directory(path[: path.rfind(b"/") + 1])
         name = path[len(found) :].partition(b"/")[0]
         node = self._tree.exact(found + name) if name else None
@@ -110,11 +110,11 @@ class Follower:
         entry.inode.mtime_ns = self._times.modified_ns(node)
         if links:
             entry.path, entry.resolved_path = key.decode(), node.path.decode()
-            entry.inode.version = 0  # The target's version is none of this key.
+            entry.inode.version = 0  # The target's version does not belong to this key.
             entry.inode.mtime_ns = max(entry.inode.mtime_ns, *map(self._times.modified_ns, links))
 
     def list_page(self, query: ns.ReadOperation, limit: int, result: ns.OperationResult) -> None:
-        """As `listing.list_page` for objects. A link that cannot be followed is left out."""
+        """Lists objects like `listing.list_page`, but follows links, and omits broken ones."""
         tree, last, nbytes = self._tree, query.cursor, 0
         lookups_max = tree.lookups + _VISITED_MAX
         for key, node, links in self._walk(query.path.encode(), query.recursive, query.cursor):
@@ -155,9 +155,9 @@ class Follower:
                 return
 
     def _entries(self, directory: _Listed, start: bytes) -> Iterator[_Listed]:
-        """Yields a directory's entries from the one that holds `start` on, in order.
+        """Yields a directory's entries in order, from the one that contains `start`.
 
-        A link to a directory gets a final "/", so it sorts behind where it is stored.
+        A link to a directory gets a final "/", so it sorts later than its stored name.
         """
         tree, (base, parent, links) = self._tree, directory
         assert parent is not None, "only a directory has entries"
@@ -207,7 +207,7 @@ def _directory(path: bytes) -> bytes:
 
 
 def _within(path: str, limits: list[tuple[str, ...]], key: bytes) -> bytes:
-    """Within the prefix "a/", the path "a" can only mean the directory."""
+    """Returns `path`, with a final "/" if only that is within all limits, or else raises."""
     for candidate in (path, path + "/"):
         if all(map(candidate.startswith, limits)):
             return candidate.encode()

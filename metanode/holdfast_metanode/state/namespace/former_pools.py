@@ -15,17 +15,17 @@ from holdfast_proto.reencoding_pb2 import ReencodeSlices, ReencodingRecord
 
 @dataclass(frozen=True, slots=True)
 class FormerPool:
-    """A pool without volumes or topics, whose tenant has no unfinished change."""
+    """A pool without volumes or topics, whose tenant has no unfinished re-encoding."""
 
     tenant_number: int
     redundancy: str
     record: records.PoolRecord
     releases: list[ReencodeSlices]
-    """The steps after which no finished change keeps it for clients of 0.2.0."""
+    """The steps that release the pool, which finished re-encodings keep for 0.2.0 clients."""
 
     @property
     def is_empty(self) -> bool:
-        """Whether its old copies are all deleted."""
+        """Whether all old copies in the pool are deleted."""
         return self.record.slices == len(self.releases)
 
 

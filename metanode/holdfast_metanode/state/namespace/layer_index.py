@@ -1,8 +1,8 @@
 """Indexes frozen layers from the bottom up, in steps of bounded work. It needs level 9.
 
-The lowest layer, which usually has most rows, is never indexed. At most one child of a layer
-continues its line, and the numbers of rows grow upwards. So a layer sees exactly those layers of
-its line whose rows have numbers up to its own.
+A *line* is a chain of layers that share one index. The lowest layer, which usually has most rows,
+is never indexed. At most one child continues a layer's line, and the ids in `LayerRecord.rows` grow
+upwards. So a layer sees exactly those layers of its line whose id is at most its own.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
 
 _LINE_LAYERS_MIN = 3
-"""A shorter line would not save lookups enough to be worth its rows."""
+"""The fewest layers that start a line. A shorter one would not save enough lookups."""
 _LINES_TOLERATED = 2
 
 
@@ -54,10 +54,10 @@ def index_beneath(writer: Writer, layer: int, tenant_number: int, budget: int) -
 def _join_line(
     writer: Writer, layer: int, record: records.LayerRecord, tenant_number: int, waiting: int
 ) -> bool:
-    """Puts a layer into its parent's line or a new one, unless too few are `waiting` for that."""
+    """Adds a layer to its parent's line or a new one. Returns False if too few layers wait."""
     parent = get_layer(writer, record.parent)
-    # The oldest child is the next layer of the volume itself. A clone leaves the line to it, unless
-    # clones of clones have piled up lines.
+    # Only the oldest child, which is the volume's own next layer, continues the line. A clone may
+    # continue it too if clones of clones have piled up too many lines.
     is_heir = next(children_of(writer, record.parent)) == layer
     is_heir = is_heir or len(parent.below) > _LINES_TOLERATED
     if parent.index and not parent.is_continued and is_heir:

@@ -64,7 +64,7 @@ def sweep_layer(writer: Writer, slices: Slices, layer: int, budget: int) -> int:
 def _merge(
     writer: Writer, slices: Slices, layer: int, record: records.LayerRecord, child: int, budget: int
 ) -> int:
-    """Moves the child's rows down. The child is usually the smaller of the two."""
+    """Merges a layer with its only child, whose rows move down because they are usually fewer."""
     upper = get_layer(writer, child)
     prefix = rows_prefix(upper.rows)
     lower = WritableRows(writer, stack_of(writer, layer), slices, None)
@@ -132,9 +132,9 @@ def is_hidden(reader: Reader, layer: int, key: bytes) -> tuple[bool, int]:
 
 
 def drop_if_hidden(writer: Writer, slices: Slices, row: records.LayerRow) -> int:
-    """Releases the slices of an inode that nobody can see. Returns the work done.
+    """Releases the slices of an inode that no volume can see. Returns the work done.
 
-    Its attributes stay, because the base of a clone may include it.
+    The inode's attributes stay, because the base of a clone may include it.
     """
     record = find_layer(writer, row.layer)
     if record is None:
@@ -153,11 +153,9 @@ def drop_if_hidden(writer: Writer, slices: Slices, row: records.LayerRow) -> int
 class HiddenRowScan:
     """Finds files in shared layers that every volume on top of them has deleted or replaced.
 
-    It is a position in an endless scan over all layers that have no references.
-
-    A layer that two clones share is neither deleted nor merged, so such files would keep their
-    data for as long as both clones exist. The search only reads, and runs outside of Raft. It
-    rests for `rest_ms` between passes.
+    A layer that two clones share is neither deleted nor merged, so such files would keep their data
+    for as long as both clones exist. The scan loops over all layers without references, and pauses
+    for `rest_ms` between passes. It only reads, and runs outside of Raft.
     """
 
     def __init__(self, rest_ms: int = 0) -> None:
@@ -168,7 +166,7 @@ class HiddenRowScan:
         self._began_at = -1
 
     def step(self, reader: Reader, applied: int, now_ms: int = 0) -> list[records.LayerRow]:
-        """Searches on for a bounded time. A new pass begins only if the state has changed."""
+        """Does a bounded part of the scan. A new pass begins only if the state has changed."""
         if not self._layer:
             if applied == self._began_at or now_ms < self._next_pass_ms:
                 return []
@@ -203,7 +201,7 @@ def _candidates(
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yields a layer's inode keys from `start` on, with the rows of those that may be hidden.
 
-    A child that is in use must have such a key too, so the keys that it lacks are skipped.
+    A row is hidden from a child in use only if the child has its key, so other keys are skipped.
     """
     prefix = rows_prefix(record.rows) + INODE
     child = next((get_layer(reader, it) for it in children_of(reader, layer)), None)

@@ -87,9 +87,9 @@ def is_empty(reader: Reader, layer: int) -> bool:
 
 
 def unshared_layers(reader: Reader, tops: Sequence[int]) -> tuple[list[records.LayerRecord], int]:
-    """Returns the layers that only some of `tops` rest on, and the highest that all do, or 0.
+    """Returns the layers beneath only some of `tops`, and the highest one beneath all, or 0.
 
-    A row can differ between them only if it lies in one of the former.
+    A row can differ between `tops` only if it lies in one of the unshared layers.
     """
     stacks = [dict(ancestors(reader, top)) for top in tops]
     layers = {number: record for stack in stacks for number, record in stack.items()}
@@ -108,7 +108,7 @@ def create_layer(writer: Writer, parent: int = 0, *, is_imported: bool = False) 
     record = records.LayerRecord(parent=parent, rows=layer, references=1)
     record.has_paths = bool(parent) and not is_imported and levels.has_level(writer, levels.MERGES)
     put_layer(writer, layer, record)
-    # Accounts begin with level 9, as indexes do. Their census queues the layers that are older.
+    # The census exists from level 9 on, which indexes need. It queues the older layers itself.
     if parent and writer.get(tables.CENSUS) is not None:
         queue_for_indexing(writer, layer)
     return layer
@@ -120,7 +120,7 @@ def queue_for_indexing(writer: Writer, layer: int) -> None:
 
 
 def add_reference(writer: Writer, layer: int, change: int) -> None:
-    """Counts references. A layer without any is queued for garbage collection."""
+    """Adds `change` to a layer's references, and queues it for garbage collection at 0."""
     record = get_layer(writer, layer)
     record.references += change
     put_layer(writer, layer, record)
@@ -129,7 +129,7 @@ def add_reference(writer: Writer, layer: int, change: int) -> None:
 
 
 def set_base(writer: Writer, clone: ns.VolumeRecord, layer: int) -> None:
-    """Gives a clone another base, or with 0 none. The caller stores the clone's record."""
+    """Sets a clone's base layer, or removes it if `layer` is 0. The caller stores the record."""
     for number, change in ((layer, 1), (clone.base_layer, -1)):
         if number:
             record = get_layer(writer, number)

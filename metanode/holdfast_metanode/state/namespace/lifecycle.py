@@ -1,7 +1,7 @@
-"""Finds what the lifecycle rules of volumes have expired. It only reads, and runs outside of Raft.
+"""Finds the objects and uploads that lifecycle rules have expired, reading outside of Raft.
 
-An object's age counts from what S3 shows as its Last-Modified.
-Each operation that it returns has conditions, so an object that has changed meanwhile stays.
+An object's age counts from what S3 shows as its Last-Modified. The returned operations are
+conditional, so an object that has changed meanwhile stays.
 """
 
 from __future__ import annotations
@@ -29,24 +29,24 @@ from holdfast_proto import namespace_pb2 as ns
 _PAGE_MAX = 400
 _UPLOADS_MAX = 64
 _MATCHES_MAX = 40_000
-"""Pairs of an object and a rule in one step."""
+"""The most pairs of an object and a rule that one step compares."""
 Rules = Sequence[ns.LifecycleRule]
 
 
 @dataclass(slots=True)
 class _Position:
-    """Within one volume."""
+    """The progress of the scan within one volume."""
 
     cursor: bytes = b""
     upload: bytes = b""
     key: str = ""
     noncurrent: int = 0
-    """The noncurrent versions of `key` that were passed."""
+    """The number of noncurrent versions of `key` that the scan has passed."""
     starts_at_ms: int = 0
 
 
 class LifecycleScan:
-    """Gives each volume that has rules a step in turn, and pauses it between its passes."""
+    """Scans the volumes that have rules in turn, and pauses each one between its passes."""
 
     def __init__(self, pause_ms: int) -> None:
         self._pause_ms = pause_ms
@@ -125,10 +125,10 @@ def _selects(rule: ns.LifecycleRule, entry: ns.NamedInode) -> bool:
 
 
 def _is_expired(tree: Tree, entry: ns.NamedInode, rules: Rules, newer: int, now_ms: int) -> bool:
-    """`newer` is the number of noncurrent versions of the key that are newer than `entry`."""
+    """Returns whether a version has expired. `newer` counts the newer noncurrent versions."""
     inode = entry.inode
     if not entry.is_latest:
-        # A rollback has brought the version back, and given its successor a new Last-Modified.
+        # A rollback restarts the age, because it gives the successor a new Last-Modified.
         age_ms = now_ms - max(inode.archived_at_ms, tree.volume.rolled_back_at_ms)
         return any(
             0 < rule.noncurrent_after_ms <= age_ms and newer >= rule.noncurrent_kept
@@ -147,7 +147,7 @@ def _is_old(rules: Rules, modified_ns: int, now_ms: int) -> bool:
 
 
 def _modified_through_links_ns(tree: Tree, entry: ns.NamedInode) -> int:
-    """Returns the Last-Modified of a GET. That of a symbolic link advances with its file's."""
+    """Returns the Last-Modified that a GET shows. A symbolic link's follows its target's."""
     rights = Caller(tree.volume.tenant_number, None).rights_in(tree.volume.name)
     query, shown = ns.ReadOperation(path=entry.path, follow_links=True), ns.NamedInode()
     try:
@@ -170,6 +170,6 @@ def _delete(reader: Reader, volume: ns.VolumeRecord, entry: ns.NamedInode) -> ns
     if inode.archived_at_ms:
         operation.version, operation.if_noncurrent = inode.version, True
     elif has_level(reader, levels.RECOVERY):
-        # The move of a directory above it, or a rollback, changes nothing else.
+        # Only this time reveals a rollback, or the move of a parent directory.
         operation.if_mtime_s = inode.mtime_ns // 10**9
     return operation

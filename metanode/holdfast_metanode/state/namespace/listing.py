@@ -13,15 +13,14 @@ from holdfast_metanode.state.namespace import version_cursors, versions
 from holdfast_proto import namespace_pb2 as ns
 
 _VISITED_MAX = 5000
-"""Rows after which a page ends even if it is not full: deleted names can fill a directory."""
+"""The rows after which a page ends even if it is not full, as deleted names count too."""
 _PAGE_BYTES_MAX = 2 << 20
 
 
 def list_page(tree: Tree, query: ns.ReadOperation, limit: int, result: ns.OperationResult) -> None:
-    """Adds the entries whose paths start with `query.path` and sort behind its cursor to `result`.
+    """Adds the entries whose paths start with `query.path` and sort after its cursor to `result`.
 
-    A recursive listing leaves out implicit directories. `result.cursor` is set if there may be
-    more.
+    A recursive listing omits implicit directories. `result.cursor` is set if there may be more.
     """
     prefix, after = query.path.encode(), query.cursor
     is_versions = query.kind == ns.ReadOperation.VERSIONS

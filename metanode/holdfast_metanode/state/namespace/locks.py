@@ -1,7 +1,7 @@
-"""Advisory locks on files, which belong to leased sessions. They lie in a volume's private rows.
+"""Advisory file locks and their leased sessions, which are stored in a volume's private rows.
 
-A session whose lease has run out keeps its locks until another one needs them. A pause of the
-whole cluster therefore costs no lock that nobody waits for.
+A session whose lease has expired keeps its locks until another session needs them. So a pause of
+the whole cluster loses no lock that nobody waits for.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Locks:
         """Roughly the number of rows that were touched."""
 
     def open_session(self, session: bytes, lease_ms: int) -> None:
-        """Starts a session. Its id is random, so its neighbors are a sample to clean up."""
+        """Starts a session, and removes abandoned ones among the next few, a random sample."""
         prefix = self._prefix + LOCK_SESSION
         for key, value in list(islice(self._writer.scan(prefix, session), _SAMPLED_SESSIONS)):
             if ns.LockSession.FromString(value).expires_at_ms + _ABANDONED_MS < self._now_ms:
@@ -61,7 +61,7 @@ class Locks:
         self._writer.delete(self._prefix + LOCK_SESSION + session)
 
     def conflict(self, inode: int, wanted: ns.FileLock) -> ns.FileLock | None:
-        """Returns a lock that is in the way, after ending the expired sessions that were."""
+        """Returns a conflicting lock, or None. It ends the expired sessions that conflict."""
         ended = set()
         for held in self._held(inode):
             if held.session in ended or not conflicts(held, wanted):
@@ -84,7 +84,7 @@ class Locks:
         self._put_session(wanted.session, record)
 
     def locked_by_others(self, session: bytes) -> list[int] | None:
-        """Returns the files on which others have locks than a session, which may be empty.
+        """Returns the inodes that any session other than `session`, which may be empty, has locked.
 
         Returns None if too many files are locked, or if the session has lost its locks.
         """

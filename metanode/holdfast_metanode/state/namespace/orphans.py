@@ -1,6 +1,6 @@
 """Empties deleted directories, in steps of bounded work.
 
-With versioning, the directory's inode gives way to a note of its deletion, and its files become
+With versioning, the directory's inode is replaced by a note of its deletion, and its files become
 archived versions. The note reserves their place among the versions of their keys, so whatever is
 written to those keys before the sweep reaches them is newer.
 """
@@ -24,12 +24,12 @@ _ROW_NAME_BYTES = 448
 
 
 def keep_versions(editor: VolumeEditor, directory: Node, limit: Limit) -> None:
-    """Makes the sweep archive what lies in a directory that has just been deleted.
+    """Makes the sweep archive the files of a directory that has just been deleted.
 
-    `limit` is what has bound the links in it.
+    `limit` is the limit that applied to the symbolic links in the directory.
     """
     note = new_inode(DIRECTORY, editor.now_ms)
-    editor.next_number()  # for a file whose own version number does not fit its key
+    editor.next_number()  # Reserved for a file whose own version number does not fit its key.
     note.version, note.target = editor.next_number(), directory.path.decode()
     note.edited = editor.volume.versioning == ns.VERSIONING_SUSPENDED
     if limit is not None:

@@ -55,7 +55,7 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 
 _REUSED_DIRECTORIES_MAX, _REUSED_VOLUMES_MAX, _USES_MAX = 64, 4, 256
-"""They bound the memory of what is kept for further calls."""
+"""Limits on the memory that a `Reads` object keeps for further calls."""
 _STAT_ACTIONS = (Action.LIST, Action.READ)
 _Kind = ns.ReadOperation
 _OF_FILES = (_Kind.STAT, _Kind.OPEN, _Kind.VERIFY, _Kind.LIST, _Kind.VERSIONS, _Kind.RESOLVE)
@@ -73,13 +73,13 @@ class Reads:
         self._trees: dict[int, Tree] = {}
         self._volume_rights: dict[int, VolumeRights] = {}
         self.is_audited = False
-        """Whether it has opened a volume whose reads are audited."""
+        """Whether a volume whose reads are audited has been opened."""
         self._is_reusable, self._uses, self._located = True, 0, 0
         self.blockers: set[tuple[int, SubtreeLeaseName]] = set()
         """The delegations that reads must wait for, each with the id of its volume."""
 
     def reuse(self) -> bool:
-        """Begins another call of the same caller in the same transaction, if that is possible."""
+        """Prepares for the same caller's next call, and returns False if reuse is not possible."""
         for tree in self._trees.values():
             tree.lookups = 0
             self._is_reusable &= len(tree.known_directories) < _REUSED_DIRECTORIES_MAX
@@ -119,7 +119,7 @@ class Reads:
                 raise
             result.Clear()
             self._run(handler, tree, moved, result)
-            operation.CopyFrom(moved)  # for the audit log
+            operation.CopyFrom(moved)  # The audit log records the current path.
 
     def _open_volume(self, volume_id: int) -> Tree:
         volume = self._caller.open_volume(self._reader, volume_id)
@@ -127,7 +127,7 @@ class Reads:
         return self.admit(volume)
 
     def _moved(self, tree: Tree, operation: ns.ReadOperation) -> ns.ReadOperation | None:
-        """Returns the operation with the present path of its inode, if that is another one."""
+        """Returns a copy of the operation with its inode's current path, or None if unmoved."""
         old, directories = operation.path, operation.lineage.directories
         path = present_path(tree, self._rights(operation), old, directories, operation.inode)
         if path == old:
@@ -155,7 +155,7 @@ class Reads:
         self._require_undelegated(tree, operation)
 
     def _locate(self, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
-        """Knowing the id of a slice is the permission to find it, as it is to read its chunks."""
+        """Returns the spaces that hold slices. Knowing a slice's id is the only permission."""
         if len(operation.slices) > PAGE_MAX:
             raise InvalidArgument(f"one operation can locate at most {PAGE_MAX} slices")
         self._located += len(operation.slices)
@@ -187,7 +187,7 @@ class Reads:
             raise in_use(tree.volume)
 
     def admit(self, volume: ns.VolumeRecord) -> Tree:
-        """Serves a volume or snapshot from now on. The caller's key must cover it."""
+        """Opens a volume or snapshot for later reads. The caller's key must cover it."""
         if volume.id not in self._trees:
             rows = Rows(self._reader, stack_of(self._reader, volume.layer))
             self._trees[volume.id] = Tree(rows, volume)
@@ -255,7 +255,7 @@ class Reads:
             tree.lookups += len(extents) >> 9
 
     def _verify(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
-        """Checks at most `EXTENTS_MAX` extents. The caller asks for the rest by their range."""
+        """Verifies a file's first `EXTENTS_MAX` extents. The caller requests the rest by range."""
         self._open(tree, operation, result)
         inode, end = result.entry.inode, 0
         for extent in layout.unpack(inode.extents[: EXTENTS_MAX * layout.RECORD_BYTES]):
@@ -284,7 +284,7 @@ class Reads:
             tree.find_guarded(operation.path.encode(), operation.inode)
 
     def _diff(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
-        """A key with prefixes sees the paths that it may list in both states."""
+        """Serves a page of a diff, limited to the paths that the key may list in both states."""
         earlier = self._open_volume(operation.earlier_volume) if operation.earlier_volume else None
         selection = Selection.of_paths(operation.paths)
         for side in filter(None, (earlier, tree)):
@@ -305,14 +305,14 @@ class Reads:
         tree.lookups += work
 
     def _resolve(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
-        """It needs no action, because it only tells of links that the key may see."""
+        """Resolves a path. It needs no action, as it follows only links that the key may see."""
         path = encode_literal(operation.path)
         if self._tracks_moves:
             path = Follower(tree, self._rights(operation)).route(path, operation.to_write).path
         result.entry.path = path.decode()
 
     def _changes(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
-        """A key with prefixes sees only its own paths."""
+        """Serves a page of the change log, limited to the paths that the key may list."""
         listable, volume = self._rights(operation).prefixes(Action.LIST), tree.volume
         if not listable:
             raise PermissionDenied("reading the change log needs the action 'list'")
@@ -388,7 +388,7 @@ _HANDLERS: dict[int, _Handler] = {
 
 
 def _action_for_stat(rights: VolumeRights, path: str) -> Action:
-    """Either action permits a stat, of the path or else of the directory of that name."""
+    """Returns the action, list or read, that lets the key stat `path` or its directory form."""
     for candidate in (path, path + "/"):
         for action in _STAT_ACTIONS:
             if rights.allows(action, candidate):

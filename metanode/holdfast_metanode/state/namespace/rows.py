@@ -30,7 +30,7 @@ READ_LEASE = b"r"
 DELEGATION = b"w"
 LAPSED_DELEGATION = b"x"
 _END = (b"\xff", b"")
-"""Stands for a row behind all others."""
+"""A sentinel row that sorts after all others."""
 
 
 def rows_prefix(rows: int) -> bytes:
@@ -44,14 +44,14 @@ def extents_in(key: bytes, value: bytes | None) -> bytes:
 
 
 class Indexed(NamedTuple):
-    """A layer in a line. Once it is wholly indexed, it stands for all layers beneath it too."""
+    """A layer in a line. Once it is fully indexed, it represents all layers beneath it too."""
 
     layer: int
     record: records.LayerRecord
 
 
 Stack = Sequence[int | Indexed]
-"""Layers from the top down. One that is in no line is given by the number of its rows."""
+"""Layers from the top down. A layer outside any line is given by its `LayerRecord.rows`."""
 
 
 def ancestors(reader: Reader, layer: int) -> Iterator[tuple[int, records.LayerRecord]]:
@@ -70,7 +70,7 @@ def is_indexed(record: records.LayerRecord) -> bool:
 
 
 def update_index(writer: Writer, layer: records.LayerRecord, key: bytes, has_row: bool) -> None:
-    """Notes whether a layer has a row, if the layer is in a line."""
+    """Records in the index whether a layer has the row `key`, if the layer is in a line."""
     if not layer.index:
         return
     holders, own = writer.get(layer.index + key) or b"", layer.rows.to_bytes(8, "big")
@@ -85,7 +85,7 @@ def update_index(writer: Writer, layer: records.LayerRecord, key: bytes, has_row
 
 
 def _end_of_visible(holders: bytes, highest: bytes) -> int:
-    """Returns where the numbers up to `highest` end in the value of an index row."""
+    """Returns the length of the part of an index row that lists the layers up to `highest`."""
     if holders[-8:] <= highest:
         return len(holders)
     return 8 * bisect_right(range(0, len(holders), 8), highest, key=lambda at: holders[at : at + 8])
@@ -99,12 +99,12 @@ class _Source:
     def __init__(self, rows: int, index: bytes, is_sparse: bool) -> None:
         self.prefix = index or rows_prefix(rows)
         self.highest = rows.to_bytes(8, "big") if index else b""
-        """Of an index: the rows of the highest layer that is visible."""
+        """For an index, the `LayerRecord.rows` of the highest visible layer."""
         self._gaps: list[bytes] | None = [] if is_sparse else None
-        """The sorted starts and ends of ranges without keys. Nothing may be added to those."""
+        """The sorted bounds of the ranges known to have no keys. No key may be added there."""
 
     def get(self, reader: Reader, key: bytes) -> bytes | None:
-        """A miss costs the store several hits, so each one also rules out the keys behind it."""
+        """Returns a row. A miss is expensive, so each one also caches the empty range after it."""
         gaps, full_key = self._gaps, self.prefix + key
         if gaps is None:
             return reader.get(full_key)
@@ -154,7 +154,7 @@ class Rows:
         """Yields (key without `prefix`, value) in order, from `prefix + start` on.
 
         Whiteouts are included, so that the caller can bound its work. A key that an index lists
-        only for later layers counts as one.
+        only for later layers is yielded as a whiteout.
         """
         scans = [self._scan_source(rank, prefix, start) for rank in range(self.depth)]
         last, invisible = None, 0
@@ -166,7 +166,7 @@ class Rows:
             if rank == self.depth:
                 *upper, lowest = self._stack
                 assert isinstance(lowest, Indexed), "only an index has invisible keys"
-                # An old snapshot may see few keys of its line. Its own layers are then quicker.
+                # If an old snapshot sees few keys of its line, scanning its layers is faster.
                 if (invisible := invisible + 1) > 2 * lowest.record.depth:
                     own = (record.rows for _, record in ancestors(self.reader, lowest.layer))
                     yield from Rows(self.reader, [*upper, *own]).scan(prefix, key + b"\0")
@@ -195,21 +195,20 @@ class Rows:
 
 
 class ScatteredRows(Rows):
-    """For lookups all over the volume, where a miss says nothing about the next one."""
+    """Rows without the cache of empty ranges, for lookups that are scattered over a volume."""
 
     _remembers_gaps = False
 
 
 class WritableRows(Rows):
-    """Writes to the top layer of a stack. It keeps that layer's index, if it has one, and the
-    reference counts of slices right."""
+    """Writes to a stack's top layer, and maintains its index and the slices' reference counts."""
 
-    _remembers_gaps = False  # A writer has its own cache, and a scan makes it store its changes.
+    _remembers_gaps = False  # A writer has its own cache, which each scan would flush.
 
     def __init__(
         self, writer: Writer, stack: Stack, slices: Slices, owner: ns.VolumeRecord | None
     ) -> None:
-        """`owner` is as for `Slices.exchange`."""
+        """Opens a stack for writing. `owner` is passed on to `Slices.exchange`."""
         super().__init__(writer, stack)
         self._owner = owner
         self._writer = writer
@@ -220,14 +219,14 @@ class WritableRows(Rows):
         self._top = rows_prefix(top if isinstance(top, int) else top.record.rows)
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Sets a row that refers to no slices, before or after."""
+        """Sets a row whose old and new values refer to no slices."""
         self.has_written = True
         self._writer.put(self._top + key, value)
         if self._indexed is not None:
             update_index(self._writer, self._indexed, key, True)
 
     def copy_up(self, key: bytes) -> None:
-        """Makes the top layer have a row that refers to no slices, if it is visible."""
+        """Copies a visible row that refers to no slices into the top layer."""
         if self._writer.get(self._top + key) is None and (value := self.get(key)):
             self.put(key, value)
 

@@ -11,7 +11,7 @@ from holdfast_kvstore.objects.limits import SELECTED_PATHS_MAX
 from holdfast_kvstore.objects.names import encode_literal, shortened
 
 END = b"\0"
-"""Follows a prefix that stands for one file. No path contains it."""
+"""The suffix of a prefix that selects exactly one file. No path contains this byte."""
 
 
 class Selection:
@@ -25,7 +25,7 @@ class Selection:
 
     @classmethod
     def of_paths(cls, paths: Sequence[str]) -> Selection:
-        """Selects files and whole directories, or with no paths all. Raises InvalidArgument."""
+        """Selects files and directories, or all if there are no paths. Raises InvalidArgument."""
         if len(paths) > SELECTED_PATHS_MAX:
             raise InvalidArgument(
                 f"{len(paths)} paths are given, and the limit is {SELECTED_PATHS_MAX}"
@@ -37,7 +37,7 @@ class Selection:
 
     @property
     def is_everything(self) -> bool:
-        """Whether it leaves no path out."""
+        """Whether every path is selected."""
         return self.prefixes == [b""]
 
     def within(self, prefixes: Iterable[str]) -> Selection:
@@ -47,7 +47,7 @@ class Selection:
         return Selection([*own, *filter(self._covers, other.prefixes)])
 
     def includes(self, path: bytes) -> bool:
-        """Returns whether a path is selected. All that lies in a selected directory is too."""
+        """Returns whether a path is selected, by itself or through a directory above it."""
         return self._covers(path + END)
 
     def reaches(self, path: bytes) -> bool:
@@ -55,7 +55,7 @@ class Selection:
         return self.includes(path) or (path.endswith(b"/") and bool(self.stems(path)))
 
     def stems(self, directory: bytes) -> list[bytes]:
-        """Returns, in order, what the names in a directory must start with to matter."""
+        """Returns the sorted name prefixes in a directory that lead to selected paths."""
         if self._covers(directory):
             return [b""]
         later = self.prefixes[bisect_left(self.prefixes, directory) :]

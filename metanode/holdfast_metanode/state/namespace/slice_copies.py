@@ -38,12 +38,12 @@ def set_copies(
 
 
 def born_of(record: records.SliceRecord, redundancy: str) -> int:
-    """Returns the serial of the backup table from which on backups may refer to one copy."""
+    """Returns the backup table's serial at which one copy was made. Later backups may use it."""
     return next((it.born for it in record.births if it.redundancy == redundancy), record.born)
 
 
 def set_births(record: records.SliceRecord, births: dict[str, int]) -> None:
-    """Takes `born_of` for each copy. The slice is as old as its oldest one."""
+    """Stores each copy's value of `born_of`. The slice itself gets that of its oldest copy."""
     record.born = min(births.values())
     del record.births[:]
     for redundancy, born in births.items():
@@ -54,7 +54,7 @@ def set_births(record: records.SliceRecord, births: dict[str, int]) -> None:
 def retired_key(slice_id: bytes, redundancy: str) -> bytes:
     """Returns the key in the slice table of a copy that was left to garbage collection.
 
-    It sorts behind the slice's own, so a scan of the table cannot miss a copy that is retired.
+    It sorts after the slice's own key, so a scan cannot miss a copy that is retired meanwhile.
     """
     return slice_id + redundancy.encode()
 
@@ -76,7 +76,7 @@ def find_reencoding(reader: Reader, tenant_number: int, owner_id: int) -> Reenco
 
 
 def put_reencoding(writer: Writer, owner: SliceOwner, record: ReencodingRecord) -> None:
-    """Stores the record. While the change runs, the queue has a row without a slice for it."""
+    """Stores a re-encoding's record. While it runs, the queue has a marker row for it."""
     name = owner.tenant_number, owner.id
     writer.put(owner_key(tables.REENCODINGS, *name), record.SerializeToString())
     marker = owner_key(tables.REENCODING_QUEUE, *name)
@@ -84,16 +84,16 @@ def put_reencoding(writer: Writer, owner: SliceOwner, record: ReencodingRecord) 
 
 
 def unfinished_change(reader: Reader, owner: SliceOwner) -> ReencodingRecord | None:
-    """Returns the progress for a response, unless the owner's pool has all its slices.
+    """Returns a re-encoding's progress for a response, or None if the pool has all slices.
 
-    Writes that began before a change has finished can queue slices after it.
+    Writes that began before a re-encoding finished can still queue slices afterwards.
     """
     name = owner.tenant_number, owner.id
     if next(reader.scan(owner_key(tables.REENCODING_QUEUE, *name)), None) is None:
         return None
     record = find_reencoding(reader, *name) or ReencodingRecord()
     record.source = record.source or next(iter(record.former), owner.redundancy)
-    if record.cursor:  # It is the key of a row.
+    if record.cursor:  # The cursor is the key of an internal row.
         record.cursor = b""
     return record
 
@@ -105,7 +105,7 @@ def describe_reencoding(reader: Reader, owner: SliceOwner) -> None:
 
 
 def queued_owners(reader: Reader) -> Iterator[tuple[int, int]]:
-    """Yields the tenant and the id of each owner with a running change or with queued slices."""
+    """Yields the tenant and id of each owner with a running re-encoding or queued slices."""
     table, start = tables.REENCODING_QUEUE, b""
     while row := next(reader.scan(table, start), None):
         name = row[0][len(table) :][:12]
@@ -137,7 +137,7 @@ def note_use(
     if copies_of(record).get(owner.redundancy) or writer.get(key):
         return
     change = find_reencoding(writer, owner.tenant_number, owner.id)
-    # A steady writer of 0.2.0 must not keep a change from ever finishing.
+    # The re-encoding does not wait for such a slice, or a steady 0.2.0 writer would prolong it.
     if change is None or not change.source or (record.is_partial and not change.HasField("cursor")):
         writer.put(key, b"")
         return

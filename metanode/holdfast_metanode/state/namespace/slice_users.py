@@ -18,7 +18,7 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2
 
 _PAGE_WORK = 1000
-"""Rows and slices. One much fragmented file can make a page longer."""
+"""The rows and slices per page. One heavily fragmented file can make a page longer."""
 
 
 def find_owner(reader: Reader, owner_id: int) -> SliceOwner | None:
@@ -35,8 +35,11 @@ def owners_of(reader: Reader, tenant_number: int) -> Iterator[SliceOwner]:
 
 
 def row_prefixes(reader: Reader, owner: SliceOwner) -> set[bytes]:
-    """Returns what the keys of a topic's segments start with, or those of the inodes of a volume,
-    its versions, snapshots, uploads and replica. A clone's include inodes that it has replaced."""
+    """Returns the key prefixes of the rows that may refer to an owner's slices.
+
+    These are a topic's segments, or the inodes of a volume and of its versions, snapshots, uploads
+    and replica. For a clone, they include inodes that it has replaced.
+    """
     if isinstance(owner, streams_pb2.TopicRecord):
         return {topics.rows_key(owner.id, topics.SEGMENTS)}
     replica = replica_of(reader, owner.id)
@@ -54,7 +57,7 @@ def row_prefixes(reader: Reader, owner: SliceOwner) -> set[bytes]:
 def slices_after(
     reader: Reader, prefixes: Collection[bytes], cursor: bytes
 ) -> tuple[set[bytes], bytes]:
-    """Returns the slices of the next rows, and the next cursor. The first and the last are empty.
+    """Returns the slices of the next rows, and the next cursor, which is empty at both ends.
 
     Higher layers come first, because garbage collection moves rows only downwards.
     """

@@ -43,10 +43,10 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.recovery_pb2 import BackupTable
 
 DELETE_TICKET_MS = 90_000
-"""For chunks that `may_return`, the collector's tickets expire this long after the time of the
-state that it read."""
+"""The lifetime of the collector's delete tickets for chunks that `may_return`, counted from the
+time of the state that it read."""
 _QUARANTINE_MS = DELETE_TICKET_MS + 90_000
-"""The rest allows for data nodes whose clocks are behind."""
+"""How long a record outlasts its chunks. The extra 90 s allow for data nodes' slow clocks."""
 
 
 def find_slice(reader: Reader, slice_id: bytes) -> records.SliceRecord | None:
@@ -55,7 +55,7 @@ def find_slice(reader: Reader, slice_id: bytes) -> records.SliceRecord | None:
 
 
 def find_record(reader: Reader, key: bytes) -> records.SliceRecord | None:
-    """As `find_slice`, and also takes the key of a retired copy."""
+    """Returns the record of a slice, or of a retired copy, or None."""
     data = reader.get(tables.SLICES + key)
     return None if data is None else records.SliceRecord.FromString(data)
 
@@ -81,7 +81,7 @@ class Slices:
         self._now_ms = now_ms
         self.grace_ms = grace_ms
         self.touched = 0
-        """Records written so far, as a measure of work."""
+        """The number of records written so far, as a measure of work."""
 
     def allocate(
         self, slice_id: bytes, owner: SliceOwner, shape: ns.SliceShape, others: Sequence[str] = ()
@@ -203,7 +203,7 @@ class Slices:
             self._lease(slice_id, record)
 
     def _retire_unheld(self, slice_id: bytes, record: records.SliceRecord) -> None:
-        """Retires the copies of a held slice that are younger than every backup."""
+        """Retires the copies of a held slice that are newer than every backup."""
         table, copies = backups.backup_table(self._writer), copies_of(record)
         kept = [it for it in copies if backups.newest_holder(table, born_of(record, it))]
         if len(kept) < len(copies) and any(map(copies.get, kept)):
@@ -219,7 +219,7 @@ class Slices:
                 self._put(slice_id, record)
 
     def add_copy(self, slice_id: bytes, redundancy: str, *, notes_birth: bool) -> int | None:
-        """Adds a partial copy. Returns by how many the slices of its pool grow.
+        """Adds a partial copy of a slice. Returns 1 if its pool gains a slice, and else 0.
 
         Returns None, and changes nothing, while an earlier copy there is being collected.
         """
@@ -237,7 +237,7 @@ class Slices:
     def _revive(
         self, slice_id: bytes, retired: records.SliceRecord | None, *, force: bool = False
     ) -> bool:
-        """Removes the record of a retired copy. Returns False if its chunks may be deleted now."""
+        """Removes a retired copy's record. Returns False if its chunks may already be deleted."""
         if retired is None:
             return True
         key = retired_key(slice_id, retired.redundancy)
@@ -252,7 +252,7 @@ class Slices:
     def relocate(
         self, slice_id: bytes, lost_in: str, found_in: str, is_recovering: bool
     ) -> int | None:
-        """Replaces a lost copy by a whole one. Returns as `add_copy`."""
+        """Replaces a slice's lost copy by a whole one. Returns the same as `add_copy`."""
         record = self._known(slice_id)
         copies, retired = (
             copies_of(record),
@@ -279,7 +279,7 @@ class Slices:
         return True
 
     def keep_copies(self, slice_id: bytes, links: int, kept: Collection[str]) -> None:
-        """Retires all other copies, if these are whole and the slice still has those `links`."""
+        """Retires the copies not in `kept`, if those in it are whole and `links` is unchanged."""
         record = find_slice(self._writer, slice_id)
         is_unchanged = record is not None and record.references and record.links == links
         if record is not None and is_unchanged and kept and all(map(copies_of(record).get, kept)):
@@ -296,7 +296,7 @@ class Slices:
                 born=born_of(record, redundancy),
                 is_partial=not copies.pop(redundancy),
             )
-            if record.references:  # No backup refers to a slice that is due.
+            if record.references:  # Otherwise the slice is due, and no backup refers to it.
                 self._hold(retired_key(slice_id, redundancy), retired)
             self._lease(retired_key(slice_id, redundancy), retired)
         set_births(record, {name: born_of(record, name) for name in copies})
@@ -312,11 +312,11 @@ class Slices:
 
     @cached_property
     def pages(self) -> Pages:
-        """The pages through which much fragmented files refer to their slices."""
+        """The pages through which heavily fragmented files refer to their slices."""
         return Pages(self._writer)
 
     def sweep_backup(self, budget: int) -> None:
-        """Hands slices of one backup that has ended on to an older one, or to the garbage queue."""
+        """Moves slices of an ended backup to an older backup, or to the garbage queue."""
         table = backups.backup_table(self._writer)
         if (ended := backups.first_ended(table, self._now_ms)) is None:
             return
@@ -390,7 +390,7 @@ class Slices:
         if record.held_by:
             self._put(slice_id, record)
             return
-        # Puts may still be in flight when a writer's lease ends, and must not follow the delete.
+        # Puts may be in flight when a slice lease ends. They must not arrive after the delete.
         margin_ms = self.grace_ms if record.allocated_to else 0
         self._enqueue(slice_id, record, record.expires_at_ms + margin_ms)
 

@@ -9,7 +9,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 
 def staged_layers(origin: ns.VolumeRecord) -> list[int]:
-    """Returns the layers to each of which a merge into `origin` holds a reference."""
+    """Returns the layers on which a merge into `origin` holds a reference."""
     merge = origin.merge
     found = merge.staged.layer, merge.staged.private_rows, merge.clone_layer, merge.base_layer
     return list(filter(None, found))
@@ -21,4 +21,4 @@ def drop_merge(writer: Writer, origin: ns.VolumeRecord) -> None:
         for layer in staged_layers(origin):
             layers.add_reference(writer, layer, -1)
         origin.ClearField("merge")
-        queue_orphans(writer, origin)  # Their sweep has waited.
+        queue_orphans(writer, origin)  # The orphan sweep was paused during the merge.

@@ -1,11 +1,11 @@
-"""Read leases and delegations on the subtrees of a volume. They lie in its private rows.
+"""Read leases and delegations on the subtrees of a volume, stored in its private rows.
 
-Nobody else changes a subtree while a read lease covers it, and nobody else even reads it while a
-delegation does. Whoever needs to recalls the lease, and tries again once it is gone. A renewal is
-a read that finds no recall, so a lease costs Raft nothing between its grant and its release.
+No other client changes a subtree under a read lease, or even reads one under a delegation. A client
+that needs to do so recalls the lease, and retries once it is gone. A renewal is a read that finds
+no recall, so a lease costs Raft nothing between its grant and its release.
 
-A recall is a row of `tables.RECALLS`. It outlasts its lease for a moment, with an empty value, and
-keeps new leases away until the client that has waited has had its turn.
+A recall is a row of `tables.RECALLS`. It briefly outlasts its lease, with an empty value, and
+blocks new leases until the waiting client has had its turn.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import namespace_pb2 as ns
 
 HELD = (DELEGATION, READ_LEASE)
-"""The kinds of leases that keep others out."""
+"""The kinds of subtree leases that block other clients."""
 _LAPSED_MAX = 16
 _RECALL_PREFIX_BYTES = 9
 Wakeups = set[tuple[int, int]]
-"""Gets the `wakeup_key` of each lease that is recalled or removed."""
+"""Collects the `wakeup_key` of each lease that is recalled or removed."""
 
 
 class SubtreeLeaseName(NamedTuple):
@@ -40,21 +40,21 @@ class SubtreeLeaseName(NamedTuple):
 
     prefix: bytes
     id: int
-    """Chosen at random by the holder, and never shown to others."""
+    """A random number that the holder chooses, and that is never shown to others."""
 
     @property
     def suffix(self) -> bytes:
-        """The end of its keys. It sorts before the leases of all subdirectories."""
+        """The end of the lease's keys, which sorts before the leases of all subdirectories."""
         return self.prefix + b"\0" + self.id.to_bytes(8)
 
     @classmethod
     def of(cls, suffix: bytes) -> SubtreeLeaseName:
-        """Is the inverse of `suffix`."""
+        """Parses a `suffix`."""
         return cls(suffix[:-9], int.from_bytes(suffix[-8:]))
 
 
 def wakeup_key(volume_id: int, lease_id: int) -> tuple[int, int]:
-    """Returns the key under which calls wait for news of a lease, as for those of a partition."""
+    """Returns the key under which calls wait for a lease's recall or removal."""
     return volume_id, -lease_id
 
 
@@ -64,7 +64,7 @@ def recall_key(volume_id: int, name: SubtreeLeaseName) -> bytes:
 
 
 def recalled_by(key: bytes) -> tuple[int, SubtreeLeaseName]:
-    """Is the inverse of `recall_key`."""
+    """Returns the volume id and the lease name in a `recall_key`."""
     return tables.u64_of(key), SubtreeLeaseName.of(key[_RECALL_PREFIX_BYTES:])
 
 
@@ -76,7 +76,7 @@ def in_use(volume: ns.VolumeRecord) -> HoldfastError:
 
 
 def lost(steps: int) -> HoldfastError:
-    """Returns the error for a deferred change without a delegation. `steps` were applied."""
+    """Returns the error for a deferred change whose delegation was lost after `steps` changes."""
     return Expired(
         "this mount has lost its delegation, because it was paused or cut off",
         reason=Reason.LEASE_LOST,
@@ -106,7 +106,7 @@ class SubtreeLeases:
     def overlapping(
         self, kinds: Sequence[bytes], path: bytes, *, is_tree: bool
     ) -> list[SubtreeLeaseName]:
-        """Returns the leases that cover a path, and with `is_tree` those that begin with it too."""
+        """Returns the leases that cover a path and, with `is_tree`, also those below it."""
         return [name for kind in kinds for name in self._scan(self._prefix + kind, path, is_tree)]
 
     def is_recalled(self, name: SubtreeLeaseName) -> bool:
@@ -118,7 +118,7 @@ class SubtreeLeases:
         return any(self._scan(tables.u64_key(tables.RECALLS, self._volume.id), prefix, True))
 
     def describe(self, name: SubtreeLeaseName, result: ns.OperationResult) -> None:
-        """Tells the holder whether it can go on trusting its lease."""
+        """Fills in `result` with the state of a lease, so its holder knows if it is valid."""
         volume, described = self._volume, result.lease
         described.SetInParent()
         if (found := self.find(name)) is None or found[1].restores != len(volume.gaps):
@@ -173,7 +173,7 @@ class WritableSubtreeLeases(SubtreeLeases):
             self._wakeups.add(wakeup_key(self._volume.id, name.id))
 
     def recall(self, name: SubtreeLeaseName) -> None:
-        """Ends the renewals of a lease that exists."""
+        """Recalls an existing lease, so that it can no longer be renewed."""
         if not self.is_recalled(name):
             self._writer.put(recall_key(self._volume.id, name), (1).to_bytes(8))
             self._wakeups.add(wakeup_key(self._volume.id, name.id))
@@ -194,7 +194,7 @@ class WritableSubtreeLeases(SubtreeLeases):
         return bool(others)
 
     def expire(self, name: SubtreeLeaseName, now_ms: int) -> None:
-        """Takes a lease away. A delegation is kept as lapsed, so that its holder can resume it."""
+        """Revokes a lease. A delegation is kept as lapsed, so that its holder can resume it."""
         if (found := self.find(name)) is None:
             return
         kind, lease = found

@@ -1,4 +1,4 @@
-"""Unfinished multipart uploads. They lie in a volume's private rows, outside its snapshots."""
+"""Unfinished multipart uploads, stored in a volume's private rows, outside its snapshots."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Uploads:
         return upload
 
     def scan(self, after: bytes) -> Iterator[ns.UploadRecord]:
-        """Yields the uploads whose ids sort behind `after`."""
+        """Yields the uploads whose ids sort after `after`."""
         for _, value in self._read.scan(UPLOAD, after[:UPLOAD_ID_CHARACTERS] + b"\0"):
             yield ns.UploadRecord.FromString(value)
 

@@ -1,4 +1,4 @@
-"""Continues a listing of versions within a key, whatever was deleted since the page before.
+"""Continues a listing of versions within a key, despite deletes since the previous page.
 
 Deletes move versions: the newest archived one becomes current, and a delete marker archives it
 again. A numbered version keeps its place in the order meanwhile, so its id usually says what is
@@ -20,14 +20,14 @@ from holdfast_proto import namespace_pb2 as ns
 
 _RANK_BYTES = 8
 _TAIL = struct.Struct(">Q?")
-"""Follows the name of an archived version. Earlier releases continue behind that name."""
+"""The end of a cursor, after an archive name. Earlier releases just continue after that name."""
 
 
 class _Position(NamedTuple):
     """Says which versions of a key are left to list."""
 
     rank: int
-    """Those of a lower rank are left."""
+    """The versions of a lower rank than this remain to be listed."""
     listed: int = 0
     """The number of a current version that was listed although it is lower, or 0."""
     is_null_left: bool = False
@@ -37,7 +37,7 @@ class _Position(NamedTuple):
 
 
 class _Key:
-    """What the positions within one key depend on."""
+    """The state of one key's versions, from which its positions are computed."""
 
     def __init__(self, tree: Tree, key: bytes) -> None:
         current = find_object(tree, key)
@@ -46,7 +46,7 @@ class _Key:
         self.newest_rank = _rank_below(tree, key, None)
 
     def behind(self, rank: int | None) -> _Position:
-        """Returns the position behind an archived version, or for None the current one."""
+        """Returns the position after an archived version, or after the current one for None."""
         rank = self.newest_rank + 1 if rank is None else rank
         listed = self.current if self.current and self.current < rank else 0
         return _Position(rank, listed, 0 < self.null_rank < rank)
@@ -56,7 +56,7 @@ class _Key:
 
 
 def behind(tree: Tree, name: bytes) -> bytes:
-    """Returns the cursor behind a name of the tree or the archive."""
+    """Returns the cursor that continues after a name in the tree or the archive."""
     key, separator, rank = name.partition(b"\0")
     if not tree.volume.versioning or (separator and len(rank) != _RANK_BYTES):
         return name
@@ -64,12 +64,12 @@ def behind(tree: Tree, name: bytes) -> bytes:
 
 
 def add_positions(tree: Tree, entries: Sequence[ns.NamedInode]) -> None:
-    """Gives a position to each entry of a page whose id is not enough to continue behind it."""
+    """Sets `position` on each entry of a page whose version id alone cannot resume a listing."""
     groups = [list(group) for _, group in groupby(entries, lambda entry: entry.path)]
     is_suspended = tree.volume.versioning == ns.VERSIONING_SUSPENDED
     for group in groups if tree.volume.versioning else ():
         if len(group) == 1 and group is not groups[0] and group is not groups[-1]:
-            continue  # It is the only version of its key.
+            continue  # The entry is the only version of its key.
         key = group[0].path.encode()
         if (state := _Key(tree, key)).is_numbered_in_order():
             continue
@@ -82,7 +82,7 @@ def add_positions(tree: Tree, entries: Sequence[ns.NamedInode]) -> None:
 
 
 def resume(tree: Tree, query: ns.ReadOperation) -> bytes:
-    """Returns the name behind which a listing of versions continues."""
+    """Returns the name after which a listing of versions continues."""
     key, _, rest = query.cursor.partition(b"\0")
     if len(rest) == _RANK_BYTES + _TAIL.size:
         rank = versions.rank_in(query.cursor[: -_TAIL.size])
@@ -101,11 +101,11 @@ def _resume_at(tree: Tree, key: bytes, position: _Position) -> bytes:
     state, (rank, listed, is_null_left) = _Key(tree, key), position
     if listed and versions.find_archived(tree, key, listed):
         rank = min(rank, listed)
-    # A version that is left can only have moved up if all that were listed are gone.
+    # An unlisted version can have become current only if all listed ones were deleted.
     current = state.current
     is_left = current is not None and (listed != current < rank if current else is_null_left)
     if is_left and state.newest_rank < rank:
-        return key[:-1] + bytes([key[-1] - 1]) + b"\xff" * 10  # just before the key
+        return key[:-1] + bytes([key[-1] - 1]) + b"\xff" * 10  # This sorts just before the key.
     if is_null_left and _rank_below(tree, key, state.null_rank) < rank <= state.null_rank:
         rank = state.null_rank + 1
     return versions.archive_name(key, rank)

@@ -38,7 +38,7 @@ class Archived(NamedTuple):
 
 
 def archive_name(key: bytes, rank: int) -> bytes:
-    """Returns the name of an archived version. Rank 0 sorts behind all versions of the key."""
+    """Returns the name of an archived version. Rank 0 sorts after all versions of the key."""
     return key + b"\0" + (RANK_MAX - rank).to_bytes(8, "big")
 
 
@@ -124,7 +124,7 @@ def begin_version(editor: Editor, key: bytes, replaced: Node | None) -> int:
     if replaced is not None and is_retained(editor, replaced):
         file = _as_version(editor, replaced.inode)
         if file.was_symlink and (limit := limit_of(editor.tree, replaced)) is not None:
-            file.link_limit.CopyFrom(limit)  # The directories that limit it may not last.
+            file.link_limit.CopyFrom(limit)  # Store it, as its directories may be deleted.
         _archive(editor, key, file)
     if editor.volume.versioning == ns.VERSIONING_ENABLED:
         return editor.next_number()
@@ -134,7 +134,7 @@ def begin_version(editor: Editor, key: bytes, replaced: Node | None) -> int:
 
 
 def add_delete_marker(editor: Editor, key: bytes, replaced: Node | None) -> Node:
-    """As `begin_version`, when the version that follows is a delete marker."""
+    """Archives `replaced` if it is retained, and adds and returns a delete marker."""
     marker = new_inode(FILE, editor.now_ms)
     marker.delete_marker, marker.version = True, begin_version(editor, key, replaced)
     return _archive(editor, key, marker)
@@ -165,8 +165,10 @@ def drop_archived(editor: Editor, archived: Archived) -> None:
 
 
 def restore_newest(editor: Editor, key: bytes, *, with_links: bool = False) -> Node | None:
-    """Makes the newest archived version of a key without an object current, unless it is a
-    delete marker. `with_links` makes a link of what was one, and not a file with its target."""
+    """Makes a deleted key's newest archived version current, unless that is a delete marker.
+
+    With `with_links`, a former symbolic link becomes a link again, instead of a regular file.
+    """
     archived = next(archived_versions(editor.tree, key), None)
     if archived is None or archived.node.inode.delete_marker:
         return None
@@ -188,7 +190,7 @@ def _as_version(editor: Editor, inode: ns.Inode) -> ns.Inode:
 def _archive(editor: Editor, key: bytes, file: ns.Inode) -> Node:
     tree, number = editor.tree, editor.next_number()
     newest = next(archived_versions(tree, key), None)
-    # A rename can bring a version to a key that has newer ones, or a null version already.
+    # Renumber a renamed version if its new key has newer versions, or already a null version.
     if newest and (file.version <= newest.rank if file.version else rank_of(tree, key, 0)):
         file.version = number
     return _store(editor, Node(key, number, file))

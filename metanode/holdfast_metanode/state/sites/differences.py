@@ -28,7 +28,7 @@ def changed_rows(
 ) -> pb.RowPage:
     """Returns rows that turn the content of the frozen layer `base` into that of `layer`.
 
-    Merges between two pages change neither content. With `base` 0, all rows differ.
+    Merging layers between two pages changes neither content. With `base` 0, all rows differ.
     """
     content = Rows(reader, stack_of(reader, layer))
     keys = changed_keys(reader, [base, layer], after)
@@ -40,15 +40,15 @@ def changed_rows(
 
 
 def changed_keys(reader: Reader, tops: Sequence[int], after: bytes) -> Iterator[bytes]:
-    """Yields, in order, the keys behind `after` whose rows may differ between some layers."""
+    """Yields, in order, the keys after `after` whose rows may differ between the layers `tops`."""
     if unshared := [record.rows for record in unshared_layers(reader, tops)[0]]:
         yield from (key for key, _ in Rows(reader, unshared).scan(b"", after + b"\0"))
 
 
 def _sent(rows: Rows, key: bytes, in_parts: bool, offset: int = 0) -> Iterator[tuple[bytes, bytes]]:
-    """Yields a row as it travels. Pages belong to one site, so an inode takes its extents along.
+    """Yields a row in the form that is sent. An inode carries its extents, as pages are local.
 
-    Its first part begins at `offset`. Each further one has a key that ends with its own offset.
+    Its first part begins at `offset`. Each further part has a key that ends with its own offset.
     """
     value = rows.get(key) or b""
     if not is_paged(root := extents_in(key, value)):

@@ -12,7 +12,7 @@ from holdfast_proto import sites_pb2 as pb
 from holdfast_proto.accounts_pb2 import TENANT_STATE_SUSPENDED
 
 PURGES_MAX = 1024
-"""In one directory. Further ones follow when these are confirmed."""
+"""The most purges in one directory. Further ones follow when these are confirmed."""
 _SNAPSHOTS_MAX = 65_536
 
 
@@ -21,7 +21,7 @@ def entry_of(
 ) -> pb.DirectoryEntry:
     """Returns the entry of one volume for a site, without its snapshots and purges."""
     tenant = view.tenant_of_number(volume.tenant_number)
-    # Below this level, the other sites would not hear of the end of a suspension.
+    # Below this level, the end of a suspension is not announced, so neither is its start.
     is_announced = view.cluster().level >= levels.SITE_IDENTITIES and not volume.is_away
     return pb.DirectoryEntry(
         id=records.wire_id(records.local_site(view.reader), volume.id),
@@ -68,7 +68,7 @@ def directory_for(view: StateView, peer: pb.PeerRecord) -> pb.Directory:
 
 
 def _concerns(volume: ns.VolumeRecord, shared: pb.SharedVolume, peer: pb.PeerRecord) -> bool:
-    """The home also lists a volume for sites that must drop it, or that keep a diverged copy."""
+    """Returns whether to list a volume for a peer, even one that has only a stale copy of it."""
     if volume.tenant_number not in peer.tenants or records.is_namesake(shared, peer):
         return False
     if volume.is_away:

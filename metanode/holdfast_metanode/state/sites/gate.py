@@ -1,4 +1,4 @@
-"""Decides whether the home may serve or change a shared volume now."""
+"""Decides whether a shared volume's home site may serve or change the volume now."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from holdfast_proto import sites_pb2 as pb
 
 
 def plain_replicas(shared: pb.SharedVolume) -> list[str]:
-    """Returns the replicas that do not fence the home by time."""
+    """Returns the replica sites other than the standby, the only one that fences by time."""
     return [site for site in shared.sharing.replicas if site != shared.guard]
 
 
 def is_returning(reader: Reader, now_ms: int) -> bool:
-    """Returns whether this site has been down for long, and has not yet logged its return."""
+    """Returns whether this site has had a long downtime, and has not yet logged its return."""
     return now_ms > records.heartbeat_at_ms(reader) + ABSENCE_MS
 
 
@@ -76,7 +76,7 @@ def check_one_home(reader: Reader, volume: ns.VolumeRecord) -> None:
 def before_change(
     writer: Writer, volume: ns.VolumeRecord, now_ms: int, *, is_visible: bool = True
 ) -> None:
-    """Raises as `check_one_home` and `require_exclusive` unless a volume may change."""
+    """Raises unless a volume may change now. See `check_one_home` and `require_exclusive`."""
     if is_visible:
         check_one_home(writer, volume)
     require_exclusive(writer, volume, now_ms, is_visible=is_visible)

@@ -19,9 +19,9 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 
 _PAGE_WORK = 500
-"""Rows and slices."""
+"""The number of rows and slices that one step examines."""
 _CLONES_MAX, _SEARCHED_MAX = 32, 4096
-"""Data that only further clones use counts as held."""
+"""Limits on the search for clones. Data that only the other clones use counts as held."""
 _SHARED_SLICES_MAX = 1 << 18
 
 
@@ -33,7 +33,7 @@ class HeldSpace:
         self._id, self._site, self._cursor = volume_id, site, INODE
         self._clones: list[int] | None = None
         self._references = Counter[bytes]()
-        """Those found so far, of the slices that several files share."""
+        """The number of references found so far to each slice that several files share."""
 
     def step(self, reader: Reader) -> bool:
         """Looks at the next files, and returns whether there are more."""
@@ -74,7 +74,10 @@ class HeldSpace:
 
 
 def _layers_in_use(reader: Reader, volume: ns.VolumeRecord, positions: set[int]) -> set[int]:
-    """If any snapshot has a row of the state at a position, then one next to that position has."""
+    """Returns the layers of the volume, and of the snapshots just before and after `positions`.
+
+    If any snapshot shares a row with the state at a position, one of these two does.
+    """
     snapshots = catalog.scan_volumes(reader, volume.tenant_number, volume.name)
     ordered, found = sorted((it.position, it.layer) for it in snapshots), {volume.layer}
     for position in positions:

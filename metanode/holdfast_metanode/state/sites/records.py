@@ -33,7 +33,7 @@ def local_site(reader: Reader) -> pb.LocalSite:
 
 
 def put_local_site(writer: Writer, local: pb.LocalSite) -> None:
-    """Stores this cluster's record, and makes the gateways of all sites look again."""
+    """Stores this cluster's record with a new version, which all sites' gateways watch."""
     local.version += 1
     writer.put(tables.LOCAL_SITE, local.SerializeToString(deterministic=True))
 
@@ -44,7 +44,7 @@ def announce(writer: Writer) -> None:
 
 
 def count_lease_change(writer: Writer) -> int:
-    """Wakes the holders of leases, and returns a number that is never returned again."""
+    """Counts a change of read leases, which wakes their holders, and returns the new count."""
     local = local_site(writer)
     local.lease_changes += 1
     writer.put(tables.LOCAL_SITE, local.SerializeToString(deterministic=True))
@@ -81,18 +81,18 @@ def linked_peer(reader: Reader, name: str, tenant_number: int) -> pb.PeerRecord:
 
 
 def identity_of(peer: pb.PeerRecord) -> bytes:
-    """Returns what tells a site from another cluster of the same name."""
+    """Returns a digest that distinguishes a site from another cluster of the same name."""
     return hashlib.sha256(peer.info.certificate).digest()[:16]
 
 
 def known_identity(reader: Reader, shared: pb.SharedVolume, site: str) -> bytes:
-    """Returns the identity of the site that a volume's records mean by a name, if it is known."""
+    """Returns the identity of the site that a volume's record calls `site`, if it is known."""
     peer = find_peer(reader, site)
     return shared.removed.get(site, identity_of(peer) if peer else b"")
 
 
 def is_namesake(shared: pb.SharedVolume, peer: pb.PeerRecord) -> bool:
-    """Returns whether a volume's records mean an earlier site by this peer's name."""
+    """Returns whether this peer's name refers to an earlier, removed site in a volume's record."""
     return peer.info.name in shared.removed and shared.removed[peer.info.name] != identity_of(peer)
 
 
@@ -107,12 +107,12 @@ def put_peer(writer: Writer, peer: pb.PeerRecord) -> None:
 
 
 def wire_id(local: pb.LocalSite, volume_id: int) -> int:
-    """Returns the id that a volume or snapshot has between sites."""
+    """Returns the id under which other sites know a volume or snapshot."""
     return volume_id if volume_id >> TAG_SHIFT else local.info.tag << TAG_SHIFT | volume_id
 
 
 def stored_id(local: pb.LocalSite, volume_id: int) -> int:
-    """The inverse of `wire_id`."""
+    """Converts a `wire_id` back to the id that this site stores."""
     is_own = volume_id >> TAG_SHIFT == local.info.tag
     return volume_id & ((1 << TAG_SHIFT) - 1) if is_own else volume_id
 
@@ -172,7 +172,7 @@ def has_site(sharing: pb.Sharing, site: str) -> bool:
 
 
 def leaving_sites(shared: pb.SharedVolume) -> list[str]:
-    """Returns the sites that a volume was taken from, and whose word the home waits for."""
+    """Returns the sites that lost a volume, and whose confirmation the home still waits for."""
     return sorted({*shared.seen, shared.guard, *shared.unconfirmed} - {"", *shared.sharing.sites})
 
 
@@ -247,7 +247,7 @@ def purges(reader: Reader, volume_id: int = 0) -> list[pb.Purge]:
 
 
 def purge_at(reader: Reader, shared: pb.SharedVolume, site: str) -> pb.Purge:
-    """Returns a purge that names only its site."""
+    """Returns a purge that has only its site's name and identity."""
     return pb.Purge(site=site, identity=known_identity(reader, shared, site))
 
 

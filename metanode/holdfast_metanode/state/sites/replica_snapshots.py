@@ -29,7 +29,7 @@ def lacks_any(replica: pb.Replica) -> bool:
 
 
 def rename_deleted(replica: pb.Replica, shared: pb.SharedVolume) -> None:
-    """Takes their names from the deleted snapshots, which may be the last points to restore."""
+    """Renames the snapshots that the home has deleted, but keeps them as restore points."""
     deleted, taken = deleted_ids(replica, shared), {it.snapshot for it in replica.snapshots}
     for snapshot in replica.snapshots:
         stem, number = snapshot.snapshot, 1

@@ -36,7 +36,7 @@ def selectors(rule: ResidencyRule, use: Use) -> list[str]:
 
 
 def matches(selector: str, site: pb.SiteInfo) -> bool:
-    """Returns whether a site meets every condition. The label `site` always is its name."""
+    """Returns whether a site meets every condition of a selector. The label `site` is its name."""
     labels = {**site.labels, "site": site.name}
     conditions = (condition.partition("=") for condition in selector.split(","))
     return selector == ANYWHERE or all(labels.get(name) == value for name, _, value in conditions)
@@ -91,7 +91,7 @@ def rules_of(reader: Reader, volume: ns.VolumeRecord) -> list[ResidencyRule]:
 
 
 def export_forbidden_by(reader: Reader, volume: ns.VolumeRecord) -> str:
-    """Names the policy that keeps a volume from other object stores, or returns ""."""
+    """Returns the name of the policy that forbids exporting a volume, or ""."""
     return next((_title(rule) for rule in rules_of(reader, volume) if rule.no_export), "")
 
 
@@ -116,9 +116,9 @@ def require(reader: Reader, volume: ns.VolumeRecord, site: str, use: Use) -> Non
 def lacking_rule(
     reader: Reader, source: ns.VolumeRecord, target: ns.VolumeRecord
 ) -> ResidencyRule | None:
-    """Returns a rule of `source` that data would escape in `target`, if there is one."""
+    """Returns a residency rule of `source` that `target` does not enforce, or None."""
     kept = _rules_at_home(reader, target)
-    is_local = not (source.is_away or target.is_away)  # Then the tenant's rule binds both.
+    is_local = not (source.is_away or target.is_away)  # Then the tenant's rule covers both.
     for rule in own_rules(reader, source) if is_local else _rules_at_home(reader, source):
         if not any(is_as_strict(each, rule) for each in (ResidencyRule(), *kept)):
             return rule
@@ -132,7 +132,7 @@ def _rules_at_home(reader: Reader, volume: ns.VolumeRecord) -> Sequence[Residenc
 
 
 def check_copy(reader: Reader, source: ns.VolumeRecord, target: ns.VolumeRecord) -> None:
-    """Raises PermissionDenied if a copy from `source` would be allowed at more sites."""
+    """Raises PermissionDenied if `target` would allow data from `source` at more sites."""
     if source.name != target.name and (rule := lacking_rule(reader, source, target)):
         raise PermissionDenied(
             f"cannot copy from volume {source.name!r} to {target.name!r}, which has no residency "
@@ -159,13 +159,13 @@ def required_replicas(
 
 
 def why_not_movable(shared: pb.SharedVolume) -> str:
-    """Returns which purge a move would hide, because only the present home tracks it."""
+    """Returns why the home must not move, or "": only it tracks its unconfirmed purges."""
     leaving = set(shared.seen) - set(shared.sharing.sites) if shared.sharing.residency else ()
     return f"site {min(leaving)!r} has not yet confirmed its purge" if leaving else ""
 
 
 def publish(reader: Reader, volume: ns.VolumeRecord, sharing: pb.Sharing) -> None:
-    """Writes into `sharing` what the other sites must know: a future home, and who may do what."""
+    """Writes a volume's residency rules, and what they allow each site, into `sharing`."""
     rules = rules_of(reader, volume)
     del sharing.residency[:]
     sharing.residency.extend(rules)

@@ -1,4 +1,4 @@
-"""Tells whether a shared volume has changed, for its replicas and for the holders of read leases.
+"""Detects whether a shared volume has changed, for its replicas and the holders of read leases.
 
 Every change that a reader can see shows in the volume's record: it advances the position of the
 change log, or else the revision.
@@ -50,13 +50,13 @@ def _replicated_part(volume: ns.VolumeRecord) -> ns.VolumeRecord:
 
 
 def digest_of(reader: Reader, volume: ns.VolumeRecord, level: int) -> bytes:
-    """Returns a value that differs whenever a replica would."""
+    """Returns a digest of a volume's state that changes whenever a replica must be updated."""
     state = _replicated_part(volume)
     state.settings.CopyFrom(catalog.settings_of(reader, volume))
     digest = hashlib.blake2b(state.SerializeToString(deterministic=True), digest_size=16)
     for snapshot_id in catalog.snapshot_ids(reader, volume):
         digest.update(snapshot_id.to_bytes(8, "big"))
-    if level >= levels.SITE_IDENTITIES:  # One more round carries what no revision has counted.
+    if level >= levels.SITE_IDENTITIES:  # Forces one round, for changes without a revision.
         digest.update(b"revisions")
     return digest.digest()
 
@@ -73,7 +73,7 @@ def behind_since_ms(reader: Reader, volume: ns.VolumeRecord, export: pb.Export) 
 
 
 def lagging_replicas(reader: Reader) -> list[tuple[int, ns.VolumeRecord, str]]:
-    """Returns since when each replica is behind, its volume and its site, the oldest first."""
+    """Returns (behind since, volume, site) for each lagging replica, the oldest first."""
     found = []
     for volume, shared in records.shared_volumes(reader):
         for site in () if volume.is_away else shared.sharing.replicas:

@@ -22,7 +22,7 @@ from holdfast_proto import streams_pb2 as pb
 _SEGMENTS_MAX = 4096
 _SEGMENTS_PER_ITEM_MAX = 1024
 _INLINE_BYTES_MAX = 4 << 20
-"""A reply ends after this much, because Raft's messages share the event loop."""
+"""The most inline bytes in one reply, so that Raft's messages on the event loop do not wait."""
 
 
 class FetchPass:
@@ -36,7 +36,7 @@ class FetchPass:
         self._inline_left = _INLINE_BYTES_MAX
         self._segments_left = _SEGMENTS_MAX
         self.topics: dict[str, pb.TopicRecord] = {}
-        """Those that were opened, by name."""
+        """The topics that were opened, by name."""
         self.is_empty = True
         """Whether no item has records or an error."""
         self.reply = pb.FetchReply()
@@ -77,12 +77,14 @@ class FetchPass:
             self.is_empty = False
 
     def _spaces_of(self, topic: pb.TopicRecord, result: pb.FetchReply.Item) -> Sequence[int]:
-        """After a change of redundancy, this cuts the result short where one pool does not have
-        all its segments. Clients of 0.2.0 read only from the spaces that a fetch names."""
+        """Returns the spaces of one pool, and cuts the result at the first segment that it lacks.
+
+        That happens after a change of redundancy: 0.2.0 clients read only from the named spaces.
+        """
         reader = self._reader
         if (change := find_reencoding(reader, topic.tenant_number, topic.id)) is None:
             return topic.spaces
-        written_to = change.source or topic.redundancy  # by a producer that was not told where
+        written_to = change.source or topic.redundancy  # Where a 0.2.0 producer writes.
         pools: set[str] = set()
         for index, segment in enumerate(result.segments):
             if not segment.extent:
@@ -124,7 +126,7 @@ class FetchPass:
             return
         offset += bisect_left(range(offset, result.end_offset), item.timestamp, key=newest_up_to)
         result.searched_offset = offset
-        # The record that makes this the first candidate may have been deleted.
+        # Scan on, because the record that gave this segment its time may have been deleted.
         for segment in topics.segments(self._reader, topic.id, item.partition, offset):
             if not self._has_room():
                 return
@@ -139,6 +141,6 @@ class FetchPass:
 
     def _take(self, segment: pb.Segment, result: pb.FetchReply.Item) -> None:
         result.segments.append(segment)
-        self._bytes_left -= segment.bytes  # The client reads all of it.
+        self._bytes_left -= segment.bytes  # The client reads the whole segment.
         self._inline_left -= 0 if segment.extent else segment.bytes
         self._segments_left -= 1

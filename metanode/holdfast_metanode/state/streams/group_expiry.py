@@ -13,7 +13,7 @@ from holdfast_proto import streams_pb2 as pb
 
 
 def expire(writer: Writer, now_ms: int, budget: int) -> None:
-    """Goes on with the passes that are due, for about `budget` rows."""
+    """Continues the expiry passes that are due, for about `budget` rows."""
     while budget > 0 and (
         due := next(topics.due_entries(writer, tables.OFFSETS_QUEUE, now_ms), None)
     ):

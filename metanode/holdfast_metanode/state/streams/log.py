@@ -28,9 +28,9 @@ from holdfast_proto import streams_pb2 as pb
 _MERGE_AT_SEGMENTS = 512
 """A partition with this many new small segments is merged without the delay."""
 _TRIM_DELAY_MS = 1000
-"""Lets one step drop several segments of a busy partition."""
+"""The delay before a trim, which lets one step drop several segments of a busy partition."""
 _INLINE_BYTES_MAX = 256 << 20
-"""Of one topic, so that it cannot fill the metadata store while merging is not possible."""
+"""The most inline bytes of one topic, so that it cannot fill the store while merging is stuck."""
 
 
 class TopicLog:
@@ -60,7 +60,7 @@ class TopicLog:
         return self._partitions[number]
 
     def save(self) -> None:
-        """Writes what was held back."""
+        """Writes the buffered records of the partitions, the topic and the tenant's usage."""
         for number, partition in self._partitions.items():
             key = topics.rows_key(self.topic.id, topics.PARTITIONS, number)
             self._writer.put(key, partition.SerializeToString())
@@ -149,7 +149,7 @@ class TopicLog:
         partition.start_offset = max(partition.start_offset, offset)
 
     def trim_by(self, number: int, due_ms: int) -> None:
-        """Makes sure that retention looks at a partition no later than at this time."""
+        """Schedules a retention check of a partition for `due_ms` at the latest."""
         partition = self.partition(number)
         partition.trim_due_ms = self._queue(
             tables.TRIM_QUEUE, number, partition.trim_due_ms, due_ms
@@ -211,7 +211,7 @@ class TopicLog:
     # ------------------------------------------------------------------------ compaction
 
     def compact_by(self, number: int, due_ms: int) -> None:
-        """Makes sure that compaction, if it is on, looks at a partition no later than then."""
+        """Schedules a partition's compaction for `due_ms` at the latest, if the topic has it."""
         if is_compacted(self.topic):
             partition = self.partition(number)
             partition.compaction_due_ms = self._queue(
@@ -227,7 +227,7 @@ class TopicLog:
         self._exchange(number, run, kept if extent else None)
         partition = self.partition(number)
         partition.merged_offset = max(partition.merged_offset, step.end_offset)
-        if step.start_offset < partition.start_offset:  # Only deleted records may remain.
+        if step.start_offset < partition.start_offset:  # The rest may be deleted records only.
             self.trim_by(number, self._change.now_ms)
         return True
 
@@ -269,7 +269,7 @@ class TopicLog:
         )
 
     def _queue(self, queue: bytes, number: int, queued_ms: int, due_ms: int) -> int:
-        """Moves a partition forward in a queue, or adds it. Returns its place."""
+        """Queues a partition, unless it is due earlier already. Returns its due time."""
         if 0 < queued_ms <= due_ms:
             return queued_ms
         self._writer.delete(topics.queue_key(queue, queued_ms, self.topic.id, number))

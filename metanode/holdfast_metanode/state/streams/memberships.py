@@ -1,4 +1,4 @@
-"""The members of consumer groups, as their coordinators store them for their successors."""
+"""The members of consumer groups, which a coordinator stores for the next one."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto.streams_pb2 import GroupMembership
 
 _ROW_BYTES = 1024
-"""What a membership counts besides its data."""
+"""The bytes that a membership is charged in addition to its data."""
 
 
 def read(reader: Reader, tenant_number: int, group: str, now_ms: int) -> bytes:
@@ -44,7 +44,7 @@ def is_open_to(caller: Caller, data: bytes) -> bool:
 def store(change: Change, tenant_number: int, group: str, data: bytes) -> int:
     """Replaces a membership, or deletes it if `data` is empty. Raises QuotaExceeded.
 
-    Returns the number of topics that it has looked at.
+    Returns the number of topics examined, as a measure of work.
     """
     limits.check_membership(group, data)
     if not data:
@@ -64,9 +64,9 @@ def expire(change: Change, budget: int) -> None:
 
 
 def note_end(writer: Writer, tenant_number: int, group: str, data: bytes, end_ms: int) -> int:
-    """Notes in a group's offsets until when it has the members in `data`.
+    """Records in a group's offsets that it has the members in `data` until `end_ms`.
 
-    Returns the number of topics that it has looked at.
+    Returns the number of topics examined, as a measure of work.
     """
     names = sorted(_topics_of(data))[: limits.TOPICS_MAX]
     for name in names:
@@ -77,7 +77,7 @@ def note_end(writer: Writer, tenant_number: int, group: str, data: bytes, end_ms
 
 
 def _remove(change: Change, tenant_number: int, group: str) -> int:
-    """Returns the number of topics that it has looked at."""
+    """Deletes a membership, and returns the number of topics examined."""
     writer = change.writer
     row = writer.get(_key(tenant_number, group.encode())) or b""
     _replace(writer, tenant_number, group.encode(), b"", 0)
@@ -90,7 +90,7 @@ def _topics_of(data: bytes) -> set[str]:
     try:
         record = GroupMembership.FromString(data)
     except DecodeError:
-        return set()  # No gateway takes it for members.
+        return set()  # Gateways ignore such a record too.
     metadata = {each for member in record.members for each in member.metadata}
     return subscribed(record.protocol_type, metadata)
 

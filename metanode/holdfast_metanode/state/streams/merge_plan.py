@@ -18,7 +18,7 @@ READ_BYTES_PER_PLAN = 16 << 20
 _SMALL_BYTES = 128 << 10
 _DELAY_MS = 60_000
 SPANS_PER_RETENTION = 8
-"""A segment expires with its newest record, so it covers only this part of the retention time."""
+"""A segment spans at most 1/N of the retention time, since it expires with its newest record."""
 
 
 def rewrite_delay_ms(grace_ms: int) -> int:
@@ -33,7 +33,7 @@ def span_ms(topic: pb.TopicRecord) -> int:
 
 
 def read_bytes_of(segment: pb.Segment) -> int:
-    """Returns the most that reading a segment takes, in whole chunks."""
+    """Returns the most bytes that reading a segment transfers, in whole chunks."""
     return segment.bytes + sum(CHUNK_BYTES[it.size_class] for it in extents.unpack(segment.extent))
 
 
@@ -44,15 +44,15 @@ def is_small(segment: pb.Segment) -> bool:
 
 @dataclass(slots=True)
 class MergePlan:
-    """The first segments of a partition that are not final yet."""
+    """The first segments of a partition that may still be merged."""
 
     topic: pb.TopicRecord
     partition: int
     segments: list[pb.Segment]
     read_bytes: int
-    """The most that reading the small ones takes, in whole chunks."""
+    """The most bytes that reading the small segments transfers, in whole chunks."""
     seen_offset: int
-    """The end of the segments."""
+    """The end offset of the last of `segments`."""
     more: bool = False
     """Whether the partition has further segments."""
 
@@ -78,7 +78,7 @@ class MergePlan:
         `skipped` has the start offsets of segments that must stay as they are.
         """
         longest_ms = span_ms(self.topic)
-        if lag_ms := self.topic.settings.min_compaction_lag_ms:  # It counts from the newest too.
+        if lag_ms := self.topic.settings.min_compaction_lag_ms:  # The lag limits a run likewise.
             longest_ms = min(longest_ms, lag_ms // SPANS_PER_RETENTION)
         runs: list[list[pb.Segment]] = [[]]
         nbytes = 0
@@ -96,6 +96,6 @@ class MergePlan:
                 runs[-1].append(segment)
                 nbytes += segment.bytes
         final = self.seen_offset
-        if runs[-1] and nbytes < _SMALL_BYTES:  # It grows further with the next merge.
+        if runs[-1] and nbytes < _SMALL_BYTES:  # The last run can still grow at the next merge.
             final = runs[-1][0].start_offset
         return [run for run in runs if len(run) > 1 or (run and not run[0].extent)], final

@@ -21,7 +21,7 @@ from holdfast_proto import streams_pb2 as pb
 
 _NUMBERS_BYTES = 20
 _PAUSE_MS_MIN, _PAUSE_MS_MAX = 1000, 86_400_000
-"""Between two passes over the groups of a topic whose offsets expire."""
+"""The bounds of the pause between two expiry passes over a topic's groups."""
 
 
 def commit(
@@ -76,9 +76,9 @@ def _check_former_limits(
 
 
 def schedule_expiry(writer: Writer, topic: pb.TopicRecord, now_ms: int, after: str = "") -> None:
-    """Makes sure that a topic whose offsets expire is in their queue. The caller stores it.
+    """Queues a topic whose offsets expire for a pass. The caller stores the topic.
 
-    With `after`, a pass goes on at once, behind that group.
+    With `after`, the current pass continues at once, after that group.
     """
     if not (retention_ms := topic.settings.offsets_retention_ms) or not topic.groups:
         return
@@ -133,7 +133,7 @@ def committed(
 
 
 def groups_of(reader: Reader, topic: pb.TopicRecord, after: str = "") -> Iterator[str]:
-    """Yields the groups that have offsets in a topic, and whose names sort behind `after`."""
+    """Yields the groups that have offsets in a topic, and whose names sort after `after`."""
     prefix, start = topics.rows_key(topic.id, topics.OFFSETS), after.encode()[:256] + b"\1"
     while row := next(reader.scan(prefix, start), None):
         name = row[0][len(prefix) : -5]
@@ -142,7 +142,7 @@ def groups_of(reader: Reader, topic: pb.TopicRecord, after: str = "") -> Iterato
 
 
 def _row_bytes(key: bytes, value: bytes | None) -> int:
-    """Numbers count a fixed size, so that a group can advance although the limit is reached."""
+    """Returns an offset row's charge. Its numbers count a fixed size, so commits never grow it."""
     if value is None:
         return 0
     return len(key) + _NUMBERS_BYTES + len(pb.CommittedOffset.FromString(value).metadata.encode())

@@ -28,9 +28,9 @@ def new_producer_id(writer: Writer, now_ms: int) -> int:
 def admit(
     change: Change, topic: pb.TopicRecord, batch: Summary, offset: int, *, is_pipelined: bool
 ) -> int | None:
-    """Notes that a batch gets `offset`, or returns the offset that it already has.
+    """Records that a batch gets `offset`, or returns the offset that a duplicate already has.
 
-    Raises FailedPrecondition for an old epoch, and for a batch that is not the next one, and
+    Raises FailedPrecondition for an old epoch or a batch that is not the next one, and
     QuotaExceeded. The caller stores the topic's record afterwards.
 
     A producer whose state is gone may continue at any sequence number, but not with a batch that
@@ -94,7 +94,7 @@ def expire(writer: Writer, queue_key: bytes, topic_id: int, partition: int, now_
 
 
 def _is_new(change: Change, producer_id: int, topic: pb.TopicRecord) -> bool:
-    """Whether a producer cannot have had state that expired, or that a deleted topic took along.
+    """Returns whether a producer is too new to have lost its state to expiry or topic deletion.
 
     Its first batch must then have sequence 0.
     """

@@ -13,7 +13,7 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_proto import streams_pb2 as pb
 
 _BUDGET = 500
-"""Rows for each kind of work in one step."""
+"""The rows that one step may process for each kind of work."""
 _QUEUES = (
     tables.TRIM_QUEUE,
     tables.PRODUCER_QUEUE,
@@ -29,7 +29,7 @@ def has_stream_garbage(reader: Reader, now_ms: int) -> bool:
 
 
 def sweep_streams(change: Change, slices: Slices) -> None:
-    """Takes one bounded step."""
+    """Takes one bounded step of garbage collection for streams."""
     writer, now_ms = change.writer, change.now_ms
     done = 0
     while done < _BUDGET and (

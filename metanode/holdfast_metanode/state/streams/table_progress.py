@@ -1,4 +1,4 @@
-"""How far the table of a topic has come, and the queue from which gateways take the tables."""
+"""The progress of each topic's table, and the queue from which gateways claim the tables."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _NO_GATEWAY = (
 
 
 def queue_at(writer: Writer, topic: pb.TopicRecord, due_ms: int) -> None:
-    """Gives a table another place in the queue, or with 0 none. The caller stores the topic."""
+    """Queues a table for `due_ms`, or dequeues it for 0. The caller stores the topic."""
     progress = topic.table_progress
     writer.delete(topics.queue_key(tables.TABLE_QUEUE, progress.due_ms, topic.id, 0))
     if due_ms:
@@ -39,7 +39,7 @@ def note_append(writer: Writer, topic: pb.TopicRecord, segment: pb.Segment) -> N
 
 
 def describe_table(topic: pb.TopicRecord, now_ms: int) -> None:
-    """Adds what depends on the time to a topic, for a reply."""
+    """Adds the table's current lag, and any wait for a gateway, to a topic in a reply."""
     progress = topic.table_progress
     if progress.behind_since_ms:
         progress.lag_ms = max(0, now_ms - progress.behind_since_ms)

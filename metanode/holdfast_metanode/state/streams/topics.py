@@ -64,7 +64,7 @@ def open_topic(
 
 
 def topic_names(reader: Reader, tenant_number: int, after: str = "") -> Iterator[str]:
-    """Yields the names of a tenant's topics that sort behind `after`."""
+    """Yields the names of a tenant's topics that sort after `after`."""
     prefix = name_key(tenant_number, "")
     for key, _ in reader.scan(prefix, after.encode()[:256] + b"\0"):
         yield key[len(prefix) :].decode()
@@ -76,7 +76,7 @@ def put_topic(writer: Writer, topic: pb.TopicRecord) -> None:
 
 
 def name_key(tenant_number: int, name: str) -> bytes:
-    """Returns the key under which a topic's id lies."""
+    """Returns the key of the row that maps a topic's name to its id."""
     return tables.u32_key(tables.TOPIC_NAMES, tenant_number) + name.encode()
 
 

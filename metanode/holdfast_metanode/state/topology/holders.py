@@ -22,12 +22,12 @@ from holdfast_proto import command_pb2 as records
 
 
 def keeps_holders(cluster_map: ClusterMap) -> bool:
-    """Whether the moves of this map follow the rules of this module."""
+    """Returns whether the moves of this map follow the rules of this module."""
     return cluster_map.durable and cluster_map.level >= levels.HOLDERS
 
 
 def promoted(old: list[int], new: list[int]) -> list[int]:
-    """The owners in `new` that are among the first N, for some N, and were not in `old`."""
+    """Returns the owners in `new` that are absent from `old`, or have a higher index there."""
     return [slot for index, slot in enumerate(new) if slot != HOLE and slot not in old[: index + 1]]
 
 
@@ -39,7 +39,7 @@ class GroupHolders:
     previous: list[int]
     pending: list[int]
     ranks: dict[int, int]
-    """Of every node that must stay a holder."""
+    """The rank of every node that must stay a holder."""
     is_amended: bool
     """Whether the owners have changed again since the move began."""
 
@@ -47,7 +47,7 @@ class GroupHolders:
     def of(
         cls, cluster_map: ClusterMap, group: int, move: records.MoveRecord | None
     ) -> GroupHolders:
-        """The holders of `group`, whose record is `move`."""
+        """Returns the holders of `group`, whose record is `move`."""
         move = move or records.MoveRecord()
         owners, previous = cluster_map.owners[group].tolist(), cluster_map.previous[group].tolist()
         recorded = {holder.node: holder.rank for holder in move.holders}
@@ -68,10 +68,10 @@ class GroupHolders:
         )
 
     def pending_after(self, new: list[int]) -> list[int]:
-        """The pending owners once the owners are `new`.
+        """Returns the owners that are pending once the owners are `new`.
 
-        Where a holder leaves and nobody takes its place, all owners are pending: it may have the
-        only copy of a block that they lack.
+        If a holder leaves and nobody takes its place, all owners are pending: it may have the only
+        copy of a block that they lack.
         """
         present = [slot for slot in new if slot != HOLE]
         waiting = {*self.pending, *promoted(self.owners, new)}
@@ -79,7 +79,7 @@ class GroupHolders:
         return pending or (present if self.ranks.keys() - set(new) else [])
 
     def previous_after(self, new: list[int]) -> list[int] | None:
-        """The next `previous` once the owners are `new`; None if no row can name all holders."""
+        """Returns the `previous` row for the owners `new`, or None if the holders do not fit."""
         width = len(new)
         limits = {
             slot: rank if slot in new else width - 1
@@ -97,9 +97,9 @@ class GroupHolders:
         return row
 
     def _sources(self) -> list[int]:
-        """For each index the node that has its blocks: the owner, or a pending one's predecessor.
+        """Returns the node with each index's blocks: the owner, or a pending one's predecessor.
 
-        `previous` keeps this order where it can: an entering owner finds its predecessor by it.
+        `previous` keeps this order where it can, so that a new owner finds its predecessor.
         """
         row: list[int] = []
         for owner, earlier in zip(self.owners, self.previous, strict=True):
@@ -108,7 +108,7 @@ class GroupHolders:
         return row
 
     def _insert(self, row: list[int], limits: dict[int, int]) -> bool:
-        """Puts each node of `limits` into `row` at its limit or lower; False if one has no place.
+        """Puts each node of `limits` into `row` at its limit or lower. Returns whether all fit.
 
         The lowest limit goes first, which finds a place for all in an empty row if there is one.
         """

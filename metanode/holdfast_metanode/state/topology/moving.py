@@ -18,14 +18,14 @@ from holdfast_proto import command_pb2 as records
 
 
 def with_node(before: ClusterMap, node: Node) -> ClusterMap:
-    """The next epoch with `node` in the place of the one of its id, groups as they are."""
+    """Returns the next map, in which `node` replaces the node of the same id."""
     nodes = list(before.nodes)
     nodes[before.slot_of(node.id)] = node
     return replace(before, epoch=before.epoch + 1, nodes=tuple(nodes))
 
 
 def widened(before: ClusterMap, width: int) -> ClusterMap:
-    """The next epoch with rows of `width` places, the new ones holes until groups are placed."""
+    """Returns the next map with `width` owners per group. The added positions are holes."""
     more = ((0, 0), (0, width - before.width))
     return replace(
         before,
@@ -36,10 +36,10 @@ def widened(before: ClusterMap, width: int) -> ClusterMap:
 
 
 def settle(change: Change, value: ClusterMap) -> ClusterMap:
-    """`value` without previous owners of groups that nobody takes over from any more.
+    """Ends the moves that are over, and returns `value` without their previous owners.
 
-    A node that is out holds nothing that can be fetched, but for durable blocks. A group without
-    previous owners, or without an owner that still has to take over, moves no more.
+    A move is over if it has no pending owner or no previous owner. A node that is out counts as a
+    previous owner only for durable blocks.
     """
     gone = [slot for slot in range(len(value.nodes)) if not value.may_hold(slot)]
     previous = value.previous.copy()
@@ -56,17 +56,17 @@ def settle(change: Change, value: ClusterMap) -> ClusterMap:
 
 
 def compacted(table: Int32Array) -> Int32Array:
-    """`table` with each row's nodes before its holes, in their order."""
+    """Returns `table` with the holes of each row moved to its end."""
     order = np.argsort(table == HOLE, axis=1, kind="stable")
     return np.take_along_axis(table, order, axis=1)
 
 
 def move(change: Change, before: ClusterMap, owners: Int32Array) -> ClusterMap:
-    """The next map with `owners`: where an owner gains blocks, the old owners become previous.
+    """Returns the next map with `owners`, and starts moves for the owners that gain blocks.
 
-    An owner gains when it stands further in front than before. What it has to fetch lies on the
-    group's old owners, or on its previous ones if those were not done. Raises FailedPrecondition
-    where a moving group would lose a holder of durable blocks.
+    An owner gains blocks if it is new or has a lower index than before. It fetches them from the
+    group's old owners, or from its previous ones if a move was unfinished. Raises
+    FailedPrecondition if a moving group would lose a holder of durable blocks.
     """
     if keeps_holders(before):
         return _move_durable(change, before, owners)
@@ -99,7 +99,7 @@ def move(change: Change, before: ClusterMap, owners: Int32Array) -> ClusterMap:
 
 
 def _move_durable(change: Change, before: ClusterMap, owners: Int32Array) -> ClusterMap:
-    """`move` by the rules of `holdfast_metanode.state.topology.holders`."""
+    """Does the work of `move` by the rules of `holdfast_metanode.state.topology.holders`."""
     previous = before.previous.copy()
     after_epoch = before.epoch + 1
     moves: dict[int, records.MoveRecord] = {}
@@ -126,7 +126,7 @@ def _move_durable(change: Change, before: ClusterMap, owners: Int32Array) -> Clu
 
 
 def _gained(before: ClusterMap, old: list[int], new: list[int]) -> list[int]:
-    """Ids of owners that stand further in front than before."""
+    """Returns the ids of the owners that are new or have a lower index than before."""
     old = _nodes(old)
     return [
         before.nodes[slot].id
@@ -136,12 +136,12 @@ def _gained(before: ClusterMap, old: list[int], new: list[int]) -> list[int]:
 
 
 def _nodes(row: list[int]) -> list[int]:
-    """The nodes of a row, each once, without its holes."""
+    """Returns the distinct nodes of a row, without its holes."""
     return [slot for slot in dict.fromkeys(row) if slot != HOLE]
 
 
 def _has_source(before: ClusterMap, row: list[int], pending: list[int]) -> bool:
-    """Whether a pending owner has somebody else to fetch from."""
+    """Returns whether `row` has a node other than a pending owner itself to fetch from."""
     sources = [before.nodes[slot].id for slot in _nodes(row)]
     return any(source != node_id for source in sources for node_id in pending)
 
@@ -149,7 +149,7 @@ def _has_source(before: ClusterMap, row: list[int], pending: list[int]) -> bool:
 def _sources(
     before: ClusterMap, candidates: list[int], new: list[int], pending: list[int]
 ) -> list[int]:
-    """Nodes that may hold what the pending owners lack, those that left the group first.
+    """Returns the nodes that may hold what the pending owners lack, former owners first.
 
     A pending owner that is the only candidate has nobody to fetch from.
     """
@@ -157,12 +157,12 @@ def _sources(
     useful = [
         slot for slot in alive if any(before.nodes[slot].id != node_id for node_id in pending)
     ]
-    useful.sort(key=lambda slot: slot in new)  # stable: owners are asked anyway
+    useful.sort(key=lambda slot: slot in new)  # Current owners go last: readers ask them anyway.
     return useful[: before.width]
 
 
 def groups_to_move(value: ClusterMap) -> npt.NDArray[np.int64]:
-    """int64[nodes]: groups that wait for a move to or from each node."""
+    """Returns, for each node, the number of groups that are moving to or from it."""
     moving = (value.previous != HOLE).any(axis=1)
     rows = np.sort(np.hstack([value.previous[moving], value.owners[moving]]), axis=1)
     is_first = (np.diff(rows, axis=1, prepend=HOLE) != 0) & (rows != HOLE)
@@ -170,10 +170,10 @@ def groups_to_move(value: ClusterMap) -> npt.NDArray[np.int64]:
 
 
 def _gained_in_order(before: ClusterMap, old: list[int], new: list[int]) -> list[int]:
-    """Ids of the owners of `new` that have to take something over.
+    """Returns the ids of the owners in `new` that must copy blocks.
 
-    An owner that fills a hole behind the places of whole copies has nobody to take over from,
-    unless somebody left the row.
+    An owner that fills a hole beyond the positions of full replicas has nobody to copy from, unless
+    a node has left the group.
     """
     nobody_left = set(old) - {HOLE} <= set(new)
     found = []
@@ -189,15 +189,15 @@ def _gained_in_order(before: ClusterMap, old: list[int], new: list[int]) -> list
 def previous_row(
     before: ClusterMap, group: int, new: list[int], waiting: Collection[int]
 ) -> list[int]:
-    """The next `previous` of a group whose owners become `new`: whose blocks lie at each place.
+    """Returns a group's `previous` row for the owners `new`: who has each position's blocks.
 
-    `waiting`: ids of owners that had not taken over yet; in their places the ones before them
-    count. Others that left the group earlier take the places of owners that stay where they are.
+    `waiting` has the ids of the owners that are still pending, whose predecessors are listed
+    instead. Nodes that left the group earlier take the positions of owners that do not move.
 
     This applies from feature level `SHARDS` on. Each owner of an erasure-coded block holds a
     different chunk, so a node that enters a replica set must copy from the one node that it
-    replaces. `previous` keeps the old replica set in order, from which every data node computes
-    its source (`holdfast_datanode.cluster.assignment`).
+    replaces. `previous` keeps the old replica set in order, from which every data node computes its
+    source (`holdfast_datanode.cluster.assignment`).
     """
     old = before.owners[group].tolist()
     earlier = before.previous[group].tolist()

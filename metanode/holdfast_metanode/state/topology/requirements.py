@@ -13,11 +13,11 @@ from holdfast_kvstore.errors import FailedPrecondition
 
 
 def check_durable_requirements(cluster_map: ClusterMap, spec: SpaceSpec, *, force: bool) -> int:
-    """How many nodes take the blocks of a durable space.
+    """Checks that the cluster can hold a durable space. Returns how many nodes can store it.
 
-    Raises FailedPrecondition where its blocks would survive less than its redundancy promises once
-    they are stored, and where nodes without flash own groups, which these would have to give away.
-    force: only where its blocks could not even be read.
+    Raises FailedPrecondition if its blocks would survive fewer failures than its redundancy
+    promises, or if nodes without flash own groups, which they would have to give away. With
+    `force`, it raises only if the blocks could not even be read.
     """
     able = able_nodes(cluster_map)
     taking = [node for node in able if node.takes_durable]
@@ -72,7 +72,7 @@ def check_owners_have_flash(cluster_map: ClusterMap) -> None:
 
 
 def is_durably_placed(cluster_map: ClusterMap, owners: int) -> bool:
-    """Whether only nodes that take durable blocks stand in the first `owners` places."""
+    """Returns whether the first `owners` owners of every group all take durable blocks."""
     slots = np.unique(cluster_map.owners[:, :owners]).tolist()
     return all(slot == HOLE or cluster_map.nodes[slot].takes_durable for slot in slots)
 
@@ -80,9 +80,9 @@ def is_durably_placed(cluster_map: ClusterMap, owners: int) -> bool:
 def check_shard_requirements(
     cluster_map: ClusterMap, redundancy: Redundancy, *, force: bool
 ) -> None:
-    """Raises FailedPrecondition where a block would survive less than its redundancy promises.
+    """Raises FailedPrecondition if a block would survive fewer failures than its scheme promises.
 
-    force: only where it could not even be read.
+    With `force`, it raises only if the block could not even be read.
     """
     able = able_nodes(cluster_map)
     hosts = hosts_of(able)
@@ -120,13 +120,13 @@ def check_shard_requirements(
 
 
 def has_places(cluster_map: ClusterMap, owners: int, *, all_up: bool = False) -> bool:
-    """Whether groups were placed since rows became wide enough for so many owners.
+    """Returns whether groups have been given `owners` owners since the map was widened.
 
-    Fewer are enough where no more nodes own groups; all_up: where no more nodes are up.
+    Fewer are enough if no more nodes own groups or, with `all_up`, if no more nodes are up.
     """
     width = min(owners, cluster_map.width)
     if (cluster_map.owners[0, :width] != HOLE).all():
-        return True  # nearly always; no need to look at all groups
+        return True  # The usual case, which needs no look at the other groups.
     filled = int((cluster_map.owners[:, :width] != HOLE).sum(axis=1).max())
     nodes = len(cluster_map.owning_slots)
     if all_up:
@@ -136,15 +136,14 @@ def has_places(cluster_map: ClusterMap, owners: int, *, all_up: bool = False) ->
 
 
 def placed_on(cluster_map: ClusterMap) -> tuple[Node, ...]:
-    """The nodes, with weight 0 for those that are given no groups: without flash for durable
-    blocks, where there are durable spaces."""
+    """Returns the nodes, with weight 0 for those without flash if there are durable spaces."""
     if not cluster_map.durable:
         return cluster_map.nodes
     return tuple(n if n.takes_durable else replace(n, weight=0) for n in cluster_map.nodes)
 
 
 def able_nodes(cluster_map: ClusterMap) -> list[Node]:
-    """Nodes that are up, or joined and have not served yet."""
+    """Returns the nodes with a weight that are up, or have joined and not served yet."""
     owning = cluster_map.owning_slots
     return [
         node
@@ -155,7 +154,7 @@ def able_nodes(cluster_map: ClusterMap) -> list[Node]:
 
 
 def hosts_of(nodes: list[Node]) -> set[tuple[str, str | int]]:
-    """The hosts that `nodes` lie on."""
+    """Returns the hosts that `nodes` run on."""
     return {node.failure_host for node in nodes}
 
 
