@@ -9,6 +9,7 @@ from typing import Any
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.cluster.map_codec import encode_map
 from holdfast_metanode.state import tables
+from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.hot_records import HotRecords
 from holdfast_metanode.state.sessions import charge_of, charge_of_plain
@@ -59,6 +60,11 @@ class Change(StateView):
         """Rolls back to a savepoint of the writer, and drops the cached map."""
         savepoint.undo()
         self._cache.clear()
+
+    def caller_of(self, principal: records.Principal) -> Caller:
+        """Returns a command's caller. Raises NotFound for the tenant, or Unauthenticated."""
+        self.tenant_of_number(principal.tenant_number)
+        return Caller.of(self.reader, principal, self.now_ms)
 
     def allowance(self, tenant_number: int) -> Allowance:
         """Returns a tenant's account and limits. Raises NotFound."""

@@ -18,7 +18,6 @@ from holdfast_metanode.commands.merges.step import Step
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.volumes.recalls import require_unleased
 from holdfast_metanode.state import levels
-from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.diff_reads import clone_of, state_name
@@ -67,8 +66,7 @@ def _authorized(
 ) -> tuple[ns.VolumeRecord, ns.VolumeRecord, Selection]:
     """Returns the clone or its snapshot, the origin, and the paths to merge."""
     request, reader = command.request, change.reader
-    change.tenant_of_number(command.batch.principal.tenant_number)
-    caller = Caller.of(reader, command.batch.principal, change.now_ms)
+    caller = change.caller_of(command.batch.principal)
     caller.require_volume(request.name)
     source = catalog.get_volume(reader, caller.tenant_number, request.name, request.id)
     rights = caller.rights_in(source.name)

@@ -8,14 +8,14 @@ from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.slices import STANDARD_CLASSES
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice, strictness
+from holdfast_kvstore.security.audit import strictness
 from holdfast_kvstore.streams import limits, settings
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.topics import topic_tables
 from holdfast_metanode.commands.volumes import pools
 from holdfast_metanode.commands.volumes.reencode import change_redundancy
+from holdfast_metanode.commands.volumes.requests import set_audit_level
 from holdfast_metanode.state import levels, tables
-from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.layers import next_id
@@ -39,7 +39,7 @@ def _level(command: records.TopicCommand) -> int:
 @declare("create_topic", level=_level)
 def create(change: Change, command: records.TopicCommand) -> records.Result:
     """Creates a topic. With `exist_ok`, returns the topic of that name if there is one."""
-    caller, request, writer = _caller(change, command), command.request, change.writer
+    caller, request, writer = change.caller_of(command.principal), command.request, change.writer
     caller.require_topic(request.topic)
     found = topics.find_topic(writer, caller.tenant_number, request.topic)
     if found is not None and request.exist_ok:
@@ -65,7 +65,7 @@ def create(change: Change, command: records.TopicCommand) -> records.Result:
         audit=change.tenant_of_number(caller.tenant_number).default_audit,
     )
     _apply_settings(topic, request)
-    _set_audit_level(change, command, topic)
+    set_audit_level(change, caller, topic, request)
     with topic_tables.adding_key(change, command):
         pool = pools.open_pool(
             change,
@@ -98,9 +98,9 @@ def update(change: Change, command: records.TopicCommand) -> records.Result:
     topic = _open(change, command, Action.MANAGE)
     table = topic.settings.table
     _apply_settings(topic, command.request)
-    _set_audit_level(change, command, topic)
+    set_audit_level(change, change.caller_of(command.principal), topic, command.request)
     with topic_tables.adding_key(change, command):
-        change_redundancy(change, _caller(change, command), topic, command)
+        change_redundancy(change, change.caller_of(command.principal), topic, command)
     log = TopicLog.of(change, topic, command.grace_ms)
     topic_tables.set_table(change, log, command, table)
     for number in range(topic.partitions):
@@ -121,7 +121,7 @@ def delete(change: Change, command: records.TopicCommand) -> records.Result:
         change.tenant_of_number(topic.tenant_number).default_audit
     ):
         # A new topic of this name would start at the tenant's lower default audit level.
-        _caller(change, command).require_tenant_key("deleting an audited topic")
+        change.caller_of(command.principal).require_tenant_key("deleting an audited topic")
     topic_tables.end_table(change, topic)
     writer.delete(tables.u64_key(tables.TOPICS, topic.id))
     writer.delete(topics.name_key(topic.tenant_number, topic.name))
@@ -153,30 +153,15 @@ def delete_records(change: Change, command: records.TopicCommand) -> records.Res
 def delete_offsets(change: Change, command: records.TopicCommand) -> records.Result:
     """Deletes a group's committed offsets. It needs the same rights as committing them."""
     request = command.request
-    _caller(change, command).require_group(request.group)
+    change.caller_of(command.principal).require_group(request.group)
     topic = _open(change, command, Action.READ)
     offsets.delete(change.writer, topic, request.group, set(request.selected))
     return records.Result(topic=topic)
 
 
-def _caller(change: Change, command: records.TopicCommand) -> Caller:
-    change.tenant_of_number(command.principal.tenant_number)
-    return Caller.of(change.reader, command.principal, change.now_ms)
-
-
 def _open(change: Change, command: records.TopicCommand, action: Action) -> pb.TopicRecord:
-    return topics.open_topic(change.reader, _caller(change, command), command.request.topic, action)
-
-
-def _set_audit_level(change: Change, command: records.TopicCommand, topic: pb.TopicRecord) -> None:
-    if not command.request.HasField("audit"):
-        return
-    level = command.request.audit
-    check_choice("audit", level, AUDIT_LEVELS)
-    if strictness(level) < strictness(topic.audit):
-        _caller(change, command).require_tenant_key("lowering the audit level")
-    change.audit_note = f"audit_level={topic.audit or 'off'}->{level}"
-    topic.audit = "" if level == "off" else level
+    caller = change.caller_of(command.principal)
+    return topics.open_topic(change.reader, caller, command.request.topic, action)
 
 
 def _apply_settings(topic: pb.TopicRecord, request: pb.TopicRequest) -> None:

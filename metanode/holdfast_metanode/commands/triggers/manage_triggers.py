@@ -32,7 +32,11 @@ def put(change: Change, command: records.TriggerCommand) -> records.Result:
     An equal definition changes nothing, unless the trigger's key is no longer valid, because every
     worker of a function registers its trigger when it starts.
     """
-    caller, request, spec = _caller_of(change, command), command.request, command.request.spec
+    caller, request, spec = (
+        change.caller_of(command.principal),
+        command.request,
+        command.request.spec,
+    )
     check_spec(spec)
     triggers.require_rights(caller, spec)
     open_topic(change.reader, caller, spec.topic)
@@ -114,13 +118,8 @@ def _start_backfill(trigger: TriggerRecord) -> None:
     trigger.progress.scan.CopyFrom(TriggerScan(prefix=trigger.spec.prefix))
 
 
-def _caller_of(change: Change, command: records.TriggerCommand) -> Caller:
-    change.tenant_of_number(command.principal.tenant_number)
-    return Caller.of(change.reader, command.principal, change.now_ms)
-
-
 def _controlled_trigger(change: Change, command: records.TriggerCommand) -> TriggerRecord:
-    caller = _caller_of(change, command)
+    caller = change.caller_of(command.principal)
     trigger = triggers.get_trigger(change.reader, caller.tenant_number, command.request.name)
     _require_control(change, caller, trigger)
     return trigger

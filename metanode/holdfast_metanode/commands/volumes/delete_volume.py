@@ -10,7 +10,7 @@ from holdfast_metanode.commands.sites.purges import keep_rules
 from holdfast_metanode.commands.sites.sharing import end_for_deletion
 from holdfast_metanode.commands.volumes.pools import remove_unused_pools
 from holdfast_metanode.commands.volumes.recalls import require_unleased
-from holdfast_metanode.commands.volumes.requests import caller_of, is_bound, require_history_right
+from holdfast_metanode.commands.volumes.requests import is_bound, require_history_right
 from holdfast_metanode.state import key_history, levels, tables, triggers
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
@@ -26,7 +26,7 @@ from holdfast_proto import namespace_pb2 as ns
 @declare("delete_volume", level=levels.VOLUMES)
 def apply(change: Change, command: records.VolumeCommand) -> records.Result:
     """Deletes a volume, but not its clones. One with files or snapshots needs `force`."""
-    caller, request, writer = caller_of(change, command), command.request, change.writer
+    caller, request, writer = change.caller_of(command.principal), command.request, change.writer
     caller.require_volume(request.name, Action.MANAGE)
     require_history_right(caller, request.name, "delete a volume or snapshot")
     tenant_number = caller.tenant_number

@@ -16,7 +16,6 @@ from holdfast_metanode.commands.volumes.recalls import require_unleased
 from holdfast_metanode.commands.volumes.reencode import change_redundancy
 from holdfast_metanode.commands.volumes.requests import (
     apply_settings,
-    caller_of,
     draft_volume,
     managed_volume,
     require_history_right,
@@ -37,7 +36,7 @@ from holdfast_proto import namespace_pb2 as ns
 @declare("create_volume", level=levels.VOLUMES)
 def create_volume(change: Change, command: records.VolumeCommand) -> records.Result:
     """Creates an empty volume. With `exist_ok`, returns the volume of that name if there is one."""
-    caller, request = caller_of(change, command), command.request
+    caller, request = change.caller_of(command.principal), command.request
     check_volume_name("volume", request.name)
     caller.require_volume(request.name)
     found = catalog.find_volume(change.reader, caller.tenant_number, request.name)
@@ -75,7 +74,7 @@ def update_volume(change: Change, command: records.VolumeCommand) -> records.Res
     A quota below the present usage is accepted, and then refuses growth.
     """
     volume, request = managed_volume(change, command), command.request
-    caller = caller_of(change, command)
+    caller = change.caller_of(command.principal)
     if request.versioning == ns.VERSIONING_SUSPENDED:
         require_history_right(caller, volume.name, "suspend versioning")
     if request.set_lifecycle:

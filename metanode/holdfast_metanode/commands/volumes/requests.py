@@ -13,23 +13,19 @@ from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.change_log import skip_positions
 from holdfast_metanode.state.namespace.layers import create_layer, next_id
+from holdfast_metanode.state.namespace.slice_copies import SliceOwner
 from holdfast_metanode.state.recovery import first_position
 from holdfast_metanode.state.sites.gate import before_change
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto.streams_pb2 import TopicRequest
 
 _QUOTAS = ("quota_bytes", "quota_files")
 
 
-def caller_of(change: Change, command: records.VolumeCommand) -> Caller:
-    """Returns the command's caller. Raises NotFound for the tenant, or Unauthenticated."""
-    change.tenant_of_number(command.principal.tenant_number)
-    return Caller.of(change.reader, command.principal, change.now_ms)
-
-
 def managed_volume(change: Change, command: records.VolumeCommand) -> ns.VolumeRecord:
     """Returns the volume that the request names, if the caller may change it now."""
-    caller, name = caller_of(change, command), command.request.name
+    caller, name = change.caller_of(command.principal), command.request.name
     check_volume_name("volume", name)
     caller.require_volume(name, Action.MANAGE)
     volume = catalog.get_volume(change.reader, caller.tenant_number, name, command.request.id)
@@ -64,20 +60,20 @@ def apply_settings(
         if field in _QUOTAS and old and not 0 < new <= old and is_bound(change, caller):
             caller.require_tenant_key(f"raising {field} of volume {volume.name!r} above {old}")
         setattr(volume, field, new)
-    _set_audit_level(change, caller, volume, request)
+    set_audit_level(change, caller, volume, request)
 
 
-def _set_audit_level(
-    change: Change, caller: Caller, volume: ns.VolumeRecord, request: ns.VolumeRequest
+def set_audit_level(
+    change: Change, caller: Caller, owner: SliceOwner, request: ns.VolumeRequest | TopicRequest
 ) -> None:
-    """Copies the level if the request has one. Raises InvalidArgument, PermissionDenied."""
+    """Sets a volume's or topic's audit level. Raises InvalidArgument or PermissionDenied."""
     if not request.HasField("audit"):
         return
     check_choice("audit", request.audit, AUDIT_LEVELS)
-    old = volume.audit or "off"
+    old = owner.audit or "off"
     if strictness(request.audit) < strictness(old):
         caller.require_tenant_key("lowering the audit level")
-    volume.audit = "" if request.audit == "off" else request.audit
+    owner.audit = "" if request.audit == "off" else request.audit
     change.audit_note = f"audit_level={old}->{request.audit}"
 
 

@@ -12,7 +12,6 @@ from holdfast_metanode.commands.sites.policies import enforce
 from holdfast_metanode.commands.volumes.recalls import require_unleased
 from holdfast_metanode.commands.volumes.reencode import inherit_change
 from holdfast_metanode.commands.volumes.requests import (
-    caller_of,
     draft_volume,
     managed_volume,
     require_history_right,
@@ -82,7 +81,7 @@ def clone_volume(change: Change, command: records.VolumeCommand) -> records.Resu
 
     The caller must be allowed to read all of the source, and to manage the clone.
     """
-    caller, request, writer = caller_of(change, command), command.request, change.writer
+    caller, request, writer = change.caller_of(command.principal), command.request, change.writer
     caller.require_volume(request.name, Action.READ)
     source = catalog.get_volume(writer, caller.tenant_number, request.name, request.id)
     check_served(writer, source, change.now_ms)
@@ -116,7 +115,7 @@ def rollback_volume(change: Change, command: records.VolumeCommand) -> records.R
     All snapshots stay, later ones too. The change log goes on, with a `rollback` entry.
     """
     volume, name, writer = managed_volume(change, command), command.request.target, change.writer
-    require_history_right(caller_of(change, command), volume.name, "roll a volume back")
+    require_history_right(change.caller_of(command.principal), volume.name, "roll a volume back")
     snapshot = catalog.get_volume(writer, volume.tenant_number, f"{volume.name}@{name}")
     require_unleased(change, volume)
     usage = catalog.usage_of(writer, volume.tenant_number)
