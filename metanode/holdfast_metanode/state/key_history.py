@@ -6,8 +6,6 @@ delete when the slot is reused.
 
 from __future__ import annotations
 
-from itertools import islice
-
 from holdfast_metanode.state import tables
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
@@ -75,14 +73,12 @@ def forget_limits(writer: Writer, volume: ns.VolumeRecord) -> None:
     writer.delete(_limits_key(volume))
 
 
-def delete_history(writer: Writer, tenant_number: int, rows_max: int | None = None) -> int:
-    """Removes up to `rows_max` of a deleted tenant's rows, and returns their number."""
-    rows = list(islice(writer.scan(_key(tenant_number, b"")), rows_max))
-    for key, value in rows:
+def delete_history(writer: Writer, tenant_number: int) -> None:
+    """Removes a deleted tenant's rows."""
+    for key, value in list(writer.scan(_key(tenant_number, b""))):
         if key.startswith(_key(tenant_number, _SLOT)):
             writer.delete(value)
         writer.delete(key)
-    return len(rows)
 
 
 def _remember(writer: Writer, tenant_number: int, ring: bytes, row: bytes, value: bytes) -> None:

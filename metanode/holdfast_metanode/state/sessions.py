@@ -153,7 +153,6 @@ class Sessions:
         """Removes a few expired sessions of the total of `sessions`, and returns how many."""
         if self._is_none_due(sessions, now_ms):
             return 0
-        gone = 0
         due: list[tuple[int, bytes]] = []
         for key, _ in self._writer.scan(tables.SESSION_ORDER):
             seen_at_ms = tables.u64_of(key)
@@ -168,8 +167,7 @@ class Sessions:
                 self._writer.delete(key)
             self._writer.delete(tables.SESSIONS + client_id)
             self._writer.delete(_order_key(seen_at_ms, client_id))
-            gone += 1
-        return gone
+        return len(due)
 
 
 def _results_prefix(client_id: bytes) -> bytes:

@@ -51,7 +51,7 @@ def add_volume(change: Change, tenant_number: int, entry: pb.DirectoryEntry) -> 
     shared = pb.SharedVolume(id=volume.id, sharing=entry.sharing, size_classes=entry.size_classes)
     make_away(change, volume, shared)
     catalog.add_volume(writer, volume)
-    count_volume(writer, volume, 1)
+    catalog.count_volume(writer, volume, 1)
     return volume.id
 
 
@@ -126,7 +126,7 @@ def drop_volume(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume
     drop_replica(writer, volume.id)
     release(writer, volume.layer, volume.private_rows)
     catalog.remove_volume(writer, volume)
-    count_volume(writer, volume, -1)
+    catalog.count_volume(writer, volume, -1)
     forget_sharing(change, volume, shared)
     remove_unused_pools(change, volume.tenant_number)
 
@@ -153,12 +153,3 @@ def release(writer: Writer, *numbers: int) -> None:
     """Drops one reference to each of these layers, skipping the number 0."""
     for layer in filter(None, numbers):
         layers.add_reference(writer, layer, -1)
-
-
-def count_volume(writer: Writer, volume: ns.VolumeRecord, sign: int) -> None:
-    """Adds a volume and its content to its tenant's usage, or subtracts them if `sign` is -1."""
-    usage = catalog.usage_of(writer, volume.tenant_number)
-    usage.volumes += sign
-    usage.used_bytes += sign * (volume.used_bytes + volume.upload_bytes)
-    usage.files += sign * volume.files
-    catalog.put_usage(writer, volume.tenant_number, usage)

@@ -58,7 +58,7 @@ def hand_over(change: Change, command: pb.SiteCommand) -> None:
     records.put_replica(writer, volume.id, replica)
     keep_change_log(writer, volume)
     copies.release(writer, volume.layer, volume.private_rows)
-    copies.count_volume(writer, volume, -1)
+    catalog.count_volume(writer, volume, -1)
     new = _with_home(old, site, old.epoch + 1)
     new.replicas.append(old.home)
     new.standby, new.fence_ms = old.home if old.standby == site else old.standby, old.fence_ms
@@ -193,7 +193,7 @@ def _step_down(
         away.purges.extend(records.open_purges(change.reader, shared))
     purges.remove_purges(change, records.purges(change.reader, volume.id))
     copies.make_away(change, volume, away)
-    copies.count_volume(change.writer, volume, 1)
+    catalog.count_volume(change.writer, volume, 1)
 
 
 def _activate(
@@ -216,8 +216,8 @@ def _activate(
         writer.delete(tables.u64_key(tables.MOVED_SNAPSHOTS, snapshot.id))
     copies.drop_replica(writer, volume.id)
     copies.release(writer, away.layer, away.private_rows)
-    copies.count_volume(writer, away, -1)
-    copies.count_volume(writer, volume, 1)
+    catalog.count_volume(writer, away, -1)
+    catalog.count_volume(writer, volume, 1)
     catalog.put_volume(writer, volume)
     update_settings(writer, volume, ns.VolumeRequest(settings=head.settings, set_lifecycle=True))
     queue_orphans(writer, volume)

@@ -117,24 +117,18 @@ def _continue_at(change: Change, number: int, due_ms: int) -> None:
 
 
 def _check_empty(change: Change, tenant: records.TenantRecord) -> None:
-    if tenant.spaces:
-        raise FailedPrecondition(
-            f"tenant {tenant.name!r} still has {tenant.spaces} spaces: delete them first "
-            f"(`holdfast space list --tenant {tenant.name}`)",
-            tenant=tenant.name,
-        )
-    if volumes := catalog.usage_of(change.reader, tenant.number).volumes:
-        raise FailedPrecondition(
-            f"tenant {tenant.name!r} still has {volumes} volumes: delete them first "
-            "(`holdfast volume list`)",
-            tenant=tenant.name,
-        )
-    if topics := catalog.usage_of(change.reader, tenant.number).topics:
-        raise FailedPrecondition(
-            f"tenant {tenant.name!r} still has {topics} topics: delete them first "
-            "(`holdfast topic list`)",
-            tenant=tenant.name,
-        )
+    usage = catalog.usage_of(change.reader, tenant.number)
+    for count, what, listing in (
+        (tenant.spaces, "spaces", f"space list --tenant {tenant.name}"),
+        (usage.volumes, "volumes", "volume list"),
+        (usage.topics, "topics", "topic list"),
+    ):
+        if count:
+            raise FailedPrecondition(
+                f"tenant {tenant.name!r} still has {count} {what}: delete them first "
+                f"(`holdfast {listing}`)",
+                tenant=tenant.name,
+            )
 
 
 def _remove(change: Change, tenant: records.TenantRecord) -> None:

@@ -61,11 +61,7 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
     triggers.keep_change_log(writer, volume)
     layers.add_reference(writer, volume.private_rows, -1)
     writer.delete(tables.u64_key(tables.LIFECYCLE_VOLUMES, volume.id))
-    usage = catalog.usage_of(writer, tenant_number)
-    usage.volumes -= 1
-    usage.used_bytes -= volume.used_bytes + volume.upload_bytes
-    usage.files -= volume.files
-    catalog.put_usage(writer, tenant_number, usage)
+    catalog.count_volume(writer, volume, -1)
     remove_unused_pools(change, tenant_number)
     return records.Result(volume=volume)
 

@@ -123,8 +123,4 @@ def store_volume(change: Change, volume: ns.VolumeRecord, parent_layer: int) -> 
     if skipped := first_position(writer):
         skip_positions(volume, skipped, change.now_ms)
     catalog.add_volume(writer, volume)
-    usage = catalog.usage_of(writer, volume.tenant_number)
-    usage.volumes += 1
-    usage.used_bytes += volume.used_bytes
-    usage.files += volume.files
-    catalog.put_usage(writer, volume.tenant_number, usage)
+    catalog.count_volume(writer, volume, 1)

@@ -61,8 +61,7 @@ def has_archive(reader: Reader) -> bool:
     The archive never creates the first durable space, because that changes how groups are placed.
     """
     counters = records.CountersRecord.FromString(reader.get(tables.COUNTERS) or b"")
-    cluster = records.ClusterRecord.FromString(reader.get(tables.CLUSTER) or b"")
-    return cluster.level >= levels.RECOVERY and counters.durable_spaces > 0
+    return levels.has_level(reader, levels.RECOVERY) and counters.durable_spaces > 0
 
 
 class AuditLogs:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterator, Sequence
-from functools import cache
+from functools import cache, partial
 from itertools import islice, takewhile
 
 from google.protobuf.message import DecodeError
@@ -79,12 +79,13 @@ def _rows_of_tenant(reader: Reader, tenant_number: int, query: audit.AuditQuery)
     yield from heapq.merge(*scans, reverse=query.newest_first)
 
 
-def _rows_of_all(reader: Reader, query: audit.AuditQuery) -> Iterator[_Row]:
-    @cache
-    def is_wanted(log: bytes) -> bool:
-        head = read_head(reader, log)
-        return query.tenant in ("", head.tenant) and query.category in ("", head.category)
+def _is_wanted(reader: Reader, query: audit.AuditQuery, log: bytes) -> bool:
+    head = read_head(reader, log)
+    return query.tenant in ("", head.tenant) and query.category in ("", head.category)
 
+
+def _rows_of_all(reader: Reader, query: audit.AuditQuery) -> Iterator[_Row]:
+    is_wanted = cache(partial(_is_wanted, reader, query))
     for position, log in _scan(reader, tables.AUDIT_ORDER, query):
         key = tables.u64_key(tables.AUDIT_RECORDS + log, position)
         yield position, reader.get(key) if is_wanted(log) else None
@@ -169,7 +170,7 @@ class Search:
         self.segments: list[audit.AuditSegment] = []
         """The audit segments that may have records for this page, the nearest first."""
         logs = archive.archived_logs(reader, tenant_number)
-        scans = [self._scan(reader, log) for log in logs if self._is_wanted(reader, log)]
+        scans = [self._scan(reader, log) for log in logs if _is_wanted(reader, query, log)]
         ahead = 0
         for segment in heapq.merge(*scans, key=self._nearest):
             if (nearest := self._nearest(segment)) > self._end:
@@ -209,10 +210,6 @@ class Search:
 
     def _nearest(self, segment: audit.AuditSegment) -> int:
         return min(self._sign * segment.first_position, self._sign * segment.last_position)
-
-    def _is_wanted(self, reader: Reader, log: bytes) -> bool:
-        head, query = read_head(reader, log), self._query
-        return query.tenant in ("", head.tenant) and query.category in ("", head.category)
 
     def _scan(self, reader: Reader, log: bytes) -> Iterator[audit.AuditSegment]:
         query, start = self._query, start_of(self._query)

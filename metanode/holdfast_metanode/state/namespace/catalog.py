@@ -163,6 +163,15 @@ def put_usage(writer: Writer, tenant_number: int, usage: meta.VolumeUsage) -> No
     writer.put(tables.u32_key(tables.VOLUME_USAGE, tenant_number), usage.SerializeToString())
 
 
+def count_volume(writer: Writer, volume: ns.VolumeRecord, sign: int) -> None:
+    """Adds a volume and its content to its tenant's usage, or subtracts them if `sign` is -1."""
+    usage = usage_of(writer, volume.tenant_number)
+    usage.volumes += sign
+    usage.used_bytes += sign * (volume.used_bytes + volume.upload_bytes)
+    usage.files += sign * volume.files
+    put_usage(writer, volume.tenant_number, usage)
+
+
 def check_quotas(volume: ns.VolumeRecord, usage: meta.VolumeUsage, nbytes: int, files: int) -> None:
     """Raises QuotaExceeded if the volume or its tenant cannot grow by this much."""
     if nbytes > 0 and (volume.quota_bytes or usage.quota_bytes):
