@@ -63,9 +63,8 @@ def is_held_to_limits(command: records.Command) -> bool:
         request = command.update_volume.request
         return request.HasField("settings") or bool(request.redundancy)
     if name == "update_topic":
-        return bool(
-            command.update_topic.request.properties or command.update_topic.request.redundancy
-        )
+        update = command.update_topic.request
+        return bool(update.properties or update.redundancy)
     return name not in _EXEMPT
 
 

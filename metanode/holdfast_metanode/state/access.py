@@ -41,9 +41,8 @@ def find_access_key(reader: Reader, key_id: str) -> records.AccessKeyRecord | No
         return key
     if key.info.parent.startswith("api-"):
         tenant = reader.get(tables.u32_key(tables.TENANTS, key.tenant_number)) or b""
-        has_parent = key.info.parent in map(
-            api_key_id, records.TenantRecord.FromString(tenant).keys
-        )
+        api_keys = records.TenantRecord.FromString(tenant).keys
+        has_parent = key.info.parent in map(api_key_id, api_keys)
     else:
         has_parent = find_access_key(reader, key.info.parent) is not None
     return key if has_parent else None

@@ -142,11 +142,8 @@ class Step:
         for entry in page.entries:
             if entry.inode.kind != DIRECTORY and len(entry.path) <= STORED_PATH_BYTES_MAX:
                 change = ns.ChangeRecord(kind="put", path=entry.path, time_ms=self._now_ms)
-                change.etag, change.size, change.hops = (
-                    entry.inode.etag,
-                    entry.inode.size,
-                    scan.hops,
-                )
+                change.etag, change.size = entry.inode.etag, entry.inode.size
+                change.hops = scan.hops
                 self._add_change(change)
             if self._nbytes > _BYTES_MAX:
                 scan.cursor = entry.path.encode()

@@ -138,9 +138,8 @@ class SubtreeLeaseGate:
         if name is None or (found := leases.find(name, kinds)) is None:
             raise lost(0)
         kind, lease = found
-        if kind != DELEGATION or lease.restores != len(
-            self._batch.editor(target.volume).volume.gaps
-        ):
+        volume = self._batch.editor(target.volume).volume
+        if kind != DELEGATION or lease.restores != len(volume.gaps):
             raise lost(lease.steps)
         return name, lease
 

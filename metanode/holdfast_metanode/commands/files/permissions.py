@@ -31,11 +31,8 @@ def check_paths(batch: Batch, declared: FileOperation, operation: ops.Operation)
 
     It adds the final "/" to a path that the key permits only as a directory.
     """
-    rights, needs, exact = (
-        rights_of(batch, operation.target.volume),
-        declared.needs,
-        operation.target.as_object,
-    )
+    rights = rights_of(batch, operation.target.volume)
+    needs, exact = declared.needs, operation.target.as_object
     if type(operation) in _FOR_CREATORS and not (exact or operation.target.by_number):
         needs = (Action.CREATE,)
     elif isinstance(operation, ops.Delete) and operation.target.version is not None:

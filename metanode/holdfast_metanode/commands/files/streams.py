@@ -65,17 +65,14 @@ def append(batch: Batch, operation: ops.AppendRecords, result: ns.OperationResul
     log.check_room(sum(summary.nbytes for summary in summaries), is_inline=stored is None)
     appender = _Appender(batch, log, operation.data.inline, stored)
     position, pipelined = 0, set(operation.pipelined)
-    has_rules = log.topic.HasField("settings") and len(operation.contents) == CONTENTS.size * len(
-        summaries
-    )
+    has_contents = len(operation.contents) == CONTENTS.size * len(summaries)
+    has_rules = log.topic.HasField("settings") and has_contents
     for index, summary in enumerate(summaries):
         appended = result.appended.add()
         try:
             if has_rules:
-                contents = Contents(
-                    *CONTENTS.unpack_from(operation.contents, index * CONTENTS.size)
-                )
-                _check_records(log.topic, summary, contents, batch.now_ms)
+                fields = CONTENTS.unpack_from(operation.contents, index * CONTENTS.size)
+                _check_records(log.topic, summary, Contents(*fields), batch.now_ms)
             appender.add(summary, position, appended, is_pipelined=index in pipelined)
         except HoldfastError as error:
             code, message, details = to_wire(error)

@@ -82,10 +82,8 @@ def _may_adopt(change: Change, pool: ReportedPool) -> bool:
 
 
 def _add_spaces(change: Change, pool: ReportedPool) -> list[int]:
-    tenant, redundancy = (
-        change.tenant_of_number(pool.tenant_number),
-        Redundancy.parse(pool.redundancy),
-    )
+    tenant = change.tenant_of_number(pool.tenant_number)
+    redundancy = Redundancy.parse(pool.redundancy)
     spaces = []
     for number, chunk_bytes in enumerate(CHUNK_BYTES[: pool.size_classes], pool.first_space):
         terms = pools.space_terms(tenant.number, redundancy, chunk_bytes)

@@ -81,10 +81,8 @@ def _may_resume(
     if not has.is_stuck:
         return True
     source = catalog.volume_of_id(change.reader, running.record.id)
-    return source is not None and (source.position, source.revision) == (
-        running.record.position,
-        running.record.revision,
-    )
+    exported = running.record.position, running.record.revision
+    return source is not None and (source.position, source.revision) == exported
 
 
 def _next_round(

@@ -164,9 +164,8 @@ def _remove_snapshots(writer: Writer, volume: ns.VolumeRecord) -> list[ns.Volume
     snapshots = list(catalog.scan_volumes(writer, volume.tenant_number, volume.name))
     for snapshot in snapshots:
         catalog.remove_volume(writer, snapshot)
-        writer.put(
-            tables.u64_key(tables.MOVED_SNAPSHOTS, snapshot.id), volume.id.to_bytes(8, "big")
-        )
+        key = tables.u64_key(tables.MOVED_SNAPSHOTS, snapshot.id)
+        writer.put(key, volume.id.to_bytes(8, "big"))
     return snapshots
 
 
@@ -239,11 +238,8 @@ def _localized(record: ns.VolumeRecord, away: ns.VolumeRecord) -> ns.VolumeRecor
     local.CopyFrom(record)
     local.ClearField("settings")
     local.ClearField("position_held")
-    local.tenant_number, local.name, local.redundancy = (
-        away.tenant_number,
-        away.name,
-        away.redundancy,
-    )
+    local.tenant_number, local.name = away.tenant_number, away.name
+    local.redundancy = away.redundancy
     local.spaces[:] = away.spaces
     local.home, local.is_away = "", False
     local.origin_id = local.base_layer = 0

@@ -45,11 +45,8 @@ def begin_import(change: Change, command: pb.SiteCommand) -> None:
     volume, shared = records.get_shared(writer, command.volume)
     replica = records.replica_of(writer, volume.id)
     is_replica = records.local_site(writer).info.name in shared.sharing.replicas
-    if (
-        not is_replica
-        or volume.home != command.site
-        or started.base_point not in (0, replica.point)
-    ):
+    has_base = started.base_point in (0, replica.point)
+    if not is_replica or volume.home != command.site or not has_base:
         raise _overtaken()
     if started.record.snapshot:
         check_volume_name("snapshot", started.record.snapshot)
@@ -252,10 +249,8 @@ def _check_slice(
         is_usable = command.takes_spaces and has_identities(change)
     else:  # The slice is copied into the volume's pool once a file refers to it.
         is_usable = has_identities(change) or has_changes(change.reader, volume.tenant_number)
-    if not is_usable or (record.tenant_number, record.size_class) != (
-        volume.tenant_number,
-        size_class,
-    ):
+    is_same = (record.tenant_number, record.size_class) == (volume.tenant_number, size_class)
+    if not (is_usable and is_same):
         raise FailedPrecondition(
             "the volume shares data with one that has a different redundancy at this site: "
             "upgrade this site, and run `holdfast member raise-level` here"

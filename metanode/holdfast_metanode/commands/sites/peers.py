@@ -92,9 +92,8 @@ def check_new_peer(reader: Reader, info: pb.SiteInfo) -> bool:
 def update_site(change: Change, command: pb.SiteCommand) -> None:
     """Changes the address or labels that this site has for itself or for a peer."""
     local, request = records.local_site(change.reader), command.update_site
-    peer = (
-        None if request.name == local.info.name else records.get_peer(change.reader, request.name)
-    )
+    is_local = request.name == local.info.name
+    peer = None if is_local else records.get_peer(change.reader, request.name)
     info = (peer or local).info
     info.address = request.address or info.address
     info.labels.update(request.labels)
@@ -147,10 +146,8 @@ def link_tenant(change: Change, command: pb.SiteCommand) -> None:
 def unlink_tenant(change: Change, command: pb.SiteCommand) -> None:
     """Undoes `link_tenant`."""
     request = command.unlink_tenant
-    peer, number = (
-        records.get_peer(change.reader, request.name),
-        change.tenant(request.tenant).number,
-    )
+    peer = records.get_peer(change.reader, request.name)
+    number = change.tenant(request.tenant).number
     _separate(change, request.name, [number], force=request.force)
     if number in peer.tenants:
         peer.tenants.remove(number)

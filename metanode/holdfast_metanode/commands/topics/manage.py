@@ -117,9 +117,8 @@ def update(change: Change, command: records.TopicCommand) -> records.Result:
 def delete(change: Change, command: records.TopicCommand) -> records.Result:
     """Deletes a topic. Garbage collection removes its rows and data afterwards."""
     topic, writer = _open(change, command, Action.MANAGE), change.writer
-    if strictness(topic.audit) > strictness(
-        change.tenant_of_number(topic.tenant_number).default_audit
-    ):
+    default_audit = change.tenant_of_number(topic.tenant_number).default_audit
+    if strictness(topic.audit) > strictness(default_audit):
         # A new topic of this name would start at the tenant's lower default audit level.
         change.caller_of(command.principal).require_tenant_key("deleting an audited topic")
     topic_tables.end_table(change, topic)
@@ -183,13 +182,10 @@ def _apply_settings(topic: pb.TopicRecord, request: pb.TopicRequest) -> None:
         topic.ClearField("settings")
         if stored := settings.without_defaults(merged):
             topic.settings.CopyFrom(pb.TopicSettings(**stored))
-    properties = {
-        name: text for name, text in {**topic.properties, **request.properties}.items() if text
-    }
-    if (
-        sum(len(f"{name}={text}".encode()) for name, text in properties.items())
-        > limits.METADATA_BYTES_MAX
-    ):
+    combined = {**topic.properties, **request.properties}
+    properties = {name: text for name, text in combined.items() if text}
+    nbytes = sum(len(f"{name}={text}".encode()) for name, text in properties.items())
+    if nbytes > limits.METADATA_BYTES_MAX:
         raise InvalidArgument(
             f"the properties of a topic can have at most {limits.METADATA_BYTES_MAX} bytes"
         )

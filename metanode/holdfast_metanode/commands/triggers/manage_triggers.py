@@ -32,11 +32,8 @@ def put(change: Change, command: records.TriggerCommand) -> records.Result:
     An equal definition changes nothing, unless the trigger's key is no longer valid, because every
     worker of a function registers its trigger when it starts.
     """
-    caller, request, spec = (
-        change.caller_of(command.principal),
-        command.request,
-        command.request.spec,
-    )
+    caller = change.caller_of(command.principal)
+    request, spec = command.request, command.request.spec
     check_spec(spec)
     triggers.require_rights(caller, spec)
     open_topic(change.reader, caller, spec.topic)

@@ -230,9 +230,8 @@ def _finish(change: Change, owner: SliceOwner, record: pb.ReencodingRecord) -> N
     # A shared volume keeps its number of size classes, because other sites have caches for those.
     is_shared = isinstance(owner, ns.VolumeRecord) and owner.home
     classes = len(owner.spaces) if is_shared else STANDARD_CLASSES
-    set_spaces(
-        writer, owner, catalog.pool_spaces(writer, tenant_number, owner.redundancy)[:classes]
-    )
+    spaces = catalog.pool_spaces(writer, tenant_number, owner.redundancy)
+    set_spaces(writer, owner, spaces[:classes])
     record.source, record.problem, record.finished_at_ms = "", "", change.now_ms
 
 

@@ -28,12 +28,8 @@ def list_page(tree: Tree, query: ns.ReadOperation, limit: int, result: ns.Operat
     if is_versions:
         after = version_cursors.resume(tree, query)
     names = _walk(tree, prefix, recursive, after)
-    if (
-        as_object
-        and prefix > after
-        and prefix.endswith(b"/")
-        and (top := find_object(tree, prefix))
-    ):
+    includes_top = as_object and prefix > after and prefix.endswith(b"/")
+    if includes_top and (top := find_object(tree, prefix)):
         names = chain([(prefix, top.number)], names)
     if is_versions:
         names = heapq.merge(names, _archived(tree, prefix, after))

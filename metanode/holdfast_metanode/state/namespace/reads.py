@@ -176,11 +176,8 @@ class Reads:
         leases = SubtreeLeases(self._reader, tree.volume)
         names = leases.overlapping([DELEGATION], path, is_tree=is_tree)
         for followed in tree.followed:
-            names += leases.overlapping(
-                [DELEGATION],
-                followed.removesuffix(b"/") + b"/" if followed else b"",
-                is_tree=is_tree,
-            )
+            directory = followed.removesuffix(b"/") + b"/" if followed else b""
+            names += leases.overlapping([DELEGATION], directory, is_tree=is_tree)
         tree.lookups += leases.work
         if others := {(tree.volume.id, it) for it in names if it.id != operation.lease}:
             self.blockers |= others

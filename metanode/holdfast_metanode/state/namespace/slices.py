@@ -23,13 +23,14 @@ from holdfast_kvstore.errors import Expired, InvalidArgument
 from holdfast_kvstore.namespace.rules import check_file_size
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.extents import FileExtent
-from holdfast_kvstore.objects.slices import CHUNK_BYTES, SLICE_ID_BYTES, chunks_for
+from holdfast_kvstore.objects.slices import SLICE_ID_BYTES, chunks_for
 from holdfast_metanode.state import backups, tables
 from holdfast_metanode.state.namespace.extent_pages import Pages, flattened, is_paged
 from holdfast_metanode.state.namespace.slice_copies import (
     SliceOwner,
     born_of,
     copies_of,
+    data_bytes,
     has_changes,
     is_settled,
     note_use,
@@ -137,9 +138,7 @@ class Slices:
                     "the lease on the uploaded data ended before it was committed: write it again"
                 )
             size_class = record.size_class
-            if piece.slice in found or not 0 < piece.length <= (
-                record.chunks * CHUNK_BYTES[size_class]
-            ):
+            if piece.slice in found or not 0 < piece.length <= data_bytes(record):
                 raise InvalidArgument("a piece of the file is repeated or does not fit its slice")
             chunks = chunks_for(piece.length, size_class)
             found[piece.slice] = FileExtent(
@@ -254,10 +253,8 @@ class Slices:
     ) -> int | None:
         """Replaces a slice's lost copy by a whole one. Returns the same as `add_copy`."""
         record = self._known(slice_id)
-        copies, retired = (
-            copies_of(record),
-            find_record(self._writer, retired_key(slice_id, found_in)),
-        )
+        copies = copies_of(record)
+        retired = find_record(self._writer, retired_key(slice_id, found_in))
         if lost_in not in copies or not (record.references or record.held_by):
             return None
         if not self._revive(slice_id, retired, force=is_recovering):
@@ -353,7 +350,7 @@ class Slices:
 
     def _count_held(self, table: BackupTable, record: records.SliceRecord, sign: int) -> None:
         (backup,) = (each for each in table.backups if each.id == record.held_by)
-        backup.held_bytes += sign * record.chunks * CHUNK_BYTES[record.size_class]
+        backup.held_bytes += sign * data_bytes(record)
         backups.put_backup_table(self._writer, table)
 
     def forget(self, slice_id: bytes, *, uncounts_early: bool) -> records.SliceRecord | None:

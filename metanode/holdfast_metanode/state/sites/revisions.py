@@ -66,9 +66,8 @@ def behind_since_ms(reader: Reader, volume: ns.VolumeRecord, export: pb.Export) 
     times = [export.revised_at_ms]
     if count_changes(volume, export.position, volume.position):
         first = next_position(volume, export.position)
-        times.append(
-            changed_at_ms(reader, volume, first) or export.as_of_ms or export.round.as_of_ms
-        )
+        first_ms = changed_at_ms(reader, volume, first)
+        times.append(first_ms or export.as_of_ms or export.round.as_of_ms)
     return min(filter(None, times), default=0)
 
 

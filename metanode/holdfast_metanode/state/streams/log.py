@@ -234,9 +234,8 @@ class TopicLog:
     def end_compaction(self, number: int, end: pb.CompactSegments.End) -> None:
         """Takes a partition off the compaction queue, and queues it again if work is left."""
         partition, queue = self.partition(number), tables.COMPACTION_QUEUE
-        self._writer.delete(
-            topics.queue_key(queue, partition.compaction_due_ms, self.topic.id, number)
-        )
+        queued = topics.queue_key(queue, partition.compaction_due_ms, self.topic.id, number)
+        self._writer.delete(queued)
         partition.compaction_due_ms = 0
         partition.compacted_offset = max(partition.compacted_offset, end.compacted_offset)
         partition.compacted_at_ms = max(partition.compacted_at_ms, end.compacted_at_ms)
