@@ -35,7 +35,7 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
 _COPYING = 2**64 - 1
-"""The placeholder volume id that owns a slice until all its chunks have arrived."""
+"""The reserved volume id that owns a slice until all its chunks have arrived."""
 _KEY_BYTES_MAX = 500
 
 
