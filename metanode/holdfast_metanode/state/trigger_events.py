@@ -87,7 +87,7 @@ class Step:
                 return
 
     def _parts_of(self, change: ns.ChangeRecord) -> Iterator[ns.ChangeRecord]:
-        """A rename becomes two events, so that each path has its own in its partition."""
+        """Yields a change. A rename becomes a delete and a put, one for each path's partition."""
         if change.kind == "rename":
             yield ns.ChangeRecord(
                 kind="delete",
@@ -133,7 +133,7 @@ class Step:
             self.progress.scan.CopyFrom(TriggerScan(prefix=longer, hops=hops))
 
     def _scan(self, volume: ns.VolumeRecord) -> None:
-        """Lists the files as they are now. Whatever changes meanwhile follows from the log."""
+        """Publishes a page of the current files. The change log later covers what changes."""
         scan, page = self.progress.scan, ns.OperationResult()
         if not self._trigger.HasField("deleted_volume"):
             tree = Tree(Rows(self._reader, stack_of(self._reader, volume.layer)), volume)
@@ -142,11 +142,8 @@ class Step:
         for entry in page.entries:
             if entry.inode.kind != DIRECTORY and len(entry.path) <= STORED_PATH_BYTES_MAX:
                 change = ns.ChangeRecord(kind="put", path=entry.path, time_ms=self._now_ms)
-                change.etag, change.size, change.hops = (
-                    entry.inode.etag,
-                    entry.inode.size,
-                    scan.hops,
-                )
+                change.etag, change.size = entry.inode.etag, entry.inode.size
+                change.hops = scan.hops
                 self._add_change(change)
             if self._nbytes > _BYTES_MAX:
                 scan.cursor = entry.path.encode()

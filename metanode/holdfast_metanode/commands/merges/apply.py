@@ -1,7 +1,7 @@
 """The command that takes one step of a merge. Most merges need only one.
 
-No step holds up Raft for long. Readers of the origin see all changes of a merge or none, and its
-writers wait from the first step to the last.
+Steps are short, so that they do not stall Raft. Readers of the origin see all changes of a merge or
+none, and its writers wait from the first step to the last.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from holdfast_metanode.commands.merges.step import Step
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.volumes.recalls import require_unleased
 from holdfast_metanode.state import levels
-from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.diff_reads import clone_of, state_name
@@ -67,8 +66,7 @@ def _authorized(
 ) -> tuple[ns.VolumeRecord, ns.VolumeRecord, Selection]:
     """Returns the clone or its snapshot, the origin, and the paths to merge."""
     request, reader = command.request, change.reader
-    change.tenant_of_number(command.batch.principal.tenant_number)
-    caller = Caller.of(reader, command.batch.principal, change.now_ms)
+    caller = change.caller_of(command.batch.principal)
     caller.require_volume(request.name)
     source = catalog.get_volume(reader, caller.tenant_number, request.name, request.id)
     rights = caller.rights_in(source.name)
@@ -94,7 +92,7 @@ def _authorized(
 
 
 def _digest_of(command: records.MergeCommand) -> bytes:
-    """Returns what all steps of one merge have in common."""
+    """Returns a digest of the request that is the same for all steps of one merge."""
     same = records.MergeCommand(request=command.request)
     same.batch.principal.CopyFrom(command.batch.principal)
     same.request.client_id, same.request.sequence, same.request.is_continued = b"", 0, False
@@ -108,7 +106,7 @@ def _check_may_begin(
     origin: ns.VolumeRecord,
     selection: Selection,
 ) -> None:
-    """Raises unless the request fits the clone, and recalls the leases that are in the way."""
+    """Raises unless a merge may begin, and recalls the leases that conflict with it."""
     require_unleased(change, source, [DELEGATION])
     if request.if_state not in ("", state_name(source), state_name(source, request.paths)):
         raise ConditionFailed(

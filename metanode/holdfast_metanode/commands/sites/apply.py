@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Callable
 
-import structlog
 from google.protobuf.message import DecodeError
 
-from holdfast_kvstore.errors import Internal, InvalidArgument
+from holdfast_kvstore.errors import InvalidArgument
+from holdfast_metanode.commands.files.batch import BUGS, undone_bug
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites import (
     directory,
@@ -27,7 +26,6 @@ from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import sites_pb2 as pb
 
-_LOG = structlog.get_logger("state")
 _HANDLERS: dict[str | None, Callable[[Change, pb.SiteCommand], pb.SiteReply | None]] = {
     "init": peers.init,
     "invite": peers.invite,
@@ -67,7 +65,7 @@ def _level(command: pb.SiteCommand) -> int:
 
 @declare("change_sites", level=_level)
 def apply(change: Change, command: pb.SiteCommand) -> records.Result:
-    """A command that raises changes nothing."""
+    """Applies a site command in a savepoint, so that an error changes nothing."""
     handler = _HANDLERS.get(kind := command.WhichOneof("command"))
     if handler is None:
         raise InvalidArgument("the command on sites is not known")
@@ -78,18 +76,6 @@ def apply(change: Change, command: pb.SiteCommand) -> records.Result:
             if kind in _MAY_END_SHARINGS and purges.has_identities(change):
                 purges.end_sharings(change)
             return records.Result(site=reply)
-    # Other sites choose this input. A bug that it provokes must not stop every member.
-    except (
-        ArithmeticError,
-        AssertionError,
-        DecodeError,
-        LookupError,
-        TypeError,
-        ValueError,
-        struct.error,
-    ):
-        _LOG.exception("a command on sites failed unexpectedly and was undone")
-        raise Internal(
-            "internal error in the metadata node; nothing was changed: see its log, and report the "
-            "bug"
-        ) from None
+    # This input comes from other sites. A bug that it triggers must not stop every member.
+    except (*BUGS, DecodeError):
+        raise undone_bug("a command on sites") from None

@@ -28,9 +28,9 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
 _PROMOTION_EPOCHS = 1 << 20
-"""A promotion outranks the moves that the old home may have made meanwhile."""
+"""A promotion skips this many epochs, to outrank any moves that the old home has made."""
 _SKIPPED_NUMBERS = 1 << 32
-"""After a promotion, no ETag, version or inode number of a lost change is used again."""
+"""A promotion skips this many numbers, so no lost change's ETag, version or inode is reused."""
 _CLOCK_SKEW_MS = 2_000
 
 
@@ -58,7 +58,7 @@ def hand_over(change: Change, command: pb.SiteCommand) -> None:
     records.put_replica(writer, volume.id, replica)
     keep_change_log(writer, volume)
     copies.release(writer, volume.layer, volume.private_rows)
-    copies.count_volume(writer, volume, -1)
+    catalog.count_volume(writer, volume, -1)
     new = _with_home(old, site, old.epoch + 1)
     new.replicas.append(old.home)
     new.standby, new.fence_ms = old.home if old.standby == site else old.standby, old.fence_ms
@@ -81,7 +81,7 @@ def take_over(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) 
 
 
 def promote(change: Change, command: pb.SiteCommand) -> None:
-    """Makes this site's replica the home, once the old home and its leases must have stopped."""
+    """Makes this site's replica the home. It serves once the old home's leases have expired."""
     request, name = command.promote, records.local_site(change.reader).info.name
     found = catalog.find_volume(change.reader, command.tenant_number, request.name)
     replica = records.replica_of(change.reader, found.id if found else 0)
@@ -113,14 +113,14 @@ def promote(change: Change, command: pb.SiteCommand) -> None:
 
 
 def is_promoted_since(old: pb.Sharing, new: pb.Sharing) -> bool:
-    """Returns whether moves alone cannot have led from one sharing to a later one."""
+    """Returns whether a promotion, and not only moves, lies between two sharings."""
     return new.epoch // _PROMOTION_EPOCHS > old.epoch // _PROMOTION_EPOCHS
 
 
 def give_way(
     change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume, sharing: pb.Sharing
 ) -> None:
-    """Fences a home that a promotion has replaced. Its files stay in a volume of another name."""
+    """Steps down as the home after another site's promotion, keeping the files under a new name."""
     writer, kept = change.writer, ns.VolumeRecord()
     keep_change_log(writer, volume)
     volume.ClearField("position_held")
@@ -160,13 +160,12 @@ def _with_home(old: pb.Sharing, home: str, epoch: int) -> pb.Sharing:
 
 
 def _remove_snapshots(writer: Writer, volume: ns.VolumeRecord) -> list[ns.VolumeRecord]:
-    """Returns the snapshots, which keep their layers. Calls on them are sent to the new home."""
+    """Removes and returns a volume's snapshots. Their layers stay, and calls are redirected."""
     snapshots = list(catalog.scan_volumes(writer, volume.tenant_number, volume.name))
     for snapshot in snapshots:
         catalog.remove_volume(writer, snapshot)
-        writer.put(
-            tables.u64_key(tables.MOVED_SNAPSHOTS, snapshot.id), volume.id.to_bytes(8, "big")
-        )
+        key = tables.u64_key(tables.MOVED_SNAPSHOTS, snapshot.id)
+        writer.put(key, volume.id.to_bytes(8, "big"))
     return snapshots
 
 
@@ -193,7 +192,7 @@ def _step_down(
         away.purges.extend(records.open_purges(change.reader, shared))
     purges.remove_purges(change, records.purges(change.reader, volume.id))
     copies.make_away(change, volume, away)
-    copies.count_volume(change.writer, volume, 1)
+    catalog.count_volume(change.writer, volume, 1)
 
 
 def _activate(
@@ -216,8 +215,8 @@ def _activate(
         writer.delete(tables.u64_key(tables.MOVED_SNAPSHOTS, snapshot.id))
     copies.drop_replica(writer, volume.id)
     copies.release(writer, away.layer, away.private_rows)
-    copies.count_volume(writer, away, -1)
-    copies.count_volume(writer, volume, 1)
+    catalog.count_volume(writer, away, -1)
+    catalog.count_volume(writer, volume, 1)
     catalog.put_volume(writer, volume)
     update_settings(writer, volume, ns.VolumeRequest(settings=head.settings, set_lifecycle=True))
     queue_orphans(writer, volume)
@@ -239,11 +238,8 @@ def _localized(record: ns.VolumeRecord, away: ns.VolumeRecord) -> ns.VolumeRecor
     local.CopyFrom(record)
     local.ClearField("settings")
     local.ClearField("position_held")
-    local.tenant_number, local.name, local.redundancy = (
-        away.tenant_number,
-        away.name,
-        away.redundancy,
-    )
+    local.tenant_number, local.name = away.tenant_number, away.name
+    local.redundancy = away.redundancy
     local.spaces[:] = away.spaces
     local.home, local.is_away = "", False
     local.origin_id = local.base_layer = 0

@@ -33,9 +33,9 @@ def _level(operation: records.DeleteTenant) -> int:
 
 @declare("delete_tenant", level=_level)
 def apply(change: Change, operation: records.DeleteTenant) -> records.Result:
-    """With its data, a large tenant is only marked, and garbage collection deletes the rest.
+    """Deletes a tenant. If it has much data, it is marked, and garbage collection finishes.
 
-    Raises NotFound, FailedPrecondition.
+    Raises NotFound or FailedPrecondition.
     """
     tenant = change.tenant(operation.name)
     if not operation.with_data:
@@ -77,7 +77,7 @@ def sweep_tenants(change: Change) -> None:
 
 
 def _delete_some(change: Change, number: int) -> bool:
-    """Returns whether the tenant is gone."""
+    """Deletes a bounded part of a tenant's data, and returns whether the tenant is gone."""
     reader, owner, budget = change.reader, records.Principal(tenant_number=number), _ROWS_PER_STEP
     _continue_at(change, number, change.now_ms)
     while budget > 0:
@@ -117,24 +117,18 @@ def _continue_at(change: Change, number: int, due_ms: int) -> None:
 
 
 def _check_empty(change: Change, tenant: records.TenantRecord) -> None:
-    if tenant.spaces:
-        raise FailedPrecondition(
-            f"tenant {tenant.name!r} still has {tenant.spaces} spaces: delete them first "
-            f"(`holdfast space list --tenant {tenant.name}`)",
-            tenant=tenant.name,
-        )
-    if volumes := catalog.usage_of(change.reader, tenant.number).volumes:
-        raise FailedPrecondition(
-            f"tenant {tenant.name!r} still has {volumes} volumes: delete them first "
-            "(`holdfast volume list`)",
-            tenant=tenant.name,
-        )
-    if topics := catalog.usage_of(change.reader, tenant.number).topics:
-        raise FailedPrecondition(
-            f"tenant {tenant.name!r} still has {topics} topics: delete them first "
-            "(`holdfast topic list`)",
-            tenant=tenant.name,
-        )
+    usage = catalog.usage_of(change.reader, tenant.number)
+    for count, what, listing in (
+        (tenant.spaces, "spaces", f"space list --tenant {tenant.name}"),
+        (usage.volumes, "volumes", "volume list"),
+        (usage.topics, "topics", "topic list"),
+    ):
+        if count:
+            raise FailedPrecondition(
+                f"tenant {tenant.name!r} still has {count} {what}: delete them first "
+                f"(`holdfast {listing}`)",
+                tenant=tenant.name,
+            )
 
 
 def _remove(change: Change, tenant: records.TenantRecord) -> None:
@@ -163,7 +157,7 @@ def _check_backups(change: Change, tenant: records.TenantRecord) -> None:
 
 
 def _holding_backup(change: Change, tenant: records.TenantRecord) -> int | None:
-    """The tenant's pools go with it, and with them the chunks that backups refer to."""
+    """Returns the id of a backup that may refer to chunks in the tenant's pools, or None."""
     pools = change.reader.scan(catalog.pool_key(tenant.number, ""))
     if not any(records.PoolRecord.FromString(value).slices for _, value in pools):
         return None

@@ -8,14 +8,14 @@ from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.slices import STANDARD_CLASSES
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice, strictness
+from holdfast_kvstore.security.audit import strictness
 from holdfast_kvstore.streams import limits, settings
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.topics import topic_tables
 from holdfast_metanode.commands.volumes import pools
 from holdfast_metanode.commands.volumes.reencode import change_redundancy
+from holdfast_metanode.commands.volumes.requests import set_audit_level
 from holdfast_metanode.state import levels, tables
-from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.layers import next_id
@@ -38,8 +38,8 @@ def _level(command: records.TopicCommand) -> int:
 
 @declare("create_topic", level=_level)
 def create(change: Change, command: records.TopicCommand) -> records.Result:
-    """With `exist_ok`, returns the topic of that name if there is one."""
-    caller, request, writer = _caller(change, command), command.request, change.writer
+    """Creates a topic. With `exist_ok`, returns the topic of that name if there is one."""
+    caller, request, writer = change.caller_of(command.principal), command.request, change.writer
     caller.require_topic(request.topic)
     found = topics.find_topic(writer, caller.tenant_number, request.topic)
     if found is not None and request.exist_ok:
@@ -65,7 +65,7 @@ def create(change: Change, command: records.TopicCommand) -> records.Result:
         audit=change.tenant_of_number(caller.tenant_number).default_audit,
     )
     _apply_settings(topic, request)
-    _set_audit_level(change, command, topic)
+    set_audit_level(change, caller, topic, request)
     with topic_tables.adding_key(change, command):
         pool = pools.open_pool(
             change,
@@ -98,9 +98,9 @@ def update(change: Change, command: records.TopicCommand) -> records.Result:
     topic = _open(change, command, Action.MANAGE)
     table = topic.settings.table
     _apply_settings(topic, command.request)
-    _set_audit_level(change, command, topic)
+    set_audit_level(change, change.caller_of(command.principal), topic, command.request)
     with topic_tables.adding_key(change, command):
-        change_redundancy(change, _caller(change, command), topic, command)
+        change_redundancy(change, change.caller_of(command.principal), topic, command)
     log = TopicLog.of(change, topic, command.grace_ms)
     topic_tables.set_table(change, log, command, table)
     for number in range(topic.partitions):
@@ -115,13 +115,12 @@ def update(change: Change, command: records.TopicCommand) -> records.Result:
 
 @declare("delete_topic", level=levels.VOLUMES)
 def delete(change: Change, command: records.TopicCommand) -> records.Result:
-    """Garbage collection removes the topic's rows and data afterwards."""
+    """Deletes a topic. Garbage collection removes its rows and data afterwards."""
     topic, writer = _open(change, command, Action.MANAGE), change.writer
-    if strictness(topic.audit) > strictness(
-        change.tenant_of_number(topic.tenant_number).default_audit
-    ):
-        # A new topic of this name would start at the lower level.
-        _caller(change, command).require_tenant_key("deleting an audited topic")
+    default_audit = change.tenant_of_number(topic.tenant_number).default_audit
+    if strictness(topic.audit) > strictness(default_audit):
+        # A new topic of this name would start at the tenant's lower default audit level.
+        change.caller_of(command.principal).require_tenant_key("deleting an audited topic")
     topic_tables.end_table(change, topic)
     writer.delete(tables.u64_key(tables.TOPICS, topic.id))
     writer.delete(topics.name_key(topic.tenant_number, topic.name))
@@ -151,32 +150,17 @@ def delete_records(change: Change, command: records.TopicCommand) -> records.Res
 
 @declare("delete_offsets", level=levels.VOLUMES)
 def delete_offsets(change: Change, command: records.TopicCommand) -> records.Result:
-    """Whoever may commit a group's offsets may also delete them."""
+    """Deletes a group's committed offsets. It needs the same rights as committing them."""
     request = command.request
-    _caller(change, command).require_group(request.group)
+    change.caller_of(command.principal).require_group(request.group)
     topic = _open(change, command, Action.READ)
     offsets.delete(change.writer, topic, request.group, set(request.selected))
     return records.Result(topic=topic)
 
 
-def _caller(change: Change, command: records.TopicCommand) -> Caller:
-    change.tenant_of_number(command.principal.tenant_number)
-    return Caller.of(change.reader, command.principal, change.now_ms)
-
-
 def _open(change: Change, command: records.TopicCommand, action: Action) -> pb.TopicRecord:
-    return topics.open_topic(change.reader, _caller(change, command), command.request.topic, action)
-
-
-def _set_audit_level(change: Change, command: records.TopicCommand, topic: pb.TopicRecord) -> None:
-    if not command.request.HasField("audit"):
-        return
-    level = command.request.audit
-    check_choice("audit", level, AUDIT_LEVELS)
-    if strictness(level) < strictness(topic.audit):
-        _caller(change, command).require_tenant_key("lowering the audit level")
-    change.audit_note = f"audit_level={topic.audit or 'off'}->{level}"
-    topic.audit = "" if level == "off" else level
+    caller = change.caller_of(command.principal)
+    return topics.open_topic(change.reader, caller, command.request.topic, action)
 
 
 def _apply_settings(topic: pb.TopicRecord, request: pb.TopicRequest) -> None:
@@ -198,13 +182,10 @@ def _apply_settings(topic: pb.TopicRecord, request: pb.TopicRequest) -> None:
         topic.ClearField("settings")
         if stored := settings.without_defaults(merged):
             topic.settings.CopyFrom(pb.TopicSettings(**stored))
-    properties = {
-        name: text for name, text in {**topic.properties, **request.properties}.items() if text
-    }
-    if (
-        sum(len(f"{name}={text}".encode()) for name, text in properties.items())
-        > limits.METADATA_BYTES_MAX
-    ):
+    combined = {**topic.properties, **request.properties}
+    properties = {name: text for name, text in combined.items() if text}
+    nbytes = sum(len(f"{name}={text}".encode()) for name, text in properties.items())
+    if nbytes > limits.METADATA_BYTES_MAX:
         raise InvalidArgument(
             f"the properties of a topic can have at most {limits.METADATA_BYTES_MAX} bytes"
         )
@@ -247,9 +228,9 @@ def _replace(log: TopicLog, slices: Slices, partition: int, run: pb.MergeSegment
 
 @declare("compact_segments", level=levels.RECOVERY)
 def compact_segments(change: Change, command: pb.CompactSegments) -> records.Result:
-    """Replaces runs of segments by what the leader's compactor has kept of them, in order.
+    """Replaces runs of topic segments by their compacted form, in order.
 
-    Raises Expired if the topic's settings, a run or a lease are not what the compactor saw.
+    Raises Expired if the settings, a run or a slice lease have changed since the compactor read.
     """
     topic = topics.topic_of_id(change.writer, command.topic)
     if topic is None or topic.settings != command.settings:
@@ -263,6 +244,6 @@ def compact_segments(change: Change, command: pb.CompactSegments) -> records.Res
                 raise Expired("segments have changed during their compaction")
         if command.HasField("end"):
             log.end_compaction(command.partition, command.end)
-    finally:  # The runs before one that fails have been replaced.
+    finally:  # Keep the runs that were replaced before a failure.
         log.save()
     return records.Result()

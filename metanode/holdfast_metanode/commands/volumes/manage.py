@@ -16,7 +16,6 @@ from holdfast_metanode.commands.volumes.recalls import require_unleased
 from holdfast_metanode.commands.volumes.reencode import change_redundancy
 from holdfast_metanode.commands.volumes.requests import (
     apply_settings,
-    caller_of,
     draft_volume,
     managed_volume,
     require_history_right,
@@ -37,7 +36,7 @@ from holdfast_proto import namespace_pb2 as ns
 @declare("create_volume", level=levels.VOLUMES)
 def create_volume(change: Change, command: records.VolumeCommand) -> records.Result:
     """Creates an empty volume. With `exist_ok`, returns the volume of that name if there is one."""
-    caller, request = caller_of(change, command), command.request
+    caller, request = change.caller_of(command.principal), command.request
     check_volume_name("volume", request.name)
     caller.require_volume(request.name)
     found = catalog.find_volume(change.reader, caller.tenant_number, request.name)
@@ -75,13 +74,13 @@ def update_volume(change: Change, command: records.VolumeCommand) -> records.Res
     A quota below the present usage is accepted, and then refuses growth.
     """
     volume, request = managed_volume(change, command), command.request
-    caller = caller_of(change, command)
+    caller = change.caller_of(command.principal)
     if request.versioning == ns.VERSIONING_SUSPENDED:
         require_history_right(caller, volume.name, "suspend versioning")
     if request.set_lifecycle:
         require_history_right(caller, volume.name, "change lifecycle rules")
     apply_settings(change, caller, volume, request)
-    require_unleased(change, volume)  # Quotas, versioning and the audit level concern mounts.
+    require_unleased(change, volume)  # Mounts must learn of the new settings.
     if caller.creator_id != volume.creator:
         volume.creator = ""
     if versioning := request.versioning:
@@ -92,8 +91,9 @@ def update_volume(change: Change, command: records.VolumeCommand) -> records.Res
         update_settings(change.writer, volume, request)
         change_redundancy(change, caller, volume, command)
     if request.HasField("changes_kept") and keeps_accounts(change):
-        queue_orphans(change.writer, volume)  # Their sweep also trims the change log.
-    note_change(change.writer, volume, change.now_ms, change.hot.level)  # Settings lie apart.
+        queue_orphans(change.writer, volume)  # The orphan sweep also trims the change log.
+    # Note the change explicitly, because the settings are stored outside the volume's record.
+    note_change(change.writer, volume, change.now_ms, change.hot.level)
     catalog.put_volume(change.writer, volume)
     describe_reencoding(change.reader, volume)
     return records.Result(volume=volume)

@@ -13,23 +13,19 @@ from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.change_log import skip_positions
 from holdfast_metanode.state.namespace.layers import create_layer, next_id
+from holdfast_metanode.state.namespace.slice_copies import SliceOwner
 from holdfast_metanode.state.recovery import first_position
 from holdfast_metanode.state.sites.gate import before_change
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto.streams_pb2 import TopicRequest
 
 _QUOTAS = ("quota_bytes", "quota_files")
 
 
-def caller_of(change: Change, command: records.VolumeCommand) -> Caller:
-    """Returns who asks. Raises NotFound for the tenant, Unauthenticated."""
-    change.tenant_of_number(command.principal.tenant_number)
-    return Caller.of(change.reader, command.principal, change.now_ms)
-
-
 def managed_volume(change: Change, command: records.VolumeCommand) -> ns.VolumeRecord:
     """Returns the volume that the request names, if the caller may change it now."""
-    caller, name = caller_of(change, command), command.request.name
+    caller, name = change.caller_of(command.principal), command.request.name
     check_volume_name("volume", name)
     caller.require_volume(name, Action.MANAGE)
     volume = catalog.get_volume(change.reader, caller.tenant_number, name, command.request.id)
@@ -38,7 +34,7 @@ def managed_volume(change: Change, command: records.VolumeCommand) -> ns.VolumeR
 
 
 def is_bound(change: Change, caller: Caller) -> bool:
-    """Returns whether the caller can shed no quota or audit level. Earlier releases let it."""
+    """Returns whether the caller is an access key that the level binds to quotas and auditing."""
     return caller.key is not None and change.cluster().level >= levels.RECOVERY
 
 
@@ -52,7 +48,7 @@ def require_history_right(caller: Caller, name: str, what: str) -> None:
 def apply_settings(
     change: Change, caller: Caller, volume: ns.VolumeRecord, request: ns.VolumeRequest
 ) -> None:
-    """Copies the settings that the request has. Raises InvalidArgument, PermissionDenied."""
+    """Copies the request's settings to `volume`. Raises InvalidArgument or PermissionDenied."""
     if request.changes_kept > CHANGES_KEPT_MAX:
         raise InvalidArgument(
             f"changes_kept is {request.changes_kept}, and the limit is {CHANGES_KEPT_MAX}"
@@ -64,20 +60,20 @@ def apply_settings(
         if field in _QUOTAS and old and not 0 < new <= old and is_bound(change, caller):
             caller.require_tenant_key(f"raising {field} of volume {volume.name!r} above {old}")
         setattr(volume, field, new)
-    _set_audit_level(change, caller, volume, request)
+    set_audit_level(change, caller, volume, request)
 
 
-def _set_audit_level(
-    change: Change, caller: Caller, volume: ns.VolumeRecord, request: ns.VolumeRequest
+def set_audit_level(
+    change: Change, caller: Caller, owner: SliceOwner, request: ns.VolumeRequest | TopicRequest
 ) -> None:
-    """Copies the level if the request has one. Raises InvalidArgument, PermissionDenied."""
+    """Sets a volume's or topic's audit level. Raises InvalidArgument or PermissionDenied."""
     if not request.HasField("audit"):
         return
     check_choice("audit", request.audit, AUDIT_LEVELS)
-    old = volume.audit or "off"
+    old = owner.audit or "off"
     if strictness(request.audit) < strictness(old):
         caller.require_tenant_key("lowering the audit level")
-    volume.audit = "" if request.audit == "off" else request.audit
+    owner.audit = "" if request.audit == "off" else request.audit
     change.audit_note = f"audit_level={old}->{request.audit}"
 
 
@@ -88,11 +84,10 @@ def draft_volume(
     request: ns.VolumeRequest,
     source: ns.VolumeRecord | None = None,
 ) -> ns.VolumeRecord:
-    """Returns the record of a new volume, without storing it. A clone inherits the audit level of
-    its `source`.
+    """Returns the record of a new volume, without storing it.
 
-    One that an access key makes also inherits the quotas of `source`, and the quotas and audit
-    level of a volume of its name that an access key has deleted.
+    A clone inherits the audit level of `source`. If an access key creates the volume, it also gets
+    the quotas of `source`, and the limits of a volume of its name that an access key deleted.
     """
     check_volume_name("volume", name)
     caller.require_volume(name, Action.MANAGE)
@@ -128,8 +123,4 @@ def store_volume(change: Change, volume: ns.VolumeRecord, parent_layer: int) -> 
     if skipped := first_position(writer):
         skip_positions(volume, skipped, change.now_ms)
     catalog.add_volume(writer, volume)
-    usage = catalog.usage_of(writer, volume.tenant_number)
-    usage.volumes += 1
-    usage.used_bytes += volume.used_bytes
-    usage.files += volume.files
-    catalog.put_usage(writer, volume.tenant_number, usage)
+    catalog.count_volume(writer, volume, 1)

@@ -13,15 +13,14 @@ from holdfast_metanode.state.namespace import version_cursors, versions
 from holdfast_proto import namespace_pb2 as ns
 
 _VISITED_MAX = 5000
-"""Rows after which a page ends even if it is not full: deleted names can fill a directory."""
+"""The rows after which a page ends even if it is not full, as deleted names count too."""
 _PAGE_BYTES_MAX = 2 << 20
 
 
 def list_page(tree: Tree, query: ns.ReadOperation, limit: int, result: ns.OperationResult) -> None:
-    """Adds the entries whose paths start with `query.path` and sort behind its cursor to `result`.
+    """Adds the entries whose paths start with `query.path` and sort after its cursor to `result`.
 
-    A recursive listing leaves out implicit directories. `result.cursor` is set if there may be
-    more.
+    A recursive listing omits implicit directories. `result.cursor` is set if there may be more.
     """
     prefix, after = query.path.encode(), query.cursor
     is_versions = query.kind == ns.ReadOperation.VERSIONS
@@ -29,12 +28,8 @@ def list_page(tree: Tree, query: ns.ReadOperation, limit: int, result: ns.Operat
     if is_versions:
         after = version_cursors.resume(tree, query)
     names = _walk(tree, prefix, recursive, after)
-    if (
-        as_object
-        and prefix > after
-        and prefix.endswith(b"/")
-        and (top := find_object(tree, prefix))
-    ):
+    includes_top = as_object and prefix > after and prefix.endswith(b"/")
+    if includes_top and (top := find_object(tree, prefix)):
         names = chain([(prefix, top.number)], names)
     if is_versions:
         names = heapq.merge(names, _archived(tree, prefix, after))
