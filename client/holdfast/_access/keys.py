@@ -29,20 +29,20 @@ class AccessKey:
     actions: tuple[str, ...]
     created_at_ms: int
     expires_at_ms: int
-    """0 means never."""
+    """When the key expires, or 0 if it never does."""
     secret: str = field(default="", repr=False)
     token: str = field(default="", repr=False)
     """The id and secret in one string, for `connect(key=...)` and as a bearer token."""
     topics: tuple[str, ...] = ()
     groups: tuple[str, ...] = ()
     rules: tuple[AccessRule, ...] = ()
-    """At least one. If there are several, the key's own lists of names and actions are empty."""
+    """The key's rules. If it has more than one, its own lists of names and actions are empty."""
     last_used_at_ms: int = field(default=0, compare=False)
-    """To within a minute. 0 means that no use is known."""
+    """When the key was last used, to within a minute, or 0 if no use is known."""
     role: str = ""
-    """The name of the role that has issued it or its parent, if any."""
+    """The name of the role that issued this key or its parent key, if any."""
     subject: str = ""
-    """The subject of the token for which that role has issued it."""
+    """The subject of the OIDC token that was exchanged for this key or its parent key."""
 
 
 class AccessKeys:
@@ -126,7 +126,7 @@ class AccessKeys:
         return key_of(reply.key, reply.secret)
 
     def list(self) -> list[AccessKey]:
-        """Returns the tenant's keys by id, without secrets. An access key sees only itself."""
+        """Lists the tenant's keys in id order, without secrets. An access key sees only itself."""
         keys: list[AccessKey] = []
         while True:
             request = ns.AccessKeyRequest(id=keys[-1].id if keys else "")
@@ -138,13 +138,13 @@ class AccessKeys:
     def revoke(self, key_id: str) -> None:
         """Revokes a key. Metadata nodes refuse it at once, and data nodes within 60 seconds."""
         check_lookup_name("the id of an access key", key_id)
-        if key_id.startswith("hf"):  # it would be repeated in errors and in the audit log
+        if key_id.startswith("hf"):  # A secret must not reach error messages or the audit log.
             raise InvalidArgument("that is a secret token: pass the key's id, which starts with HF")
         self._namespace.change(methods.REVOKE_ACCESS_KEY, ns.AccessKeyRequest(id=key_id))
 
 
 def lifetime_ms(what: str, seconds: object) -> int:
-    """Converts the argument `what`. Raises InvalidArgument."""
+    """Converts seconds to milliseconds. Raises InvalidArgument, naming the argument `what`."""
     if not isinstance(seconds, int | float) or not 0 < seconds <= _LIFETIME_S_MAX:
         raise InvalidArgument(f"{what} is {seconds!r}, it must be above 0 s, up to 100 years")
     return max(1, round(seconds * 1000))
@@ -158,7 +158,7 @@ def _scope(**lists: Iterable[str] | None) -> ns.AccessScope:
 
 
 def scope_of_rules(rules: Iterable[AccessRule | str]) -> ns.AccessScope:
-    """Returns rules as a request carries them. Raises InvalidArgument."""
+    """Converts rules to the `AccessScope` of a request. Raises InvalidArgument."""
     scope = ns.AccessScope(actions=[RULES_MARKER])
     for each in [rules] if isinstance(rules, AccessRule | str) else rules:
         rule = AccessRule.parse(each) if isinstance(each, str) else each
@@ -171,7 +171,7 @@ def scope_of_rules(rules: Iterable[AccessRule | str]) -> ns.AccessScope:
 
 
 def key_of(info: ns.AccessKeyInfo, secret: str = "") -> AccessKey:
-    """Returns the key in a response."""
+    """Converts the `AccessKeyInfo` of a response to an `AccessKey`."""
     scopes = list(info.scope.rules) or [info.scope]
     only = scopes[0] if len(scopes) == 1 else ns.AccessScope()
     return AccessKey(

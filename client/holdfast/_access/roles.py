@@ -24,7 +24,7 @@ from holdfast_proto import identity_pb2 as pb
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """Which OIDC tokens get a key, and what that key permits. See `Roles.create`."""
+    """Defines which OIDC tokens get an access key, and what it permits. See `Roles.create`."""
 
     name: str
     id: str
@@ -35,11 +35,11 @@ class Role:
     claims: dict[str, tuple[str, ...]]
     rules: tuple[AccessRule, ...]
     lifetime: float
-    """Of its keys, in seconds."""
+    """The lifetime of the role's keys, in seconds."""
     description: str
     created_at_ms: int
     last_used_at_ms: int
-    """To within a minute. 0 means that no use is known."""
+    """When the role was last used, to within a minute, or 0 if no use is known."""
 
 
 class Roles:
@@ -108,7 +108,7 @@ class Roles:
         return self._role_of(self._namespace.change(methods.PUT_ROLE, request))
 
     def list(self) -> list[Role]:
-        """Returns the tenant's roles by name."""
+        """Returns the tenant's roles, sorted by name."""
         roles: list[Role] = []
         while True:
             request = pb.RoleRequest(name=roles[-1].name if roles else "")

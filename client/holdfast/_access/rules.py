@@ -52,8 +52,8 @@ class AccessRule:
 
     @classmethod
     def parse(cls, text: str) -> AccessRule:
-        """Returns the rule of a text: its actions, and then `volume=`, `prefix=`, `space=`,
-        `topic=` and `group=`, each any number of times. Raises InvalidArgument."""
+        """Parses a rule: its actions, and then any number of `volume=`, `prefix=`, `space=`,
+        `topic=` and `group=`. Raises InvalidArgument."""
         check_text("rule", text)
         invalid = InvalidArgument(
             f"the rule {shortened(text)} is not valid: write actions, and then any of volume=, "
@@ -82,11 +82,11 @@ class AccessRule:
 
 
 def checked_texts(what: str, names: Iterable[str] | None) -> list[str]:
-    """Returns a list of names, or none for None. Raises InvalidArgument."""
+    """Returns `names` as a validated list, which is empty for None. Raises InvalidArgument."""
     if names is None:
         return []
     texts = [names] if isinstance(names, str) else list(names)
-    if not texts:  # it would permit everything, which is the opposite of what it seems to say
+    if not texts:  # An empty list looks as if it permits nothing, but would permit everything.
         raise InvalidArgument(f"{what} is empty: name at least one, or leave the argument out")
     for text in texts:
         check_text(what, text)

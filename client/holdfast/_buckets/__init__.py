@@ -1,1 +1,1 @@
-"""Other object stores. Only commands and jobs use them, and opening one needs the extra."""
+"""Access to other object stores, for CLI commands and jobs. It needs the extra `buckets`."""

@@ -87,9 +87,9 @@ class Aws:
             return self._client
 
     def volume_id(self, bucket: str) -> str:
-        """Returns the id of the volume that a bucket is, or "" if the store is not Holdfast."""
+        """Returns the id of the volume behind a bucket, or "" if the store is not Holdfast."""
         if not (self.is_anonymous or KEY_ID.search(self.credentials()["access_key_id"])):
-            return ""  # No gateway accepts such a key, so the slow request is not needed.
+            return ""  # This is no Holdfast key, so the store is no Holdfast gateway.
         try:
             found = self.client().head_bucket(Bucket=bucket)
         except ClientError as error:
@@ -99,9 +99,9 @@ class Aws:
         return str(found["ResponseMetadata"]["HTTPHeaders"].get(VOLUME_HEADER, ""))
 
     def part_bytes(self, bucket: str, key: str, part: int) -> int | None:
-        """Returns the size of one part of an object, or with 0 that of the whole.
+        """Returns the size of one part of an object, or of the whole object if `part` is 0.
 
-        Returns None if the store does not tell, or encryption keeps the ETag from being a digest.
+        Returns None if the store does not report it, or if the ETag is no digest because of KMS.
         """
         try:
             which = {"PartNumber": part} if part else {}

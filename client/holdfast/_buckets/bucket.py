@@ -39,7 +39,7 @@ __all__ = ["Bucket", "BucketObject", "Download", "Listing", "is_bucket_url", "op
 PART_BYTES = 8 << 20
 _PARTS_IN_FLIGHT = 3
 _PARTS_MAX = 9000
-"""S3 allows 10,000. The rest is for a file that grows while it is read."""
+"""S3 allows 10,000 parts. The margin is for a file that grows while it is uploaded."""
 _KEYS_PER_REQUEST = 1000
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
@@ -50,7 +50,7 @@ class BucketObject(NamedTuple):
     key: str
     size: int
     mtime_ns: int
-    """When the store received it, by the store's clock."""
+    """When the store received the object, by the store's clock."""
     etag: str
 
 
@@ -72,15 +72,15 @@ class Listing(NamedTuple):
 
     objects: Sequence[BucketObject]
     directories: Sequence[str]
-    """Their keys end with "/"."""
+    """The keys of the subdirectories, which end with "/"."""
     marker: BucketObject | None
     """The object that has the directory's own key, with the final "/"."""
 
 
 def open_bucket(url: str) -> Bucket:
-    """Returns the objects below a URL, with the user's usual credentials. It reads none yet.
+    """Opens the objects below a URL with the user's usual credentials, without reading any.
 
-    Raises InvalidArgument, Unauthenticated, or FailedPrecondition if the extra is missing.
+    Raises InvalidArgument, Unauthenticated, or FailedPrecondition without the extra `buckets`.
     """
     root, path = split_bucket_url(url)
     if not (find_spec("obstore") and find_spec("botocore")):
@@ -119,7 +119,7 @@ class Bucket:
         self._is_local = root == "file://"
         self._name = root.partition("://")[2]
         self.url = f"{root}/{prefix}"
-        """It ends with "/"."""
+        """The URL that was opened, with a final "/"."""
 
     @cached_property
     def volume_id(self) -> str:
@@ -128,16 +128,16 @@ class Bucket:
             return self._aws.volume_id(self._name) if self._aws else ""
 
     def list(self, directory: str = "") -> Iterator[BucketObject]:
-        """Yields all objects below a directory, in no particular order. It is complete or raises.
+        """Yields all objects below a directory, in any order. Raises rather than omit one.
 
-        It is meant for keys that `put` wrote: another program's "a/" appears as "a".
+        Use this for keys that `put` wrote: another program's "a/" appears as "a".
         """
         with _translating(f"list {self.url}{directory}"):
             for page in self._store.list(self._directory(directory), chunk_size=_KEYS_PER_REQUEST):
                 yield from (found for found in map(self._object, page) if found.key)
 
     def first(self, directory: str) -> BucketObject | None:
-        """Returns any one object below a directory, or None. A marker comes before the others."""
+        """Returns one object below a directory, preferably the directory marker, or None."""
         prefix = self._directory(directory)
         try:
             with _translating(f"list {self.url}{directory}"):
@@ -145,13 +145,13 @@ class Bucket:
         except InvalidArgument as error:
             if KEY_RULE not in error.message:
                 raise
-            return BucketObject(f"{directory}/", 0, 0, "")  # It stands for the unreadable key.
+            return BucketObject(f"{directory}/", 0, 0, "")  # A placeholder for the unreadable key.
         return self._object(page[0]) if page else None
 
     def list_directory(self, directory: str) -> Listing:
-        """Returns all entries of "" or "a/" under their literal keys, or raises.
+        """Returns all entries of a directory, such as "" or "a/", under their literal keys.
 
-        obstore fails on a key that it cannot address. On S3, the listing includes such keys.
+        obstore fails on a key that it cannot address. On S3, botocore then lists the directory.
         """
         prefix = self._directory(directory)
         try:
@@ -197,14 +197,14 @@ class Bucket:
         return b"".join(self.get(key, start, end).chunks)
 
     def get(self, key: str, start: int = 0, end: int | None = None) -> Download:
-        """As `read`, but in chunks, of which the next few are fetched in parallel."""
+        """Downloads an object or a range of it in chunks, prefetching the next few in parallel."""
         if end is not None and end <= start:
             return Download(self.head(key), {}, iter(()))
         options: GetOptions = {}
         if start or end is not None:
             options["range"] = (start, min(start + PART_BYTES, end or start + PART_BYTES))
         with _translating(f"read {self.url}{key}"):
-            # A range would fail for an empty object, so a large one's response is cut short.
+            # A ranged GET fails on an empty object, so a plain GET is read only for its first part.
             result = self._store.get(self._path(key), options=options)
             found, attributes = self._object(result.meta), result.attributes
             first = bytes(next(iter(result.stream(PART_BYTES)), b""))
@@ -221,7 +221,7 @@ class Bucket:
                 result = self._store.get(self._path(found.key), options=options)
                 if self._object(result.meta) != found:  # Some stores ignore the condition.
                     raise ConditionFailed(f"cannot {action}: the object has changed meanwhile")
-                data = b"".join(result.stream(PART_BYTES))  # `bytes()` would copy twice.
+                data = b"".join(result.stream(PART_BYTES))  # `result.bytes()` would copy twice.
             if len(data) != stop - offset:
                 raise Corrupt(f"cannot {action}: {len(data)} of {stop - offset} bytes arrived")
             return data
@@ -332,7 +332,7 @@ class Bucket:
             raise (failures[0] if failures else error) from None
 
     def _sync(self, key: str) -> None:
-        """obstore syncs neither a local file nor the directories that it has created."""
+        """Syncs a local file and its parent directories, because obstore does not."""
         file = Path("/", self._path(key))
         for path in (file, *file.parents[: key.count("/") + 2]):
             descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -342,9 +342,9 @@ class Bucket:
                 os.close(descriptor)
 
     def delete(self, keys: str | Iterable[str]) -> None:
-        """Deletes one object or many. One that does not exist is no error."""
+        """Deletes one object or many. A missing object is not an error."""
         paths = map(self._path, [keys] if isinstance(keys, str) else keys)
-        # Only S3 deletes the rest of a batch in which an object is missing.
+        # Stores other than S3 abandon a batch at a missing object, so they get one key at a time.
         while batch := [*islice(paths, _KEYS_PER_REQUEST if self._aws else 1)]:
             try:
                 self._delete(batch)

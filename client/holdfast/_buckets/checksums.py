@@ -9,7 +9,7 @@ _MD5_ETAG = re.compile(r'"?([0-9a-f]{32})(?:-([1-9]\d{0,4}))?"?')
 
 
 def parts_of(etag: str) -> int | None:
-    """Returns the parts of a multipart ETag, 0 for a plain digest, or None for any other form."""
+    """Returns the part count of a multipart ETag, 0 for a plain digest, or None for other forms."""
     found = _MD5_ETAG.fullmatch(etag)
     return int(found[2] or 0) if found else None
 
@@ -23,7 +23,6 @@ class EtagDigest:
         self._part, self._left = hashlib.md5(usedforsecurity=False), part_bytes
 
     def update(self, chunk: bytes) -> None:
-        """Adds the next bytes."""
         rest = memoryview(chunk)
         while rest:
             if not self._left:

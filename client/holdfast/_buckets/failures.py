@@ -52,13 +52,13 @@ _SERVER = re.compile(r"https?://(?:[^\s/]*@)?([^\s/?]*)\S*")
 
 
 def translated(error: Exception, action: str) -> errors.HoldfastError:
-    """Returns the error to raise `from None`. `action` is, for example, "read s3://bucket/key"."""
+    """Translates an obstore error. `action` is, for example, "read s3://bucket/key"."""
     text = str(error).partition("\n\nDebug source")[0]
-    # Of a response's body only the code is safe to show, and of a URL only the server.
+    # Only the error code of a response's body and the host of a URL are safe to show.
     code = re.search(r"<Code>(\w+)</Code>", text)
     text = _SERVER.sub(r"\1", re.split(r"<\?xml|<Error|\{", text)[0]).rstrip(": \n")
     text += f": {code[1]}" if code else ""
-    # The name of an object must not decide the cause.
+    # Remove the object's name, which could match one of the patterns by accident.
     evidence = re.sub(r"(?s)(location|path) .*?(?=: Error performing|\Z)", "", text)
     for pattern, kind, cause in _CAUSES:
         if re.search(pattern, f"{type(error).__name__} {evidence}"):

@@ -12,7 +12,7 @@ _Out = TypeVar("_Out")
 
 
 def read_ahead(call: Callable[[_In], _Out], inputs: Iterable[_In], depth: int) -> Iterator[_Out]:
-    """As `map`, with up to `depth` calls in flight. Each call must have a deadline of its own."""
+    """Like `map`, with up to `depth` calls in parallel. Each call must have its own deadline."""
     pending: deque[Future[_Out]] = deque()
     with ThreadPoolExecutor(depth, "holdfast-bucket") as pool:
         for value in inputs:

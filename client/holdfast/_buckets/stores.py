@@ -56,7 +56,7 @@ def other_store(root: str) -> ObjectStore:
 
 
 def _azure_cli_settings() -> dict[str, Any]:
-    """Returns what the Azure CLI would use, and obstore does not look for."""
+    """Returns the settings that the Azure CLI reads but obstore does not."""
     settings: dict[str, Any] = {
         "account_name": os.environ.get("AZURE_STORAGE_ACCOUNT"),
         "account_key": os.environ.get("AZURE_STORAGE_KEY"),
@@ -73,7 +73,7 @@ def _azure_cli_settings() -> dict[str, Any]:
 
 
 def _client_options(*endpoints: str | None) -> ClientConfig:
-    """No request moves more than one part of an object, so each can have a deadline."""
+    """Returns the HTTP options. A fixed timeout works because a request moves at most one part."""
     return {
         "allow_http": any(it and it.startswith("http://") for it in endpoints),
         "connect_timeout": timedelta(seconds=10),

@@ -44,5 +44,5 @@ def split_bucket_url(url: str) -> tuple[str, str]:
 
 
 def is_addressable(key: str) -> bool:
-    """Returns whether obstore sends a key as it is. It refuses or shortens the others."""
+    """Returns whether obstore sends a key unchanged. It refuses or shortens all other keys."""
     return _UNADDRESSABLE.search(key) is None

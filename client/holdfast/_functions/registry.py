@@ -26,7 +26,7 @@ from holdfast_kvstore.streams.records import Record, decode_batches
 HOPS_HEADER = "holdfast-hops"
 ERROR_HEADER = "holdfast-error"
 REPLAYED_HEADER = "holdfast-replayed"
-"""Marks a copy, and holds the id of the original event."""
+"""The header that marks a replayed event. Its value is the id of the original event."""
 ID_HEADER = "holdfast-id"
 _REPLAYED_TOGETHER_BYTES = 1 << 20
 _DEAD_LETTER_BYTES_MAX = 16 << 20
@@ -50,17 +50,17 @@ class FunctionInfo:
 
     name: str
     source: str
-    """Where its events come from, in words."""
+    """A description of where the function's events come from."""
     lag: int
-    """Events that are not yet done, and changes that its trigger has not looked at yet."""
+    """The number of unfinished events, plus the changes that the trigger has not examined yet."""
     failures: int
-    """Dead letters that have not been replayed."""
+    """The number of dead letters that have not been replayed."""
     last_error: str
     """The error of the newest dead letter."""
     problem: str
-    """Why it gets no new events, or is losing some; otherwise empty."""
+    """Why the function gets no new events or is losing some. Empty if there is no problem."""
     lost: int = 0
-    """Events that its topic has dropped before a worker got them, since it was registered."""
+    """The number of events that the topic dropped before a worker got them, since registration."""
 
 
 class Functions:
@@ -71,8 +71,8 @@ class Functions:
         self._triggers = triggers
 
     def list(self) -> list[FunctionInfo]:
-        """Returns by name the functions whose topics this client's key may read."""
-        # Triggers come first, so that an event on its way to the topic is never missed.
+        """Returns the functions whose topics this client's key may read, sorted by name."""
+        # Read the triggers before the topics, so that the lag includes events moving between them.
         triggers = {trigger.name: trigger for trigger in self._triggers.list()}
         found = []
         for topic in self._streams.describe_all():
@@ -103,7 +103,7 @@ class Functions:
         return count
 
     def backfill(self, name: str) -> None:
-        """Delivers a put for each existing file that the function selects."""
+        """Delivers a "put" event for each existing file that the function's filter selects."""
         self._describe(name)
         self._triggers.backfill(resource_name(name))
 
@@ -142,7 +142,7 @@ class Functions:
         else:
             source, problem = trigger.source, trigger.problem
             lag = trigger.backlog + trigger.is_scanning
-        # The offsets are read last, so that an event that is done and then dropped is no loss.
+        # Read the offsets last: an event that is handled and then dropped must not count as lost.
         offsets = self._streams.committed(inbox.name)
         progress = {(it.topic, it.partition): Progress.of(it.offset, it.metadata) for it in offsets}
         lost = unpassed = 0
@@ -163,7 +163,8 @@ class Functions:
         return FunctionInfo(name, source, lag, *self._failures(name), problem, lost)
 
     def _failures(self, name: str) -> tuple[int, str]:
-        """The console does this for its tenants, so it decodes one record of a limited size."""
+        """Returns the number of dead letters, and the error of the newest one. The console calls
+        this on tenants' data, so only one record of limited size is decoded."""
         held = self._streams.describe(dead := dead_letter_topic(name)).ranges[0]
         if not (count := used_offsets(held.start_offset, held.end_offset, held.restore_gaps)):
             return 0, ""
@@ -201,7 +202,7 @@ class Functions:
 
 
 def source_topics(inbox: TopicInfo) -> list[str]:
-    """Returns the topics that a function reads besides its own: one or none."""
+    """Returns the source topic of a function as a list, which is empty if it has none."""
     return [source] if (source := inbox.properties.get(SOURCE_PROPERTY)) else []
 
 

@@ -30,23 +30,23 @@ class Trigger:
     schedule: str
     description: str
     access_key: str
-    """The id of the key whose rights it acts with; empty for the tenant's own."""
+    """The id of the access key whose rights the trigger uses. Empty for the tenant's API key."""
     events: int
-    """How many it has published."""
+    """The number of events that the trigger has published."""
     backlog: int
-    """Changes of the volume that it has not looked at yet."""
+    """The number of changes to the volume that the trigger has not examined yet."""
     is_scanning: bool
-    """Whether it is listing files, for a backfill or after a rename or rollback."""
+    """Whether the trigger is listing files, for a backfill or after a rename or rollback."""
     overflows: int
-    """How often its backlog exceeded the limit, and it listed the files instead."""
+    """How often the backlog exceeded its limit, so that the trigger listed the files instead."""
     due_at_ms: int
-    """The next tick of its schedule, or 0."""
+    """When the schedule next fires, or 0."""
     problem: str
-    """Why it is stopped; empty while it runs."""
+    """Why the trigger is stopped. Empty while it runs."""
 
     @property
     def source(self) -> str:
-        """Where its events come from, in words."""
+        """A description of where the trigger's events come from."""
         if self.schedule:
             return f"schedule {self.schedule}"
         return f"holdfast://{self.volume}/{self.prefix}*{self.suffix}"
@@ -105,7 +105,7 @@ class Triggers:
         return _trigger_of(self._namespace.change(_PUT, request))
 
     def list(self) -> list[Trigger]:
-        """Returns by name the triggers that this client's key could have created."""
+        """Returns the triggers that this client's key could have created, sorted by name."""
         triggers: list[Trigger] = []
         request = TriggerRequest()
         while True:
@@ -116,7 +116,7 @@ class Triggers:
             request.name = page.next
 
     def backfill(self, name: str) -> None:
-        """Makes a trigger publish a put for each of its files that exists."""
+        """Makes a trigger publish a "put" event for each existing file that it selects."""
         check_trigger_name(name)
         self._namespace.change(_BACKFILL, TriggerRequest(name=name))
 

@@ -41,11 +41,11 @@ _Kind = ns.WriteOperation
 _TOPIC_CACHED_S = 5.0
 _CHUNKS_WANTED_MAX = 64
 _ON_LOOP_BYTES_MAX = 16 << 10
-"""Compressed batches beyond this size are checked in a thread, if the caller is on a loop."""
+"""A caller on an event loop validates more compressed bytes than this in a thread."""
 
 
 class _Batch(NamedTuple):
-    """An item that is valid."""
+    """A record batch that has passed validation. `item` is its index in the caller's list."""
 
     item: int
     data: Data
@@ -55,8 +55,8 @@ class _Batch(NamedTuple):
 
 @dataclass(slots=True)
 class _Part:
-    """Batches of one topic, which share a slice. No slice has bytes of two topics, because whoever
-    may read one of its batches can read all of it."""
+    """Batches of one topic that share a slice. Topics never share a slice, because a client that
+    may read one batch can read the whole slice."""
 
     operation: ns.WriteOperation
     indices: list[int] = field(default_factory=list)
@@ -80,20 +80,20 @@ class StagedBatches:
         self._is_committed = False
 
     def close(self) -> None:
-        """Lets garbage collection have the batches, unless they were committed."""
+        """Releases the slice lease, so that uncommitted batches are garbage-collected."""
         if self._lease is not None:
             self._lease.release()
 
 
 class Appender:
-    """Thread-safe."""
+    """Stages record batches on the data nodes and commits them to topics. Thread-safe."""
 
     def __init__(self, namespace: Namespace) -> None:
         self._namespace = namespace
         self._topics: dict[str, tuple[pb.TopicRecord, float]] = {}
 
     def forget(self, name: str) -> None:
-        """Drops what is known of a topic that may have been deleted."""
+        """Drops the cached description of a topic that may have been deleted."""
         self._topics.pop(name, None)
 
     def stage(self, items: Sequence[Item]) -> StagedBatches:
@@ -126,12 +126,12 @@ class Appender:
             except BaseException:
                 staged.close()
                 raise
-        for part in staged._parts:  # The caller's memory is free from now on.
+        for part in staged._parts:  # Drop all references to the caller's buffers.
             part.batches = []
         return staged
 
     def commit(self, staged: StagedBatches) -> list[Appended | HoldfastError]:
-        """Gives staged batches their offsets."""
+        """Commits staged batches, and returns the offset or the error of each."""
         if staged._is_committed:
             raise InvalidArgument("these batches were already committed: stage them again")
         staged._is_committed = True
@@ -169,7 +169,7 @@ class Appender:
         return [results[index] for index in range(staged._count)]
 
     def _allocate(self, parts: list[_Part], lease: SliceLease) -> None:
-        """Gives each part a write secret or an error."""
+        """Allocates a slice for each part, and sets either the part's `secret` or its `error`."""
         oldest_s = now_s() - self._namespace.slice_leases.grace_s * RENEW_AT
         for part in parts:
             try:
@@ -213,8 +213,8 @@ class Appender:
                     transfer.finish()
                 except HoldfastError as error:
                     part.error = error
-        # The traceback of an error keeps the lease alive, in a cycle that an idle process never
-        # collects. So dropping the lease does not end it.
+        # Remove failed slices from the lease explicitly: an error's traceback keeps the lease alive
+        # in a reference cycle, which an idle process never collects.
         lease.slices = [slices.slice_id_of(part.secret) for part in parts if part.error is None]
 
     def _topic(self, name: str) -> pb.TopicRecord:
@@ -236,10 +236,10 @@ def check_partition(name: str, partition: int) -> None:
 
 
 def _pipelined(items: Sequence[Item]) -> Iterator[int]:
-    """Yields the indexes of the items that may follow a batch which fails, also one among them."""
+    """Yields the indexes of items sent while an earlier batch of their producer may still fail."""
     seen = set()
     for index, item in enumerate(items):
-        with suppress(TypeError, BufferError, struct.error):  # Such an item is refused later.
+        with suppress(TypeError, BufferError, struct.error):  # `_checked` refuses such items.
             place = item[0], item[1], PRODUCER.unpack_from(item[2])[0]
             if isinstance(item, PipelinedBatch) or place in seen:
                 yield index
@@ -247,7 +247,7 @@ def _pipelined(items: Sequence[Item]) -> Iterator[int]:
 
 
 def _checked(items: Sequence[Item], failed: dict[int, HoldfastError]) -> dict[str, list[_Batch]]:
-    """Returns the valid items by topic, and notes the others in `failed`."""
+    """Returns the valid items by topic, and stores the errors of the others in `failed`."""
     by_topic: dict[str, list[_Batch]] = defaultdict(list)
     for index, (name, partition, data) in enumerate(items):
         try:
@@ -275,7 +275,7 @@ def _inspect(name: str, partition: int, data: Data) -> tuple[Data, Summary, Cont
 
 
 def _parts(name: str, batches: list[_Batch]) -> Iterator[_Part]:
-    """The batches of a partition lie together, so that they become one segment."""
+    """Groups batches into parts, sorted so that each partition's batches form one topic segment."""
     part = None
     for batch in sorted(batches, key=lambda each: each.summary.partition):
         if part is None or (
@@ -289,8 +289,9 @@ def _parts(name: str, batches: list[_Batch]) -> Iterator[_Part]:
 
 
 def _shape(topic: pb.TopicRecord, classes: int, part: _Part) -> Shape:
-    """Chunks are read whole, so they are no larger than the share of one partition, if that does
-    not make too many of them. Their number is rounded up, so that spare slices fit."""
+    """Chooses the chunk size and count of a part's slice. Chunks are read whole, so they are no
+    larger than one partition's share, unless that makes too many. The count is rounded up to a
+    power of two, so that preallocated slices fit."""
     shares = min(_CHUNKS_WANTED_MAX, len({it.summary.partition for it in part.batches}))
     size_class = slices.size_class_for(part.nbytes, classes, topic.redundancy, shares)
     return Shape(

@@ -1,4 +1,4 @@
-"""Follows the partitions of a topic."""
+"""A consumer that reads the new records of a topic's partitions."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ _LOG = logging.getLogger("holdfast")
 PARTITION_BYTES = 1 << 20
 _POLL_BYTES = 8 << 20
 _DECODED_BYTES = 64 << 20
-"""A poll ends after this much, because a batch can expand thousands of times."""
+"""The limit on decoded bytes per poll. A compressed batch can expand thousands of times."""
 _RECORD_BYTES = 200
 _REFRESH_S = 10.0
 _EARLIEST = -2
-"""What a Kafka client commits to reset a group to the start of a partition."""
+"""The offset that a Kafka client commits to reset a group to the start of a partition."""
 
 
 class Consumer:
@@ -72,7 +72,7 @@ class Consumer:
         return dict(self._positions)
 
     def seek(self, partition: int, offset: int) -> None:
-        """Continues a partition at an offset."""
+        """Sets the offset at which the next read of a partition starts."""
         if partition not in self._positions:
             raise InvalidArgument(f"this consumer does not read partition {partition!r}")
         check_integer("offset", offset, 0, 2**63 - 1)
@@ -94,12 +94,12 @@ class Consumer:
         return records
 
     def __iter__(self) -> Iterator[Record]:
-        """Yields records without end. A commit covers those that have been yielded."""
+        """Yields records forever. `commit` covers the records that have been yielded so far."""
         while True:
             self._sought.clear()
             for record in self._next(FETCH_WAIT_MS_MAX / 1000):
                 partition = record.partition or 0
-                # The caller may have sought or polled since the fetch.
+                # The caller may have called `seek` or `poll` since the fetch.
                 if partition not in self._sought and self._positions[partition] <= (
                     record.offset or 0
                 ):

@@ -1,4 +1,4 @@
-"""Fetches record batches: asks for their segments, reads them, and sets their offsets."""
+"""Fetches record batches: looks up their topic segments, reads them, and sets their offsets."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ from holdfast_proto import streams_pb2 as pb
 _BYTES_MAX = 256 << 20
 _LARGE_BYTES = 512 << 10
 _EARLY_S = 0.01
-"""A wait that ends this much before its time is not continued."""
+"""A long poll is not repeated if less than this time is left."""
 _NO_FILE = ns.NamedInode()
 _SEARCHES_MAX = 64
-"""In one call. A metadata node looks at a bounded number of segments for all of them."""
+"""The most timestamp searches per call, which share one limit on the topic segments scanned."""
 
 
 class FetchByTime(NamedTuple):
@@ -53,10 +53,10 @@ class FetchByTime(NamedTuple):
     max_bytes: int
     since_ms: int
     until_ms: int = 2**63 - 1
-    """Inclusive. Only batches with the time of their append are known to lie wholly behind it."""
+    """The inclusive end of the range. Later batches are skipped only if they have LogAppendTime."""
 
     def _may_match(self, timestamp_max: int, is_append_time: bool) -> bool:
-        """An earlier release stored batches whose largest timestamp is unset, and so negative."""
+        """A negative `timestamp_max` is unset, as in batches of an earlier release, and matches."""
         is_late = is_append_time and timestamp_max > self.until_ms
         return not (is_late or 0 <= timestamp_max < self.since_ms)
 
@@ -111,9 +111,9 @@ def fetch(
 
 
 def _seek(namespace: Namespace, searches: Sequence[tuple[pb.FetchRequest.Item, int]]) -> None:
-    """Moves each item's offset past segments that have only records before its time.
+    """Advances each item's offset past topic segments whose records are all before `since_ms`.
 
-    It reads no data. An item with an error stays as it is, for the fetch to report that.
+    It reads no data. An item with an error is left unchanged, so that the fetch reports the error.
     """
     request = pb.FetchRequest(max_bytes=_BYTES_MAX)
     for asked, since_ms in searches:
@@ -126,7 +126,7 @@ def _seek(namespace: Namespace, searches: Sequence[tuple[pb.FetchRequest.Item, i
             )
     items = _ask(namespace, request, 0)[0].items
     for (asked, _), here, found in zip(searches, items[::2], items[1::2], strict=True):
-        # A search would pass over the segments of a producer that left the largest time unset.
+        # Do not seek if `timestamp_max` is unset: the search wrongly skips such topic segments.
         if here.segments and here.segments[0].timestamp_max >= 0:
             start = found.segments[0].start_offset if found.segments else found.searched_offset
             asked.offset = max(asked.offset, start)
@@ -135,7 +135,7 @@ def _seek(namespace: Namespace, searches: Sequence[tuple[pb.FetchRequest.Item, i
 def _skip_segments(
     wanted: FetchByTime, asked: pb.FetchRequest.Item, item: pb.FetchReply.Item
 ) -> None:
-    """Removes the segments that need not be read, and moves the offset past the leading ones."""
+    """Removes the topic segments outside the time range, and advances the offset to the rest."""
     kept: list[pb.Segment] = []
     for segment in item.segments:
         if wanted._may_match(segment.timestamp_max, segment.is_log_append_time):
@@ -171,7 +171,7 @@ def offset_for_time(
         if isinstance(fetched, HoldfastError):
             raise fetched
         search = partial(first_since, fetched.data, asked.offset, timestamp_ms)
-        if found := off_loop(search):  # It decompresses.
+        if found := off_loop(search):  # The search decompresses batches, which takes CPU time.
             return found
         if item.searched_offset >= item.end_offset:
             return None
@@ -186,7 +186,7 @@ def offset_of_max_timestamp(
     ranges = namespace.call(methods.DESCRIBE_TOPIC, pb.TopicRequest(topic=name)).ranges
     most = probe = ranges[partition].timestamp_max if partition < len(ranges) else 0
     least, newest = 0, None
-    # The first probe succeeds unless that record was deleted. A binary search follows otherwise.
+    # The first probe finds the newest record, unless it was deleted. Then a binary search follows.
     while least <= most:
         if found := offset_for_time(namespace, name, partition, probe):
             least, newest = found[1] + 1, found
@@ -223,26 +223,26 @@ def _bounded(nbytes: int) -> int:
 def _ask(
     namespace: Namespace, request: pb.FetchRequest, wait_s: float
 ) -> tuple[pb.FetchReply, SliceLease]:
-    """Returns the first reply with a segment or an error, or the last one."""
+    """Long-polls until a reply has a topic segment or an error, or until `wait_s` has passed."""
     end_s, request.knows_fitted = monotonic() + wait_s, True
     while True:
         began_s, left_s = now_s(), max(0.0, end_s - monotonic())
         request.wait_ms = min(round(1000 * left_s), limits.FETCH_WAIT_MS_MAX)
         reply = namespace.call(methods.FETCH, request)
-        # A member of an earlier release waits for a second at most.
+        # The loop is needed because metadata nodes of an earlier release wait one second at most.
         is_over = monotonic() > end_s - _EARLY_S
         if is_over or any(it.segments or it.HasField("error") for it in reply.items):
             namespace.slice_leases.grace_s = reply.grace_ms / 1000
-            # Segments that are dropped or merged meanwhile stay readable for the grace period.
+            # Topic segments that are dropped or merged now stay readable for the grace period.
             return reply, SliceLease(namespace.slice_leases, (), began_s)
 
 
 def _read_large(
     namespace: Namespace, items: Sequence[pb.FetchReply.Item], lease: SliceLease
 ) -> list[memoryview | HoldfastError]:
-    """As `_read`, without a copy and in few gets, if each item has one large segment or none.
+    """A zero-copy version of `_read`, for items that each have one large topic segment or none.
 
-    Returns nothing otherwise, and if a chunk is lost.
+    Returns an empty list if the items do not qualify, or if a chunk is lost.
     """
     wanted: dict[tuple[tuple[int, ...], int], list[tuple[int, FileExtent]]] = defaultdict(list)
     for index, item in enumerate(items):
@@ -250,7 +250,8 @@ def _read_large(
             if len(item.segments) > 1 or segment.bytes < _LARGE_BYTES:
                 return []
             (extent,) = extents.unpack(segment.extent)
-            if extent.length < 2 * CHUNK_BYTES[extent.size_class]:  # Its view keeps whole chunks.
+            # The result keeps whole chunks alive, which would waste memory for a short extent.
+            if extent.length < 2 * CHUNK_BYTES[extent.size_class]:
                 return []
             wanted[tuple(item.spaces), extent.size_class].append((index, extent))
     found: list[memoryview | HoldfastError] = [
@@ -286,9 +287,9 @@ def _read(
     *,
     is_retry: bool = False,
 ) -> list[memoryview | HoldfastError]:
-    """Returns the segments of each item, end to end. Items share the gets of their chunks.
+    """Returns the concatenated topic segments of each item. A shared chunk is read only once.
 
-    An item is cut short before a lost segment, so that the records in front of it can be read.
+    An item ends before a lost segment, so that the records in front of it can be read.
     """
     view = uncleared(sum(each.bytes for item in items for each in item.segments))
     ranges: dict[tuple[int, ...], list[Range]] = defaultdict(list)
@@ -311,7 +312,7 @@ def _read(
                     each, memory, is_retry=is_retry
                 )
     except HoldfastError as error:
-        if len(items) > 1 and isinstance(error, Corrupt):  # finds the damaged ones
+        if len(items) > 1 and isinstance(error, Corrupt):  # Find out which items are damaged.
             return [_read(namespace, [item], lease, is_retry=True)[0] for item in items]
         if len(segments := items[0].segments) > 1 and isinstance(error, Corrupt):
             del segments[len(segments) // 2 :]

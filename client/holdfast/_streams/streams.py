@@ -143,7 +143,7 @@ class Streams:
         return info_of(self._namespace.call(methods.DESCRIBE_TOPIC, _request(name)))
 
     def describe_all(self) -> list[TopicInfo]:
-        """Returns the topics that this client's key covers, by name and without ranges."""
+        """Returns the topics that this client's key covers, sorted by name, without `ranges`."""
         pages = self._pages(methods.LIST_TOPICS, pb.TopicQuery())
         return [info_of(topic) for page in pages for topic in page.topics]
 
@@ -170,9 +170,9 @@ class Streams:
         return self.commit(self.stage(items))
 
     def stage(self, items: Sequence[Item]) -> StagedBatches:
-        """The first half of `append`: validates and stores the batches, whose memory is then free.
+        """The first half of `append`: validates and stores the batches.
 
-        It may overlap with the commit of earlier batches.
+        The caller may then reuse their memory. It may overlap with the commit of earlier batches.
         """
         return self._appender.stage(items)
 
@@ -198,8 +198,8 @@ class Streams:
     def watch(
         self, positions: Sequence[tuple[str, int, int]], wait_s: float
     ) -> list[Fetched | HoldfastError]:
-        """Waits up to 5 s until one of up to 2048 (topic, partition, offset) has a record or an
-        error. It reads no records, and returns each partition's range without data."""
+        """Waits up to 5 s until any of up to 2048 (topic, partition, offset) has a record or an
+        error. Returns each partition's range of offsets, and reads no records."""
         if not 0 <= wait_s <= _WAIT_S_MAX or len(positions) > FETCH_ITEMS_MAX:
             raise InvalidArgument(
                 f"a watch takes up to {FETCH_ITEMS_MAX} positions, and no negative wait_s"
@@ -226,9 +226,9 @@ class Streams:
     ) -> dict[tuple[str, int], HoldfastError]:
         """Stores an offset, or an offset and its metadata, for each (topic, partition).
 
-        Returns the failures. With `topic_id`, an offset in a topic with another id is one. With
-        `with_negative`, an offset can be negative: Kafka's clients commit -2 for the start of a
-        partition, and -1 for no position. That needs feature level 10.
+        Returns the failures. If `topic_id` is given, an offset fails if its topic has another id.
+        `with_negative` permits negative offsets, and needs feature level 10: Kafka's clients commit
+        -2 for the start of a partition, and -1 for no position.
         """
         failed: dict[tuple[str, int], HoldfastError] = {}
         operations: dict[tuple[str, int], ns.WriteOperation] = {}
@@ -244,9 +244,9 @@ class Streams:
     def committed(
         self, group: str, topics: Iterable[str] | None = None, *, with_negative: bool = False
     ) -> list[GroupOffset]:
-        """Returns a group's offsets in these topics, or in all that this client's key covers.
+        """Returns a group's offsets in `topics`, or in all topics that this client's key covers.
 
-        Negative offsets are no positions, and are left out unless `with_negative` is set.
+        Negative offsets are left out unless `with_negative` is set.
         """
         check_group_name(group)
         return list(map(group_offset_of, self._offsets(group, topics, with_negative)))
@@ -263,13 +263,13 @@ class Streams:
         check_group_name(group)
         behind_all_topics = pb.TopicQuery(group=group, start_after="~")
         page = self._namespace.call(methods.LIST_OFFSETS, behind_all_topics)
-        return tuple(page.readable) or ("*",)  # An earlier release does not say.
+        return tuple(page.readable) or ("*",)  # An earlier release leaves `readable` empty.
 
     def store_membership(self, group: str, data: bytes) -> None:
-        """Keeps a coordinator's description of a group's members for five minutes.
+        """Stores a coordinator's description of a group's members for five minutes.
 
-        It can have 512 KiB, and empty data deletes it. A key can store, replace and read only
-        descriptions of members whose topics it may read. Raises QuotaExceeded.
+        `data` can have up to 512 KiB, and empty data deletes it. A key can store, replace and read
+        only descriptions of members whose topics it may read. Raises QuotaExceeded.
         """
         check_membership(group, data)
         kind = ns.WriteOperation.STORE_MEMBERSHIP
@@ -325,7 +325,7 @@ class Streams:
 
 
 def _confirmed(topic: pb.TopicRecord, request: pb.TopicRequest) -> TopicInfo:
-    """A metadata node of an earlier release ignores the settings that it does not know."""
+    """Returns the topic's info. Raises VersionSkew if an older metadata node ignored a setting."""
     info, asked = info_of(topic), given(request.settings)
     check_redundancy_taken(request.redundancy, topic)
     if request.HasField("audit") and request.audit != info.audit:
@@ -385,5 +385,5 @@ def _commit(
         group=group,
         partition=partition,
         offset=offset % (2 * OFFSET_END),
-        offset_metadata=metadata[: METADATA_BYTES_MAX + 1],  # enough to be refused
+        offset_metadata=metadata[: METADATA_BYTES_MAX + 1],  # Overlong text is still refused.
     )

@@ -24,7 +24,7 @@ _BATCH_BYTES = 256 << 10
 
 
 class Topic:
-    """`Cluster.topic` opens it. Thread-safe.
+    """A handle on one topic, which `Cluster.topic` returns. Thread-safe.
 
         topic = cluster.topic("events", create=True, partitions=4)
         topic.produce(b"hello", key=b"user-7")

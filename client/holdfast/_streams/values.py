@@ -18,7 +18,7 @@ from holdfast_proto import streams_pb2 as pb
 
 @dataclass(frozen=True, slots=True)
 class PartitionRange:
-    """The records that a partition has."""
+    """The range of offsets and the size of one partition."""
 
     partition: int
     start_offset: int
@@ -31,17 +31,17 @@ class PartitionRange:
 
 @dataclass(frozen=True, slots=True)
 class TableProgress:
-    """How far the table of a topic has come."""
+    """The progress of copying a topic's records to its Iceberg table."""
 
     access_key: str
-    """The id of the key with which it is written."""
+    """The id of the access key with which the table is written."""
     lag_records: int
     lag_ms: int
-    """The age of the oldest record that it lacks."""
+    """The age of the oldest record that is not yet in the table."""
     missed_records: int
-    """Those that were deleted before it had them."""
+    """The number of records that were deleted before they reached the table."""
     problem: str
-    """Why it does not advance, or empty."""
+    """Why the copy makes no progress. Empty if there is no problem."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ class TopicInfo:
 
     name: str
     id: int
-    """Differs from that of any earlier topic of the same name."""
+    """The id, which differs from that of any earlier topic of the same name."""
     partitions: int
     retention_ms: int
     retention_bytes: int
@@ -60,13 +60,13 @@ class TopicInfo:
     created_at_ms: int
     used_bytes: int
     segments: int
-    """The rows of its index in the metadata."""
+    """The number of topic segments, each of which takes one row in the metadata."""
     ranges: tuple[PartitionRange, ...]
-    """One for each partition if the topic was described by name, and otherwise none."""
+    """The range of each partition. Empty unless the topic was described by name."""
     audit: str = "off"
-    """What the audit log records of its records: off, writes or all."""
+    """The topic's audit level: "off", "writes" or "all"."""
     cleanup_policy: str = "delete"
-    """This and the following are described in `Streams.create`."""
+    """`Streams.create` describes this setting and the following ones."""
     delete_retention_ms: int = 86_400_000
     min_compaction_lag_ms: int = 0
     max_compaction_lag_ms: int = UNLIMITED_MS
@@ -78,27 +78,27 @@ class TopicInfo:
     """The progress of a change to `redundancy`, or None."""
     offsets_retention_ms: int = UNLIMITED_MS
     groups: int = 0
-    """The number of consumer groups that have committed offsets in it."""
+    """The number of consumer groups that have committed offsets in the topic."""
     table: str = ""
     table_interval_ms: int = 10_000
     table_hold_ms: int = 7 * 86_400_000
     table_progress: TableProgress | None = None
-    """None without a table."""
+    """The progress of the copy to `table`, or None if the topic has no table."""
 
 
 class Position(NamedTuple):
-    """Where a record is."""
+    """The partition and offset of a record."""
 
     partition: int
     offset: int
 
 
 class PipelinedBatch(NamedTuple):
-    """An item for `Streams.append`, whose producer does not know yet how its earlier batches fare.
+    """An item for `Streams.append`, sent before its producer's earlier batches are acknowledged.
 
-    A partition that has forgotten the producer refuses it with the reason "unknown_producer", so
-    that it cannot overtake a batch that has failed. The producer then sends its oldest
-    unacknowledged batch as a plain item.
+    A partition that has forgotten the producer refuses the batch with the reason
+    "unknown_producer", so that it cannot overtake a failed batch. The producer then sends its
+    oldest unacknowledged batch as a plain item.
     """
 
     topic: str
@@ -107,15 +107,15 @@ class PipelinedBatch(NamedTuple):
 
 
 class Appended(NamedTuple):
-    """A record batch that is durable."""
+    """The result of appending one record batch durably."""
 
     offset: int
-    """Of its first record."""
+    """The offset of the batch's first record."""
     start_offset: int
-    """Of its partition."""
+    """The first offset that the partition still has."""
     append_time_ms: int
     is_duplicate: bool
-    """Whether its producer had appended it before, at that offset."""
+    """Whether the producer had already appended this batch, at `offset`."""
 
     @property
     def is_log_append_time(self) -> bool:
@@ -124,13 +124,12 @@ class Appended(NamedTuple):
 
 
 class AppendedWithTime(Appended):
-    """A batch of a topic with LogAppendTime. A fifth field would break programs that unpack."""
+    """`Appended` for a topic with LogAppendTime. A fifth field would break tuple unpacking."""
 
     __slots__ = ()
 
     @property
     def is_log_append_time(self) -> bool:
-        """See `Appended`."""
         return True
 
 
@@ -165,7 +164,7 @@ class GroupOffset:
 
 
 def info_of(topic: pb.TopicRecord) -> TopicInfo:
-    """Converts a record."""
+    """Converts a `TopicRecord` message to a `TopicInfo`."""
     progress = (getattr(topic.table_progress, it.name) for it in fields(TableProgress))
     return TopicInfo(
         topic.name,
@@ -192,7 +191,7 @@ def info_of(topic: pb.TopicRecord) -> TopicInfo:
 
 
 def group_offset_of(stored: pb.CommittedOffset) -> GroupOffset:
-    """Converts a committed offset."""
+    """Converts a `CommittedOffset` message to a `GroupOffset`, and restores a negative offset."""
     values = {field.name: getattr(stored, field.name) for field in fields(GroupOffset)}
     if stored.offset >= OFFSET_END:
         values["offset"] -= 2 * OFFSET_END
@@ -200,5 +199,5 @@ def group_offset_of(stored: pb.CommittedOffset) -> GroupOffset:
 
 
 def error_of(error: ns.OperationError) -> HoldfastError:
-    """Converts the error of one item."""
+    """Converts the error message of one item to an exception."""
     return from_wire(error.code, error.message, error.details)

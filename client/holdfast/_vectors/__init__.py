@@ -1,1 +1,1 @@
-"""Vector indexes. Only `index` and `values` can be imported without their extra."""
+"""Vector indexes. All modules but `index` and `values` need the optional dependencies."""

@@ -1,4 +1,4 @@
-"""Serves mounts to Lance, whose only way to remote storage is an object store's protocol.
+"""Serves the files of vector indexes to Lance, which reaches remote storage only over HTTP.
 
 The bridge speaks the part of S3 that Lance uses, on a loopback port of this process. Each channel
 has a random access key id as its secret, which never leaves the process.
@@ -32,11 +32,11 @@ _CREDENTIAL = re.compile(r"Credential=(\w+)/")
 _FILE = re.compile(
     r"(data|_deletions|_transactions|_indices/[\w-]+)/\w[\w.-]*|_versions/[0-9]{20}\.manifest"
 )
-"""Lance sees no other files, so no tags or branches."""
+"""The only paths that are served to Lance. Tags and branches are deliberately left out."""
 _BODY_BYTES_MAX = 5 << 30
-"""As in S3. Lance uploads large files in parts."""
+"""The limit on a request body, as in S3. Lance uploads large files in parts."""
 _THREADS = ThreadPoolExecutor(HttpLimits().connections_max, "holdfast-vectors")
-"""A mount blocks. Threads are started as they are needed, at most one for each connection."""
+"""Threads for the blocking calls on volumes. They start on demand, at most one per connection."""
 _channels: WeakValueDictionary[str, Channel] = WeakValueDictionary()
 
 
@@ -57,7 +57,7 @@ def storage_options(channel: Channel) -> dict[str, str]:
         "aws_unsigned_payload": "true",
         "aws_s3_express": "false",
         "allow_http": "true",
-        "proxy_url": endpoint,  # It replaces the environment's, and applies to other hosts only.
+        "proxy_url": endpoint,  # Overrides the environment's proxy. Only other hosts use it.
         "proxy_excludes": "127.0.0.1",
         "client_max_retries": "0",  # The cluster's client has retried already.
         "timeout": "300s",
@@ -72,7 +72,7 @@ def uri_of(channel: Channel) -> str:
 
 @cache
 def _address() -> str:
-    """Starts the server, which runs until the process ends."""
+    """Returns the bridge's address. The first call starts the server, which never stops."""
     return HttpServer(PlainEndpoint("127.0.0.1:0"), _handle).start()
 
 
@@ -89,7 +89,7 @@ async def _handle(exchange: Exchange) -> None:
     served: Awaitable[Response]
     try:
         served = asyncio.get_running_loop().run_in_executor(_THREADS, serve)
-    except RuntimeError:  # The program's main thread has ended, and others still use an index.
+    except RuntimeError:  # Executors stop with the main thread, but other threads may still run.
         served = on_loop(partial(in_thread, serve))
     await exchange.respond(await served)
 
@@ -126,7 +126,7 @@ def _xml(content: str) -> Response:
 
 
 def _etag(etag: str) -> str:
-    return etag.encode().hex()  # A writer through S3 has a say in the text.
+    return etag.encode().hex()  # An S3 client can influence the text, so it may be unsafe here.
 
 
 def _stored(etag: str) -> Response:

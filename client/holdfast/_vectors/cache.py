@@ -1,4 +1,4 @@
-"""The caches of a process. Every entry belongs to one mount, and thus to one key."""
+"""The process-wide caches. Each entry belongs to one mount, so access keys never share one."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def _capacity_bytes() -> int:
 
 
 class Cache(LruCache[Hashable, Any]):
-    """The most recently used bytes and arrays."""
+    """An LRU cache of bytes and arrays."""
 
     def load(self, key: Hashable, load: Callable[[], Value]) -> Value:
         """Returns the value of `key`, and calls `load` if it is not cached."""

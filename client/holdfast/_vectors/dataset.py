@@ -28,10 +28,10 @@ class Dataset(Channel):
         super().__init__(mount)
         self._uri, self._options = uri_of(self), storage_options(self)
         self._last: lance.LanceDataset | None = None
-        """It keeps the connections to the bridge open."""
+        """The version opened last, which keeps the connections to the bridge open."""
 
     def open(self, number: int) -> lance.LanceDataset:
-        """Returns a version that exists."""
+        """Opens the version `number`, which must exist, and checks its schema."""
         if self._last is None:
             found = lance.LanceDataset(
                 self._uri, number, storage_options=self._options, session=SESSION
@@ -57,7 +57,7 @@ class Dataset(Channel):
         )
 
     def configure_text(self, version: Version) -> None:
-        """Commits one step towards the settings for text search. A new inverted index is empty."""
+        """Commits one change for text search: drops or adds columns, or adds an empty index."""
         dataset, wanted = self.open(version.number), text.columns_of(self.mount.info).values()
         if removed := [name for name in version.text_columns if name not in wanted]:
             dataset.drop_columns(removed)
@@ -72,7 +72,7 @@ class Dataset(Channel):
             )
 
     def write(self, version: Version, rows: pa.Table) -> list[FragmentMetadata]:
-        """Writes data files, which no version contains yet."""
+        """Writes the rows as new data files, without committing them."""
         if columns := version.text_columns:
             texts = text.texts_of(rows["metadata"], columns)
             rows = pa.table([*rows.columns, *texts.columns], [*rows.column_names, *columns])
@@ -84,7 +84,7 @@ class Dataset(Channel):
     def replace(
         self, version: Version, addresses: Iterable[int], added: list[FragmentMetadata]
     ) -> None:
-        """Commits the successor of `version` without some rows, and with the fragments `added`."""
+        """Commits the successor of `version`, without the rows at `addresses` and with `added`."""
         offsets = defaultdict(list)
         for address in addresses:
             offsets[address >> 32].append(address & 0xFFFF_FFFF)
@@ -107,5 +107,5 @@ class Dataset(Channel):
                 base, operation, number, storage_options=self._options, max_retries=retries
             )
         except OSError:
-            if self.committed <= number:  # Otherwise only a later read has failed.
+            if self.committed <= number:  # If the commit succeeded, only a later read failed.
                 raise

@@ -18,7 +18,7 @@ from holdfast_kvstore.checks import check_text
 ATTRIBUTE = pa.struct(
     {"name": pa.string(), "text": pa.string(), "number": pa.float64(), "flag": pa.bool_()}
 )
-"""One filterable value. A list has one for each item, and an empty list one without a value."""
+"""The type of one filterable value. A list takes one per item, or one without a value if empty."""
 _CONDITIONS_MAX = 100
 _DEPTH_MAX = 32
 _VALUES_MAX = 10_000
@@ -54,7 +54,7 @@ def attributes_of(metadata: dict[str, Any], non_filterable: Sequence[str]) -> li
 def _typed(value: Primitive) -> tuple[str, Primitive]:
     if isinstance(value, str):
         return "text", value
-    # Adding zero turns -0.0, which Arrow's sets tell apart, into 0.0.
+    # Arrow's `is_in` distinguishes -0.0 from 0.0. Adding zero turns the former into the latter.
     return ("flag", value) if isinstance(value, bool) else ("number", float(value) + 0.0)
 
 

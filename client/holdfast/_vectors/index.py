@@ -49,7 +49,7 @@ class VectorIndex:
 
     @property
     def metric(self) -> str:
-        """ "cosine" or "euclidean"."""
+        """The distance metric: "cosine" or "euclidean"."""
         return self._store.info.metric
 
     def count(self) -> int:
@@ -213,7 +213,7 @@ class VectorIndex:
         return self._store.read(lambda version: _with_current_settings(version).searchable_keys)
 
     def list(self, *, with_data: bool = False, with_metadata: bool = True) -> Iterator[Vector]:
-        """Yields all vectors, by key. One that exists throughout is yielded exactly once."""
+        """Yields all vectors, sorted by key. A vector that exists throughout appears once."""
         after = ""
         while page := self.list_page(after, with_data=with_data, with_metadata=with_metadata):
             yield from page
@@ -256,6 +256,6 @@ class VectorIndex:
 
 
 def _with_current_settings(version: Version) -> Version:
-    """Raises Expired if the settings have changed. Other calls notice that with the next commit."""
+    """Returns `version`, or raises Expired if the index's settings have changed."""
     version.mount.check_files([])
     return version

@@ -1,4 +1,4 @@
-"""The calls of a cluster object that open, create, list and delete vector indexes."""
+"""The methods of `Cluster` that open, create, list and delete vector indexes."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ _RECENT_MAX = 64
 
 
 class VectorIndexes(ABC):
-    """A base of `Cluster`. What it caches thus belongs to one key."""
+    """A base class of `Cluster`, so that open indexes are never shared between access keys."""
 
     def __init__(self) -> None:
         self._index_stores: WeakValueDictionary[tuple[str, str], Store] = WeakValueDictionary()
         self._recent_indexes: LruCache[Store, None] = LruCache(_RECENT_MAX)
-        """These stay open, and keep their caches, without a `VectorIndex`."""
+        """Keeps recently used indexes and their caches alive after their `VectorIndex` is gone."""
         self._indexes_lock = Lock()
 
     @abstractmethod
@@ -86,7 +86,7 @@ class VectorIndexes(ABC):
         }
         wanted: dict[str, Any] = {key: value for key, value in given.items() if value is not None}
         index = VectorIndex(store := self._index_store(volume, name), volume, name)
-        # Only text search can change, so the other settings need no request of their own.
+        # Only `text_search` can change, so cached settings suffice unless it must be compared.
         cached = partial(store.read, lambda version: version.mount.info)
         read_info = cached if text_search is None else index.info
         if create and not exist_ok:
@@ -108,7 +108,7 @@ class VectorIndexes(ABC):
     def _index_store(self, volume: str, name: str) -> Store:
         if not (find_spec("lance") and find_spec("pyarrow")):
             raise FailedPrecondition("vector indexes need Holdfast's extra `vectors`")
-        os.environ.setdefault("LANCE_LOG", "error")  # It warns of every conflict that is retried.
+        os.environ.setdefault("LANCE_LOG", "error")  # Lance warns of every retried conflict.
         from holdfast._vectors.store import Store
 
         check_text("the name of a volume", volume)
@@ -129,7 +129,7 @@ class VectorIndexes(ABC):
         except NotFound:
             volume = self.volume(volume_name, create=True)
         path = values.directory_of(name) + SETTINGS_FILE
-        with suppress(NotFound):  # A key that could not open the index must leave none behind.
+        with suppress(NotFound):  # Check the right to read first: the key must be able to open it.
             volume.get(path, length=1)
         try:
             volume.put(path, values.encode_settings(info), if_absent=True)
@@ -137,7 +137,7 @@ class VectorIndexes(ABC):
             raise AlreadyExists(f"volume {volume_name!r} has a vector index {name!r}") from None
 
     def vector_indexes(self, volume: str) -> dict[str, VectorIndexInfo]:
-        """Returns the settings of a volume's vector indexes, by name and sorted."""
+        """Returns the settings of each vector index of a volume, sorted by name."""
         opened = self.volume(volume)
         listed = (entry.path.split("/")[1] for entry in opened.list(values.DIRECTORY))
         names = sorted(set(filter(values.NAME.fullmatch, listed)))

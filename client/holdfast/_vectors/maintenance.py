@@ -20,7 +20,7 @@ from holdfast._vectors.text import columns_of
 from holdfast._vectors.version import FRAGMENT_ROWS_MAX, INDEX_NAME, METRICS, Version
 
 RETENTION_S = 120.0
-"""How long a version stays after the next one has replaced it, for the calls that still use it."""
+"""How long a superseded version is kept for the calls that still use it."""
 _UNINDEXED_ROWS_MAX = 1024
 _SEGMENTS_MAX = 4
 _NEGLECTED_AFTER_S = 10.0
@@ -32,20 +32,21 @@ _SCAN_BYTES = 8 << 20
 _COMMIT_RETRIES = 20
 _QUANTIZED_BITS = 5
 _QUANTIZED_DIMENSION_MIN = 32
-"""The code of a shorter vector, with its correction factors, would save little."""
+"""Shorter vectors are not quantized: with the correction factors, it would save little."""
 
 
 def _index_type(version: Version, *, fully: bool) -> str:
-    """Background work keeps the type, because earlier releases do not re-rank a quantized index."""
+    """Returns the index type to build. Only `fully` may change an existing type, because earlier
+    releases do not re-rank the results of a quantized index."""
     if version.indexes and not fully:
         return "IVF_RQ" if version.indexes[0].index_type == "IVF_RQ" else "IVF_FLAT"
     dimension = version.mount.info.dimension
-    # Lance's RaBitQ needs whole bytes.
+    # Lance's RaBitQ quantization needs a dimension that is a multiple of 8.
     return "IVF_FLAT" if dimension < _QUANTIZED_DIMENSION_MIN or dimension % 8 else "IVF_RQ"
 
 
 def is_neglected(version: Version) -> bool:
-    """Returns whether a version's writer has evidently ended without maintaining it."""
+    """Returns whether maintenance of a version is overdue, as after its writer has exited."""
     rows = version.unindexed.values()
     most = max([sum(rows), *version.unindexed_texts.values()])
     if len(rows) <= _SEGMENTS_MAX and most < _UNINDEXED_ROWS_MAX and not version.is_text_pending:
@@ -54,7 +55,7 @@ def is_neglected(version: Version) -> bool:
 
 
 def compact(dataset: Dataset, version: Version, *, fully: bool) -> None:
-    """Merges the unindexed fragments, or all if that is due or `fully` is set. Raises Conflict."""
+    """Merges the unindexed fragments, or all fragments if due or with `fully`. Raises Conflict."""
     fragments, recent = version.fragments, version.unindexed
     stored_rows = sum(fragment.size for fragment in fragments.values())
     small_fragments = len(fragments) - len(recent) - 2 * stored_rows // FRAGMENT_ROWS_MAX
@@ -92,7 +93,7 @@ def index(dataset: Dataset, version: Version, *, fully: bool) -> None:
 def configure_text(dataset: Dataset, version: Version) -> None:
     """Adds and drops text columns until they match the settings. Raises Conflict."""
     while version.is_text_pending:
-        # A new column must cover every row, including those that other writers add meanwhile.
+        # Rebase only if no column is added: a new column would lack the rows of other writers.
         is_filled = set(columns_of(version.mount.info).values()) <= set(version.text_columns)
         with dataset.change(version.number, may_rebase=is_filled):
             dataset.configure_text(version)
@@ -147,9 +148,9 @@ def _rebuild(dataset: Dataset, version: Version, kind: str) -> None:
 
 
 def _train(source: lance.LanceDataset, version: Version) -> pa.FixedSizeListArray:
-    """Returns centroids for a random sample, which is drawn in one scan.
+    """Trains centroids on a random sample, which is drawn in one scan.
 
-    Lance would fetch each row of it with a request of its own, and starve all other calls.
+    Lance's own sampling fetches each row with a separate request, which starves all other calls.
     """
     info, partitions = version.mount.info, math.isqrt(version.count)
     size = min(_TRAINING_ROWS_PER_PARTITION * partitions, version.count)
@@ -175,13 +176,13 @@ def _train(source: lance.LanceDataset, version: Version) -> pa.FixedSizeListArra
 
 
 def remove_old_versions(dataset: Dataset) -> bool:
-    """Deletes what only expired versions use. Returns whether more will expire."""
+    """Deletes the files that only expired versions use. Returns whether more will expire later."""
     volume, directory = dataset.mount.volume, dataset.mount.directory
     versions = list(newest_first(volume, directory, 1000))
     cutoff_ns = time.time_ns() - RETENTION_S * 1e9
     expired = [old for (_, new), (old, _) in pairwise(versions) if new.ctime_ns < cutoff_ns]
     if expired:
-        # A stalled writer could otherwise publish its manifest under a name that becomes free.
+        # Delete old staged manifests first, or a stalled writer could reuse a freed version number.
         freed_ns = dict(versions)[expired[0]].ctime_ns
         for entry in volume.list(directory + STAGED):
             if entry.ctime_ns <= freed_ns:

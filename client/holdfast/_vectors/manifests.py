@@ -22,7 +22,7 @@ from holdfast.errors import Corrupt
 
 VERSIONS = "_versions/"
 TOKENIZER = "icu/split"
-"""It finds the words of any script, and its dictionaries are part of Lance."""
+"""This tokenizer splits words in any script, and its dictionaries are built into Lance."""
 _PATH = re.compile(rf"{VERSIONS}([0-9]{{20}})\.manifest\Z")
 _LAST = 2**64 - 1
 _FOOTER = struct.Struct("<Q4x4s")

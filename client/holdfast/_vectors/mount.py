@@ -1,4 +1,4 @@
-"""The files of one index as Lance may see them: with one key's rights, and with safe commits."""
+"""Lance's view of one index's files, with one access key's rights and with safe commits."""
 
 from __future__ import annotations
 
@@ -30,17 +30,17 @@ from holdfast.errors import (
 
 STAGED = "_staged/"
 UNCACHED_BYTES = 128 << 10
-"""Whoever reads this much of a data file at once caches what it decodes."""
+"""Larger reads of a data file bypass the block cache: their callers cache the decoded data."""
 _BLOCK_BYTES = 1 << 20
 _READ_BYTES_MAX = 256 << 20
 _MANIFESTS_MAX = 100_000
 _THREADS = 16
 _CONFLICT = re.compile("commit conflict|incompatible transaction|concurrent writers", re.IGNORECASE)
-"""Lance raises most conflicts as a plain OSError."""
+"""Matches the messages of conflicts, most of which Lance raises as a plain OSError."""
 
 
 class Conflict(Exception):  # noqa: N818
-    """Another writer has committed first. It never reaches the caller."""
+    """Another writer committed first. This internal error never reaches users."""
 
 
 class Mount:
@@ -58,13 +58,13 @@ class Mount:
         """Whether the settings have the format for text search, but no searchable key."""
         self.is_retired = False
         self.may_delete = True
-        """Until the cluster denies it. Asking again would fill the audit log."""
+        """False once the cluster has denied a delete. Further attempts would fill the audit log."""
         self.committed_s = 0.0
-        """The time of the newest manifest that was seen."""
+        """The commit time of the newest manifest seen so far."""
         self._etags: dict[int, str] = {}
 
     def note(self, entry: Entry) -> Entry:
-        """Returns `entry`. Raises Expired if it is a manifest that has changed."""
+        """Records a manifest's ETag and time, and returns `entry`. Raises Expired if it changed."""
         version = version_of(entry.path)
         if version and self._etags.setdefault(version, entry.etag) != entry.etag:
             raise self.retire()
@@ -80,7 +80,7 @@ class Mount:
         return 0
 
     def retire(self) -> Expired:
-        """Ends the mount, and returns the error for the calls that use it."""
+        """Marks the mount as stale, and returns the error that the current call should raise."""
         self.is_retired = True
         return Expired(f"{self.directory} was deleted, replaced or rolled back during the call")
 
@@ -134,35 +134,35 @@ class Channel:
     def __init__(self, mount: Mount) -> None:
         self.mount = mount
         self.address = ""
-        """The client on whose behalf the channel was last used."""
+        """The address of the client on whose behalf the channel was last used."""
         self._failure: tuple[float, HoldfastError | Conflict] | None = None
-        """The last error that Lance was given, and its time."""
+        """The time of the last failed request of Lance, and its error."""
         self.trash: Entry | None = None
-        """The directory that takes the deleted files during a cleanup."""
+        """The directory to which deleted files are moved during a cleanup."""
         self.committed = 0
         """The last version that this channel has created."""
         self.pause_writes: Callable[[bool], None] = lambda _: None
-        """Is called with True before a commit catches up with the history, and False after it."""
+        """Called with True to pause this client's writes before a commit, and with False after."""
         self._base: int | None = None
         self._may_rebase = False
         self._uncommitted: set[str] = set()
         self._lock = Lock()
 
     def fail(self, error: HoldfastError | Conflict) -> None:
-        """Notes the error of one of Lance's requests. None hides a commit of unknown outcome."""
+        """Records the error of a request of Lance, but keeps an earlier `OutcomeUnknown`."""
         is_unknown = self._failure is not None and isinstance(self._failure[1], OutcomeUnknown)
         if not (is_unknown and self.mount.is_retired):
             self._failure = (monotonic(), error)
 
     @contextmanager
     def use(self) -> Iterator[None]:
-        """Replaces what Lance raises with the error of the cluster that caused it."""
+        """Wraps calls of Lance, and replaces their errors with the Holdfast error behind them."""
         self.address, started_s = CLIENT_ADDRESS.get(), monotonic()
         try:
             yield
         except (HoldfastError, Conflict, KeyboardInterrupt, SystemExit):
             raise
-        except BaseException as error:  # A panic in Rust is no `Exception`.
+        except BaseException as error:  # A Rust panic does not derive from `Exception`.
             if self._failure is not None and self._failure[0] >= started_s:
                 raise self._failure[1] from None
             if _CONFLICT.search(str(error)):
@@ -178,7 +178,7 @@ class Channel:
         try:
             with self.use():
                 yield
-        except (KeyboardInterrupt, SystemExit):  # Lance may still be at work.
+        except (KeyboardInterrupt, SystemExit):  # Lance's threads may still be writing.
             self.mount.retire()
             raise
         finally:
@@ -187,7 +187,7 @@ class Channel:
             self._base = None
 
     def rebase(self, base: int) -> None:
-        """States the version from which the next commit is computed."""
+        """Sets the version on which the next commit is based."""
         self._base = base
 
     def discard(self, keep: tuple[str, ...] = ()) -> None:
@@ -199,11 +199,11 @@ class Channel:
                 self._base = None
         if paths and self.mount.may_delete:
             paths = [self.mount.directory + path for path in paths]
-            with suppress(HoldfastError):  # Lance's cleanup finds them after a week.
+            with suppress(HoldfastError):  # Lance's cleanup removes leftovers after a week.
                 self.mount.volume.batch.delete(paths, return_exceptions=True)
 
     def writable(self, path: str) -> str:
-        """Returns the path in the volume of a new file, other than a manifest."""
+        """Registers a new file, other than a manifest, and returns its path in the volume."""
         with self._lock:
             if self._base is None or path.startswith(VERSIONS):
                 raise PermissionDenied(f"{path} cannot be written now")
@@ -221,9 +221,9 @@ class Channel:
             list(threads.map(put, addresses))
 
     def delete(self, paths: list[str]) -> None:
-        """Moves files to the trash. That fails after a rollback, which may need them again.
+        """Moves files to the trash directory. The move fails after a rollback, which may need them.
 
-        Outside a cleanup, Lance may be deleting a commit that it wrongly believes to have failed.
+        It does nothing outside a cleanup: Lance may wrongly believe that a commit has failed.
         """
         if (trash := self.trash) is None:
             return
@@ -234,11 +234,11 @@ class Channel:
             with on_behalf_of(address), suppress(NotFound):
                 self.mount.volume.posix.rename(NameRef(self.mount.directory + path, 0), target)
 
-        with ThreadPoolExecutor(_THREADS) as threads:  # Their calls share batches.
+        with ThreadPoolExecutor(_THREADS) as threads:  # Concurrent renames are sent in batches.
             list(threads.map(move, paths))
 
     def versions(self) -> Iterator[Entry]:
-        """Yields the manifests, newest first. A change needs none before its base."""
+        """Yields the manifests, newest first. During a change, it stops at the base version."""
         base = self._base or 0
         mount = self.mount
         self.pause_writes(base > 0)
@@ -250,11 +250,11 @@ class Channel:
                 return
 
     def commit(self, path: str, content: bytes) -> Entry:
-        """Creates a manifest. Raises AlreadyExists or Conflict if another writer was first.
+        """Commits a manifest. Raises AlreadyExists or Conflict if another writer was first.
 
-        A conditional put would not do: its name is free again after a rollback, a cleanup or
-        the deletion of the index. Each of these also removes the staged file, so what is checked
-        after staging still holds if the rename succeeds.
+        The manifest is staged and renamed. A conditional put is not enough, because a rollback, a
+        cleanup or the deletion of the index frees the name again. Each of these also removes the
+        staged file, so the checks after staging still hold if the rename succeeds.
         """
         check_manifest(path, content)
         volume, directory = self.mount.volume, self.mount.directory
@@ -276,7 +276,7 @@ class Channel:
                 self.mount.retire()
                 raise
             self.committed = version_of(path)
-            # A compaction reserves its ids in a commit of their own, before it adds its files.
+            # Keep tracking data files that the manifest lacks: a compaction commits twice.
             self._uncommitted = {
                 each
                 for each in self._uncommitted - {staged}

@@ -22,7 +22,7 @@ _RANK_OFFSET = 60
 
 @dataclass
 class Hit:
-    """One result. Its fields mean what those of `Vector` do."""
+    """One search result. See `Vector` for the meaning of the scores and the distance."""
 
     address: int
     score: float = 0.0

@@ -19,20 +19,20 @@ from holdfast._vectors.filters import Filter
 from holdfast._vectors.version import METRICS, Addresses, Version
 
 _PROBES_PER_ROOT = 3
-"""A search first reads this many partitions times the square root of their number."""
+"""A search first probes this factor times the square root of the number of partitions."""
 _PROBES_MARGIN = 3
-"""It ends when it has read this many times the partitions that would have given its results."""
+"""A search ends once it has probed this many times the partitions that its results needed."""
 _CANDIDATES_PER_RESULT = 4
 _CANDIDATES_MAX = 1 << 14
 _SAMPLE = 10
-"""A search judges its width by this many results, even if the caller wants fewer."""
+"""The least number of results from which a search judges whether it was wide enough."""
 _SPARSE = 2000
-"""If a filter keeps fewer than one row in so many, reading those beats reading the index."""
+"""If a filter keeps less than one row in this many, a scan is faster than the index."""
 _RANKED_ROWS_MAX = 4096
-"""Lance scans larger numbers of rows, which would displace everything else from the cache."""
+"""The most rows that are scanned through the cache. Lance scans more, so the cache is spared."""
 _ROWS_PER_STEP = 512
 _ESTIMATED_NUMBERS = (1e-3, 1e10)
-"""Lance's Euclidean estimates miss neighbors among smaller numbers, and overflow among larger."""
+"""Lance's Euclidean estimates miss neighbors below this range of values, and overflow above it."""
 
 
 class Search:
@@ -68,7 +68,7 @@ class Search:
         return sum(len(self._rows[number]) for number in fragments)
 
     def _search_index(self, kept: int) -> Addresses | None:
-        """Returns the nearest of the `kept` indexed rows, or None if they have to be scanned."""
+        """Returns the nearest of the `kept` matching indexed rows, or None if a scan is needed."""
         version, wanted = self._version, max(self._top_k, _SAMPLE)
         candidates, partitions = _CANDIDATES_PER_RESULT * wanted, version.partitions
         if kept <= candidates or kept * _SPARSE <= version.count:
@@ -79,7 +79,7 @@ class Search:
         # would see without one.
         probes = _PROBES_PER_ROOT * math.sqrt(partitions) * version.count / kept
         while candidates <= _CANDIDATES_MAX:
-            # Lance may have split partitions since they were counted.
+            # To probe all partitions, ask for more than were counted: Lance may have split some.
             least = math.ceil(probes) if probes < partitions else 4 * partitions
             # The default mode rounds the query, which fails for data far from the origin.
             options = {"k": candidates, "minimum_nprobes": least, "approx_mode": "accurate"}
@@ -99,7 +99,7 @@ class Search:
         return None
 
     def _can_estimate(self) -> bool:
-        """A centroid with large numbers shows rows that spoil the estimates for every query."""
+        """Returns whether the query and all centroids are within `_ESTIMATED_NUMBERS`."""
         smallest, largest = _ESTIMATED_NUMBERS
         centroids = self._version.centroids
         is_tame = -largest <= centroids.min(initial=0) and centroids.max(initial=0) <= largest
@@ -110,14 +110,14 @@ class Search:
         points = np.vstack([self._vector, self._version.matrix(addresses)])
         if self._metric == "cosine":
             points /= np.linalg.norm(points, axis=1, keepdims=True)
-        # With the query as the origin, 32 bits suffice. Unlike `@`, `einsum` starts no threads.
+        # Centered on the query, float32 is precise enough. Unlike `@`, `einsum` starts no threads.
         centroids, rows = self._version.centroids - points[0], points[1:] - points[0]
         squares = np.einsum("cd,cd->c", centroids, centroids)
         homes = (squares - 2 * np.einsum("rd,cd->rc", rows, centroids)).argmin(axis=1)
         return int((squares <= squares[homes].max()).sum())
 
     def _scan(self, numbers: list[int]) -> Addresses:
-        """Returns rows of these fragments that match, among which are the nearest."""
+        """Returns matching rows of the fragments `numbers`, which include the nearest ones."""
         fragments = [self._version.fragments[number] for number in numbers]
         if self._count(numbers) > _RANKED_ROWS_MAX:
             options = {"k": max(self._top_k, _SAMPLE), "use_index": False}
@@ -155,7 +155,7 @@ class Search:
 
 
 def address_map(rows: dict[int, NDArray[np.intp]]) -> bytes:
-    """Returns offsets by fragment as Lance's `RowAddrTreeMap`."""
+    """Serializes row offsets by fragment in the format of Lance's `RowAddrTreeMap`."""
     pieces = []
     for number, offsets in rows.items():
         if len(offsets):

@@ -48,11 +48,11 @@ from holdfast_kvstore.runtime.randomness import RANDOM
 _WAIT_S = 30.0
 _OPTIMIZE_WAIT_S = 3600.0
 _BACKOFF = Backoff(1.0, 600.0)
-"""Between two passes of maintenance, so that each finds many writes."""
+"""The pause between two passes of maintenance, which lets writes accumulate."""
 _FAILURES_MAX = 8
 _ATTEMPTS_MAX = 64
 _BACKLOG = 128
-"""Small unindexed fragments at which a write first merges them."""
+"""The number of small unindexed fragments at which a write merges them before it proceeds."""
 _SMALL_ROWS_MAX = FRAGMENT_ROWS_MAX // 8
 _LOG = logging.getLogger("holdfast")
 Result = TypeVar("Result")
@@ -67,7 +67,7 @@ class _State(NamedTuple):
 
 
 class _Pause:
-    """Holds the lock of the writes for one step of maintenance, whichever thread asks for it."""
+    """Pauses writes during one step of maintenance. Any thread may start or end the pause."""
 
     def __init__(self, writing: Lock) -> None:
         self._writing, self._lock = writing, Lock()
@@ -87,13 +87,13 @@ class _Pause:
 
 
 class Store:
-    """Thread-safe. Every call asks the cluster for the newest version, which checks the key."""
+    """An open index. Thread-safe. Each call looks up the newest version, which checks access."""
 
     def __init__(self, open_volume: Callable[[], Volume], directory: str) -> None:
         self._open_volume, self._directory = open_volume, directory
         self._state: _State | None = None
         self._settings_etag = ""
-        """That of the settings that were last read."""
+        """The ETag of the settings file when it was last read."""
         self._may_write, self._has_deleted = True, False
         self._refreshing, self._writing, self._maintaining = Lock(), Lock(), Lock()
         self._queue = WriteQueue(_WAIT_S)
@@ -102,7 +102,7 @@ class Store:
         self._changed = Condition()
         self._worker: Thread | None = None
         self._last_client = ""
-        """The address of the client that has last caused work in the background."""
+        """The address of the client that most recently caused background work."""
         self._is_due = self._is_closed = False
 
     @property
@@ -111,7 +111,7 @@ class Store:
         return (self._state or self._current()).version.mount.info
 
     def read(self, action: Callable[[Version], Result]) -> Result:
-        """Calls `action` with the newest version, and again if its files went meanwhile."""
+        """Calls `action` with the newest version, and retries if that is removed meanwhile."""
         return self._retry(partial(self._read, action))
 
     def _retry(self, call: Callable[[], Result]) -> Result:
@@ -120,7 +120,7 @@ class Store:
         for _ in range(_ATTEMPTS_MAX):
             try:
                 return call()
-            except (Expired, Corrupt):  # Nothing was committed.
+            except (Expired, Corrupt):  # Nothing was committed, so a retry is safe.
                 failures = failures + 1 if etag == self._settings_etag else 1
                 etag = self._settings_etag
                 if failures == 3:
@@ -192,7 +192,7 @@ class Store:
 
     def _submit(self, prepare: Callable[[], Write]) -> Write:
         if self._worker is None and self._backlog(self._state):
-            # Writers that each end after a few calls would never get to their background work.
+            # Maintain the index inline: short-lived writers exit before background work starts.
             with suppress(HoldfastError):
                 self.optimize(fully=False, wait_s=0)
                 self.clean(0)
@@ -208,7 +208,7 @@ class Store:
     def _prepare(
         self, keys: Sequence[str], rows_of: Callable[[VectorIndexInfo], pa.Table] | None
     ) -> Write:
-        """Checks a call in its own thread, so that its faults never reach a shared commit."""
+        """Validates a write in the caller's thread, so that it cannot fail a shared commit."""
         info, rows = self.info, None
         if rows_of is not None:
             try:
@@ -216,14 +216,14 @@ class Store:
             except InvalidArgument:  # The index may have been replaced by one with other settings.
                 rows = rows_of(info := self._current().version.mount.info)
         elif not self._has_deleted:
-            # Deleting vectors only writes files, so the cluster is asked for the right.
+            # Deleting vectors only writes files, so check the right to delete with a dummy delete.
             volume = self._current().version.mount.volume
             volume.delete(f"{self._directory}_absent", missing_ok=True)
             self._has_deleted = True
         return Write(keys, rows, info, CLIENT_ADDRESS.get())
 
     def _backlog(self, state: _State | None) -> list[int]:
-        """Returns the small fragments that maintenance has not got to, if they are too many."""
+        """Returns the small fragments that await maintenance, or [] unless there are too many."""
         if state is None or len(state.version.fragments) < _BACKLOG:
             return []
         with suppress(HoldfastError), state.reader.use():
@@ -251,7 +251,7 @@ class Store:
     def _write(self, state: _State, batch: list[Write], deadline_s: float) -> None:
         version, writer = state.version, state.writer
         added: list[Any] = []
-        columns = None  # The fragments `added` suit only versions with these text columns.
+        columns = None  # The text columns with which the fragments in `added` were written.
         keys, rows = merged(batch)
         with writer.change(version.number, may_rebase=False):
             writer.record({write.address for write in batch} - {batch[0].address})
@@ -278,13 +278,13 @@ class Store:
                 writer.rebase(version.number)
 
     def change_text_search(self, change: Callable[[_Languages], _Languages]) -> None:
-        """Changes the settings, and then the dataset, or leaves that to the background if busy."""
+        """Changes the settings and then the dataset. A busy dataset changes in the background."""
         added = self._change_settings(change)
         try:
             with suppress(Busy), _holding(self._maintaining, _WAIT_S):
                 self._configure_text()
         except HoldfastError as error:
-            if added and not error.retryable:  # The background would fail in the same way.
+            if added and not error.retryable:  # Undo the addition: a retry cannot succeed.
                 with suppress(HoldfastError):
                     self.change_text_search(lambda now: {k: now[k] for k in now if k not in added})
             raise
@@ -292,7 +292,8 @@ class Store:
             self._schedule()
 
     def _change_settings(self, change: Callable[[_Languages], _Languages]) -> set[str]:
-        """Returns the added keys. Earlier releases stay locked out while text columns remain."""
+        """Rewrites the settings file, and returns the added keys. While text columns remain, the
+        file keeps the format that earlier releases refuse."""
         for _ in range(_FAILURES_MAX):
             with suppress(Expired, ConditionFailed):
                 version = self._current().version
@@ -309,20 +310,20 @@ class Store:
         raise Busy("other writers keep changing the settings of the index: retry")
 
     def _configure_text(self) -> None:
-        """Makes the dataset follow the settings, and then the format of the settings follow it."""
+        """Updates the text columns, and restores the older settings format if none remains."""
         self._repeat(maintenance.configure_text, needs_pause=True)
         self._change_settings(dict)
 
     # ------------------------------------------------------------------------ maintenance
 
     def optimize(self, *, fully: bool, wait_s: float = _OPTIMIZE_WAIT_S) -> None:
-        """Runs one pass of maintenance. Raises Busy if other writers keep getting in its way."""
+        """Runs one pass of maintenance. Raises Busy if it keeps conflicting with other writers."""
         with _holding(self._maintaining, wait_s):
-            # A write that replaces a vector makes a compaction of its fragment fail.
+            # Pause writes on a retry: replacing a vector makes the compaction of its fragment fail.
             self._repeat(partial(maintenance.compact, fully=fully), needs_pause=True)
             for step in (maintenance.index_text, maintenance.index):
                 self._repeat(partial(step, fully=fully), needs_pause=False)
-            # It comes last, so that the other steps run even if writers keep making it fail.
+            # Text columns change last, so that conflicts there cannot hold up the other steps.
             state = self._current()
             with state.reader.use():
                 is_pending = state.version.is_text_pending
@@ -338,7 +339,7 @@ class Store:
         raise Busy("other writers keep changing the index: retry")
 
     def _maintain(self, step: Callable[[Dataset, Version], None], *, is_exclusive: bool) -> None:
-        """Runs one step. Writes pause while it commits, or they would always be first."""
+        """Runs one step. Writes pause during its commit, which would otherwise always lose."""
         pause = _Pause(self._writing)
         try:
             pause.set(True)
@@ -354,7 +355,7 @@ class Store:
             pause.end()
 
     def close(self, deadline_s: float) -> None:
-        """Ends the background work, and gives a pass in progress until the deadline."""
+        """Stops the background work, and waits until the deadline for a pass in progress."""
         with self._changed:
             self._is_closed, worker = True, self._worker
             self._changed.notify_all()
@@ -399,7 +400,7 @@ class Store:
                     _LOG.warning("cannot optimize the vector index %s: %s", self._directory, error)
 
     def clean(self, wait_s: float = _OPTIMIZE_WAIT_S) -> bool:
-        """Removes expired versions if the key may. Returns whether more will expire."""
+        """Removes expired versions if the key may delete. Returns whether more will expire."""
         with _holding(self._maintaining, wait_s):
             maintainer = self._current().maintainer
             if maintainer.mount.may_delete:

@@ -20,7 +20,7 @@ from holdfast._vectors.values import LANGUAGES, VectorIndexInfo
 COLUMN = re.compile(r"text_([a-z]+)_((?:[0-9a-f]{2})+)")
 _WORD_BYTES_LIMIT = 128
 _IGNORED_MARKS = re.compile(r"(?<=[\u03b1-\u03c9])[\u0300-\u036f]+|(?<=i)\u0307")
-"""Greek accents and the dot of the Turkish capital I. Lance removes only Latin accents."""
+"""Matches Greek accents and the dot of the Turkish capital I. Lance removes only Latin accents."""
 
 
 def columns_of(info: VectorIndexInfo) -> dict[str, str]:
@@ -41,14 +41,14 @@ def analyzer_of(column: str) -> dict[str, Any]:
 
 def folded(text: str) -> str:
     """Returns a text or a query in NFKC, with its case folded. Stored columns depend on this."""
-    # NFKC would join the trademark sign to its word, and split a vowel of the Thai dictionary.
+    # Undo two effects of NFKC: it joins the trademark sign to a word, and splits a Thai vowel.
     decomposed = normalize("NFKD", text.replace("\u2122", " ")).casefold()
     composed = normalize("NFKC", _IGNORED_MARKS.sub("", decomposed))
     return composed.replace("\u0e4d\u0e32", "\u0e33")
 
 
 def texts_of(metadata: pa.Array | pa.ChunkedArray, columns: Sequence[str]) -> pa.RecordBatch:
-    """Returns these columns for the rows that have this metadata."""
+    """Extracts the text columns `columns` from the JSON metadata of each row."""
     objects = list(map(json.loads, metadata.to_pylist()))
     keys = [bytes.fromhex(column.split("_")[2]).decode(errors="replace") for column in columns]
     texts = [pa.array([_text_of(it.get(key)) for it in objects], pa.string()) for key in keys]

@@ -32,13 +32,13 @@ LANGUAGES = {
 }
 """The languages of text search, with the names of Lance's stemmers."""
 _FORMAT, _TEXT_FORMAT = 1, 2
-"""Only an index with text search has the second, so earlier releases can use all others."""
+"""The formats of the settings file. Earlier releases refuse the second, which text search needs."""
 _QUERY_CHARACTERS_MAX = 1024
 _METADATA_KEYS_MAX = 50
 _METADATA_BYTES_MAX = 40 << 10
 _FILTERABLE_BYTES_MAX = 2 << 10
 _LENGTH_MAX = 1e18
-"""Distances are computed with 32 bits, in which squares must neither overflow nor vanish."""
+"""The limit on a vector's norm. Squares must neither overflow nor underflow in float32."""
 
 Primitive = str | bool | int | float
 
@@ -51,7 +51,7 @@ class Vector:
     metadata: dict[str, Any] | None = None
     data: NDArray[np.float32] | None = field(default=None, compare=False, repr=False)
     distance: float | None = None
-    """From the query: 1 minus the cosine, or the Euclidean distance."""
+    """The distance from the query: 1 minus the cosine, or the Euclidean distance."""
     score: float | None = None
     """Higher is better: the sum of `text_scores`, or the fused score of a hybrid search."""
     text_scores: dict[str, float] | None = None
@@ -64,7 +64,7 @@ class VectorIndexInfo:
 
     dimension: int
     metric: str
-    """ "cosine" or "euclidean"."""
+    """The distance metric: "cosine" or "euclidean"."""
     non_filterable: tuple[str, ...]
     """The metadata keys that filters cannot use, and that may therefore be large."""
     created_at_ms: int
@@ -84,7 +84,7 @@ class VectorIndexInfo:
 
 
 def encode_settings(info: VectorIndexInfo, *, may_have_text: bool = False) -> bytes:
-    """Returns the content of `SETTINGS_FILE`. `may_have_text` is about the dataset's columns."""
+    """Returns the content of `SETTINGS_FILE`. Set `may_have_text` if text columns may remain."""
     fields = asdict(info)
     if not (has_text := info.text_search or may_have_text):
         del fields["text_search"]
@@ -118,7 +118,7 @@ def missing(volume: str, directory: str) -> NotFound:
 
 
 def checked_texts(what: str, texts: Iterable[str], characters_max: int = 1024) -> list[str]:
-    """Returns keys as a list. Raises InvalidArgument."""
+    """Validates an iterable of keys, and returns it as a list. Raises InvalidArgument."""
     given: object = texts
     if isinstance(given, str | bytes | Mapping) or not isinstance(given, Iterable):
         raise InvalidArgument(f"expected a list of {what}s, not {type(texts).__name__}")
@@ -223,5 +223,5 @@ def checked_metadata(key: str, metadata: Any, info: VectorIndexInfo) -> dict[str
 
 
 def to_json(metadata: dict[str, Any]) -> str:
-    """Returns metadata as it is stored and measured."""
+    """Returns metadata as the compact JSON that is stored, and to which size limits apply."""
     return json.dumps(metadata, ensure_ascii=False, separators=(",", ":"))

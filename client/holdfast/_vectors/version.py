@@ -46,7 +46,7 @@ def schema_of(info: VectorIndexInfo) -> pa.Schema:
 def table_of(
     info: VectorIndexInfo, keys: list[str], matrix: NDArray[np.float32], metadata: list[Any]
 ) -> pa.Table:
-    """Returns the rows of checked vectors."""
+    """Builds the Arrow table for validated keys, vectors and metadata."""
     vectors = pa.FixedSizeListArray.from_arrays(matrix.reshape(-1), info.dimension)
     attributes = [attributes_of(each, info.non_filterable) for each in metadata]
     return pa.table([keys, vectors, list(map(to_json, metadata)), attributes], schema_of(info))
@@ -71,7 +71,6 @@ class Fragment:
         self.has_small_metadata = other_bytes < _CACHED_METADATA_BYTES_MAX
 
     def column(self, name: str) -> pa.Array:
-        """Returns a column."""
         return self._cached(("column", name), lambda: self._read(name))
 
     def live(self) -> Mask:
@@ -107,7 +106,7 @@ class Fragment:
         return self._cached(("attribute", name), load)
 
     def key_hashes(self) -> NDArray[np.uint32]:
-        """Returns the numbers by which keys are divided into segments."""
+        """Returns the CRC-32 of each key, which assigns it to a part of a parallel listing."""
 
         def load() -> NDArray[np.uint32]:
             keys = self.column("key").cast(pa.binary()).to_pylist()
@@ -138,7 +137,6 @@ class Version:
 
     @cached_property
     def count(self) -> int:
-        """The number of vectors."""
         return sum(fragment.count for fragment in self.fragments.values())
 
     @cached_property
@@ -158,7 +156,7 @@ class Version:
 
     @cached_property
     def unindexed(self) -> dict[int, int]:
-        """The fragments that every search reads whole, with their numbers of vectors."""
+        """The number of vectors in each fragment that the IVF index does not cover yet."""
         return self._outside(self.segments)
 
     def _outside(self, segments: list[Any]) -> dict[int, int]:
@@ -234,7 +232,7 @@ class Version:
         }
 
     def following(self, after: str, limit: int, segment: int, segments: int) -> list[int]:
-        """Returns the addresses of the first keys behind `after`, in byte order."""
+        """Returns the addresses of the first `limit` keys after `after`, in byte order."""
         candidates: list[tuple[str, int]] = []
         for fragment in self.fragments.values():
             column = fragment.column("key")

@@ -1,4 +1,4 @@
-"""Group commit: the puts and deletes that wait for one index, with one key, share a commit."""
+"""Group commit: concurrent puts and deletes on one index by one access key share a commit."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ _WAITING_MAX = 1024
 _BATCH_BYTES_MAX = 32 << 20
 _GATHER_S_MAX = 0.05
 _COMMIT_WAITS = 4
-"""A commit waits for maintenance and for other writers, so its deadline is this much longer."""
+"""A running commit is awaited for this many times `wait_s`, as it may wait for other writers."""
 
 
 @dataclass(eq=False)
 class Write:
-    """One call, whose arguments have been checked."""
+    """One validated put or delete."""
 
     keys: Sequence[str]
     rows: pa.Table | None
-    """One for each key, or None for a delete."""
+    """One row for each key, or None for a delete."""
     info: VectorIndexInfo
     """The settings against which the rows were checked."""
     address: str
     """The client on whose behalf the call is made."""
     matches: Filter | None = None
-    """For a delete by filter, which has a commit of its own, and no keys."""
+    """The filter of a delete by filter. Such a write has no keys, and is committed alone."""
     matched: int = 0
     """The number of vectors that the filter has deleted."""
     is_alone: bool = False
@@ -59,13 +59,13 @@ def merged(batch: Sequence[Write]) -> tuple[list[str], pa.Table | None]:
 
 
 class WriteQueue:
-    """The caller at the head commits for those behind it, in their order. Thread-safe."""
+    """A thread-safe queue of writes, whose first caller commits a batch for those behind it."""
 
     def __init__(self, wait_s: float) -> None:
         self._wait_s = wait_s
         self._changed = Condition()
         self._waiting: deque[Write] = deque()
-        """A write stays here until it is done, so the head is the only one that can commit."""
+        """A write stays queued until it is done, so only one commit runs at a time."""
         self._expected, self._gather_until_s = 0, 0.0
 
     def submit(self, write: Write, commit: Callable[[list[Write]], None]) -> None:
@@ -88,7 +88,7 @@ class WriteQueue:
             raise write.error
 
     def _await_turn(self, write: Write) -> list[Write]:
-        """Returns the batch that `write` heads, or nothing if it is done."""
+        """Waits until `write` leads a batch, and returns that batch, or [] if `write` is done."""
 
         def is_ready() -> bool:
             return write.is_done or (self._waiting[0] is write and not write.is_taken)
@@ -103,8 +103,8 @@ class WriteQueue:
             if not is_ready():
                 self._waiting.remove(write)
                 raise Busy(f"other writes have occupied the index for {self._wait_s:g} s: retry")
-            # The callers of the last commit tend to come back at once. Without this wait, they
-            # would form two groups that take turns. A single caller never waits.
+            # Wait briefly for the callers of the last commit, which tend to write again at once.
+            # They would otherwise form two alternating groups. A single caller never waits.
             gather_s = 0 if write.is_alone else self._gather_until_s - time.monotonic()
             self._changed.wait_for(lambda: len(self._waiting) >= self._expected, gather_s)
             return self._take(write)
@@ -130,7 +130,7 @@ class WriteQueue:
         except HoldfastError as failure:
             error = failure
         finally:
-            # An error such as a full quota may be the fault of one write, so each tries alone.
+            # A single write may cause a permanent error, such as a full quota. Retry each alone.
             is_split = error is not None and not error.retryable and len(batch) > 1
             with self._changed:
                 now_s, self._expected = time.monotonic(), len(self._waiting)

@@ -18,8 +18,8 @@ _PLAIN = frozenset([str, bytes, int, bool, float, type(None)])
 def awaitable(
     namespace: Namespace, call: Callable[_Arguments, _Result], *, may_idle: bool = False
 ) -> Callable[_Arguments, Coroutine[Any, Any, _Result]]:
-    """Returns the coroutine form of `call`. A call that `may_idle` takes none of the slots for
-    running calls, because it would keep one for too long."""
+    """Returns the coroutine form of `call`. Set `may_idle` for a call that can wait for long, so
+    that it does not count against the limit on running calls."""
 
     def in_slot(work: Callable[[], _Result], may_block: bool) -> _Result:
         with interruptible():

@@ -172,7 +172,7 @@ def _size_of(data: Any) -> int:
 
 
 def _groups(sizes: Sequence[int]) -> Iterator[slice]:
-    """Cuts files into groups that bound the memory for copies."""
+    """Splits files into groups of limited count and size, to bound the memory for copies."""
     first = nbytes = 0
     for index, size in enumerate(sizes):
         if index > first and (

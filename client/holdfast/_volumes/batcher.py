@@ -20,7 +20,7 @@ Operation = TypeVar("Operation", ns.WriteOperation, ns.ReadOperation)
 Outcome = ns.OperationResult | HoldfastError
 _BATCH_BYTES_MAX = 512 << 10
 _IN_FLIGHT_MAX = 2
-"""With few batches in flight, operations gather, and each batch carries many of them."""
+"""A low limit makes operations queue up, so that each batch carries many of them."""
 
 
 @dataclass(slots=True, eq=False)
@@ -46,10 +46,10 @@ class _Queue(Generic[Operation]):
 
 
 class Batcher(Generic[Operation]):
-    """Has no thread of its own: the first of the waiting callers sends for all of them.
+    """Batches concurrent operations without a thread: the first waiting caller sends for all.
 
-    Threads share one queue, and each event loop has its own. A loop may be blocked or stopped, so
-    nobody else must depend on it.
+    Threads share one queue. Each event loop has its own, because a blocked or stopped loop must not
+    hold up other callers.
 
     Args:
         send: Sends one batch, and returns the results of its first operations.
@@ -73,7 +73,7 @@ class Batcher(Generic[Operation]):
                 and call.failure is None
                 and any(map(route_of, call.outcomes))
             ):
-                # The rest must not overtake what has to be sent again.
+                # Later operations must not overtake one that has to be sent again.
                 held_back = not_now("an earlier operation must be sent again")
                 return outcomes + [held_back] * (len(operations) - len(outcomes))
             if call.failure is not None:
@@ -119,13 +119,13 @@ class Batcher(Generic[Operation]):
     def _wait_for_turn(
         self, queue: _Queue[Operation], call: _Call[Operation], deadline_s: float
     ) -> list[_Call[Operation]]:
-        """Returns calls to send, among them `call`, or none once `call` has ended."""
+        """Waits, and returns the batch that this caller must send, or [] if `call` has ended."""
         while True:
             with self._lock:
                 if call.is_done:
                     return []
                 if not call.is_queued:
-                    wait_s = self._wait_s  # Its sender has a deadline.
+                    wait_s = self._wait_s  # Another caller is sending it, with a deadline.
                 elif queue.in_flight < _IN_FLIGHT_MAX and queue.calls[0] is call:
                     return _take(queue)
                 elif (wait_s := deadline_s - monotonic()) <= 0:

@@ -82,7 +82,7 @@ class _Check:
                 self.checked_bytes += file.size
                 ranges += _stored_ranges(file)
                 self._verify_rest(query, file)
-            elif not isinstance(file, NotFound):  # it was deleted meanwhile
+            elif not isinstance(file, NotFound):  # NotFound means a concurrent delete.
                 self._note(query.path, file)
         try:
             self._read(ranges)
@@ -90,7 +90,7 @@ class _Check:
             release_all(files)
 
     def _verify_rest(self, query: ns.ReadOperation, file: Layout) -> None:
-        """One call verifies only `EXTENTS_MAX` extents, and some lie before its range."""
+        """Verifies the file extents beyond the first `EXTENTS_MAX`, half of that many per call."""
         for first in range(EXTENTS_MAX, len(file.extents), EXTENTS_MAX // 2):
             part = file.extents[first : first + EXTENTS_MAX // 2]
             query.range.start, query.range.end = part[0].offset, part[-1].end
@@ -143,7 +143,7 @@ class _Check:
 
 
 def _stored_ranges(file: Layout) -> Iterator[Range]:
-    """Leaves out the holes, which may be a terabyte."""
+    """Yields the ranges of a file that hold data. Holes are skipped, because they can be huge."""
     for extent in file.extents:
         for start in range(extent.offset, extent.end, _BUFFER_BYTES):
             yield Range(file, start, min(extent.end, start + _BUFFER_BYTES), 0)

@@ -1,4 +1,4 @@
-"""What differs between two states of a volume, and the merge of a clone."""
+"""Compares two states of a volume, and merges a clone into its origin."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ _STATE = re.compile(r"[0-9a-f]{1,16}(-[0-9a-f]{1,16}){1,2}")
 _LINE_BYTES = 32
 _NAMED_CONFLICTS_MAX = 3
 _MERGE_S = 120
-"""For how long a merge waits for its turn, or begins again."""
+"""How long a merge is retried while it waits behind other merges or is interrupted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,16 +50,16 @@ class Difference:
     """What happened to one file, directory or symbolic link."""
 
     kind: Literal["added", "changed", "deleted", "renamed"]
-    """What lies in a renamed directory has moved with it, and is listed only if it changed too."""
+    """The entries of a renamed directory are listed only if they changed too."""
     path: str
-    """In the later state. For what was deleted, the path that it would have there."""
+    """The path in the later state. For a deleted entry, the path that it would have there."""
     before: Entry | None
-    """As it was, with the path that it had. None if it was added."""
+    """The entry in the earlier state, with its path there. None if it was added."""
     after: Entry | None
-    """None if it was deleted."""
+    """The entry in the later state. None if it was deleted."""
     fields: tuple[str, ...] = ()
-    """What differs between the two: any of "kind", "content", "mode", "owner", "mtime",
-    "metadata", "tags" and "xattrs"."""
+    """What differs between `before` and `after`: any of "kind", "content", "mode", "owner",
+    "mtime", "metadata", "tags" and "xattrs"."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,9 +68,9 @@ class DiffPage:
 
     differences: list[Difference]
     next_token: str | None
-    """Pass it as `token` to get the next page; None after the last one."""
+    """The `token` for the next page, or None on the last page."""
     state: str
-    """Names the later state as this page saw it. See `Diff.state`."""
+    """Identifies the later state at the time of this page. See `Diff.state`."""
 
 
 class Diff(Iterator[Difference]):
@@ -81,7 +81,7 @@ class Diff(Iterator[Difference]):
     ) -> None:
         page = fetch()
         self.state = page.state
-        """Names the later state as it was when the comparison began. A merge with this as its
+        """Identifies the later state at the start of the comparison. A merge with this as its
         `reviewed` argument fails if the clone has changed since."""
         self._differences = _differences(page, fetch)
         self._earlier, self._later = earlier, later
@@ -140,12 +140,12 @@ class Diff(Iterator[Difference]):
         old = _content(self._earlier or self._later, before, of_base=self._earlier is None)
         new = _content(self._later, after, of_base=False)
         if old and new and max(old.count(b"\n"), new.count(b"\n")) > bytes_max // _LINE_BYTES:
-            raise _TooLargeError  # The time of a comparison grows faster than the lines do.
+            raise _TooLargeError  # The time of a diff grows faster than the number of lines.
         return patches.hunks(before, after, old, new)
 
 
 class _TooLargeError(Exception):
-    """A file is not compared line by line."""
+    """A file is too large to be compared line by line."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,9 +153,9 @@ class MergeReport:
     """The outcome of `Volume.merge`."""
 
     changes: int
-    """How many changes were made to the origin."""
+    """The number of changes that were made to the origin."""
     conflicts: Mapping[str, str] = field(hash=False)
-    """Those that the preferred side has won: the reason for each by its path."""
+    """The conflicts that were resolved for the preferred side, as a reason for each path."""
 
 
 def _differences(page: DiffPage, fetch: Callable[..., DiffPage]) -> Iterator[Difference]:
@@ -166,7 +166,7 @@ def _differences(page: DiffPage, fetch: Callable[..., DiffPage]) -> Iterator[Dif
 
 
 def checked_paths(paths: object) -> list[str]:
-    """Returns the paths of a request, in which none means all. Raises InvalidArgument."""
+    """Validates the paths to compare or merge. None becomes [], which selects all paths."""
     if paths is None:
         return []
     if (
@@ -181,7 +181,7 @@ def checked_paths(paths: object) -> list[str]:
 
 
 def read_diff(namespace: Namespace, query: ns.ReadOperation, token: str | None) -> DiffPage:
-    """Returns the page behind `token`."""
+    """Returns the page of a diff that follows `token`."""
     try:
         query.cursor = base64.b64decode((token or "")[:_TOKEN_CHARACTERS_MAX], b"-_", validate=True)
     except (TypeError, ValueError):
@@ -219,7 +219,7 @@ def _content(reader: Reader, entry: Entry | None, *, of_base: bool) -> bytes:
 def merge(
     namespace: Namespace, request: ns.MergeRequest, prefer: Side | None, reviewed: str | None
 ) -> MergeReport:
-    """Completes the request and sends it. Raises MergeConflict."""
+    """Adds `prefer` and `reviewed` to the request, and runs the merge. Raises MergeConflict."""
     if prefer not in list(_SIDES):
         raise InvalidArgument(f"prefer must be 'clone', 'origin' or None, not {prefer!r}")
     request.prefer = _SIDES[prefer]
@@ -242,7 +242,7 @@ def merge(
 
 
 def _run_merge(namespace: Namespace, request: ns.MergeRequest) -> tuple[int, dict[str, str]]:
-    """Sends one step after the other. Returns the number of changes, and the conflicts."""
+    """Runs a merge step by step. Returns the number of changes, and the conflicts."""
     end_s = monotonic() + _MERGE_S
     conflicts: dict[str, str] = {}
     request.merge_id = os.urandom(16)
@@ -251,7 +251,7 @@ def _run_merge(namespace: Namespace, request: ns.MergeRequest) -> tuple[int, dic
             outcome = namespace.change(methods.MERGE_VOLUME, request)
         except VersionSkew:
             raise VersionSkew("merges on the metadata nodes", "level 10", "an older one") from None
-        except Unavailable as error:  # It may have waited behind other merges.
+        except Unavailable as error:  # The merge may have timed out behind other merges.
             if error.reason is not Reason.NOT_APPLIED or monotonic() > end_s:
                 raise
             continue

@@ -210,8 +210,8 @@ class Files:
     ) -> Entry:
         """Creates a directory and its missing parents.
 
-        Such a directory stays when it is empty. One that a put created goes with its last entry.
-        Raises AlreadyExists, unless `exist_ok` is set and the path is a directory.
+        Such a directory stays when it is empty, whereas one that a put created is removed with its
+        last entry. Raises AlreadyExists, unless `exist_ok` is set and the path is a directory.
         """
         return self._apply(
             write_operation(_Kind.MKDIR, self._id, path, not exist_ok, None, attributes)

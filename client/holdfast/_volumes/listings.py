@@ -21,7 +21,7 @@ from holdfast_kvstore.objects.names import encode_prefix
 from holdfast_proto import namespace_pb2 as ns
 
 _CURSOR_BYTES_MAX = 64 << 10
-"""Renaming a directory can make paths longer than any that a caller may pass."""
+"""This exceeds the limit on paths, because renaming a directory can make longer ones."""
 
 
 class Listings(Files):

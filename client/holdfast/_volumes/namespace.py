@@ -33,31 +33,31 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.streams_pb2 import TopicRecord
 
 _WAIT_S_MAX = 20.0
-"""Of one read that waits. A longer wait takes several, so that a member that hangs is noticed."""
+"""The longest single long poll. Longer waits take several, to notice a hung metadata node."""
 _WAITING_READS_MAX = 256
-"""Each has a connection. Further followers poll, and share batches."""
+"""The most concurrent long polls, each with its own connection. Further readers poll in batches."""
 OWN_SUBTREE_LEASE: ContextVar[int] = ContextVar("own_lease", default=0)
-"""The id of a lease on a subtree, which the operations of this context do not recall."""
+"""The id of the caller's subtree lease, which the operations of this context do not recall."""
 
 
 class Namespace(LocalSite):
-    """Shared by all volumes of one cluster object. Thread-safe."""
+    """The connection that all volumes of one `Cluster` share. Thread-safe."""
 
     hops: ClassVar[int] = 0
-    """The hop count of every change by this process. Only the process of a function sets it."""
+    """The hop count attached to this process's changes. Only a function's process sets it."""
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
         self._spaces: dict[int, Space] = {}
         self._fitted_numbers: dict[tuple[int, int], int] = {}
-        """By the space of size class 0, and the size class."""
+        """Numbers of fitted spaces, by (number of the space of size class 0, size class)."""
         self.spares = Spares()
         self.router = Router(self)
         self._waiting_reads = BoundedSemaphore(_WAITING_READS_MAX)
         self.running_calls = Slots(1024)
-        """For the asyncio calls of a loop: enough to fill the batches in flight."""
+        """Limits the asyncio calls running on one loop. It suffices to fill the batches."""
         self.large_transfers = Slots(64)
-        """For those that move much data: together they stay within the default `Limits`."""
+        """Limits the asyncio calls that move much data, to stay within the default `Limits`."""
         self._opening = Slots(4)
 
     # ------------------------------------------------------------------------ files
@@ -87,7 +87,7 @@ class Namespace(LocalSite):
         return outcomes
 
     def slice_leases_of(self, volume: int) -> SliceLeases:
-        """Returns the leases at the site that serves a volume or snapshot."""
+        """Returns the slice leases of the site that serves a volume or snapshot."""
         home = self.router.home_of(volume)
         return self.slice_leases if home is None else home.slice_leases
 
@@ -116,11 +116,11 @@ class Namespace(LocalSite):
             if result.changes or result.more or monotonic() >= end_s:
                 return result
             query.position = result.position
-            with interruptible():  # There is a pause only if the member has not waited.
+            with interruptible():  # This sleeps only if the metadata node responded early.
                 sleep(min(began_s + POLL_S, end_s) - monotonic())
 
     def read_waiting(self, query: ns.ReadOperation, wait_s: float) -> ns.OperationResult:
-        """Lets the member hold a read back while it has no news. It may also return at once."""
+        """Long-polls for up to `wait_s` if possible, and otherwise reads without waiting."""
         home = self.router.home_of(query.volume)
         may_wait = wait_s > 0 and self._can_wait and (home is None or home.location.is_local)
         if not may_wait or not self._waiting_reads.acquire(blocking=False):
@@ -143,7 +143,7 @@ class Namespace(LocalSite):
         return self._spaces[number]
 
     def chunk_space(self, spaces: Sequence[int], size_class: int) -> Space:
-        """Returns the space of a size class. `spaces` need not list the fitted classes."""
+        """Returns the space of a size class, which is looked up if `spaces` does not list it."""
         if size_class < len(spaces):
             return self.space(spaces[size_class])
         if (key := (spaces[0], size_class)) not in self._fitted_numbers:
@@ -162,7 +162,7 @@ class Namespace(LocalSite):
     def classes_to_write(self, owner: ns.VolumeRecord | TopicRecord) -> int:
         """Returns how many size classes new slices of a volume or topic may choose from.
 
-        A shared volume keeps to the standard ones, because its other sites may be of any level.
+        A shared volume uses only the standard classes: its other sites may have any feature level.
         """
         is_shared = isinstance(owner, ns.VolumeRecord) and owner.home
         if is_shared or self.session.level < FITTED_LEVEL:
@@ -172,7 +172,7 @@ class Namespace(LocalSite):
     # ------------------------------------------------------------------------ calls
 
     def call(self, method: Method[Reply], request: Message) -> Reply:
-        """Makes one call to the metadata cluster, or for a shared volume, to its home."""
+        """Makes one call to the metadata cluster, or to the home site of a shared volume."""
         if method.path in VOLUME_CALLS:
             return self.router.call_on_volume(method, request)
         return self.call_here(method, request)
@@ -189,7 +189,7 @@ class Namespace(LocalSite):
 
 
 def _with_caller(operations: Sequence[Operation]) -> Sequence[Operation]:
-    """A batch gathers the operations of several threads, so each names its own client."""
+    """Adds the caller's client address and subtree lease to operations, before they are batched."""
     if address := CLIENT_ADDRESS.get():
         for operation in operations:
             operation.client_address = address

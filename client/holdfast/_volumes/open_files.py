@@ -65,7 +65,7 @@ class _RawFile(io.RawIOBase):
     def readinto(self, buffer: Any) -> int:
         with Memory(buffer) as memory:
             length = len(memory.view)
-            if length <= _READ_BUFFER_BYTES:  # most files have their chunks at these boundaries
+            if length <= _READ_BUFFER_BYTES:  # End the read at a 1 MiB boundary, as most chunks do.
                 length = min(length, _READ_BUFFER_BYTES - self._position % _READ_BUFFER_BYTES)
             start, end = clamped_range(self._file.size, self._position, length)
             self._reader.read([Range(self._file, start, end, 0)], memory)
@@ -104,7 +104,7 @@ class WritableFile(Save, io.BufferedIOBase):
         self._draft: Draft | None = None
         self.save_state = SaveState(f"file {put.path!r} of volume {writer.volume.name}")
         self._buffer = bytearray()
-        """Written in place and not yet flushed. It ends at `_position`."""
+        """Unflushed data of an in-place write. It ends at `_position`."""
         self._position = 0
         self.name, self.mode = put.path, f"{access[0]}b{access[1:]}"
         self.entry: Entry | None = None
@@ -127,7 +127,6 @@ class WritableFile(Save, io.BufferedIOBase):
         return "+" in self._access
 
     def writable(self) -> bool:
-        """Returns True."""
         return True
 
     def seekable(self) -> bool:
@@ -135,7 +134,6 @@ class WritableFile(Save, io.BufferedIOBase):
         return self._access != "a"
 
     def tell(self) -> int:
-        """Returns the position."""
         return self._position
 
     def write(self, data: Any) -> int:
@@ -169,7 +167,6 @@ class WritableFile(Save, io.BufferedIOBase):
             self._stored(self._writer.commit(operation, data))
 
     def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
-        """Moves the position."""
         self._check_open()
         if not self.seekable():
             raise io.UnsupportedOperation("a file that is open for appending cannot seek")
@@ -204,7 +201,6 @@ class WritableFile(Save, io.BufferedIOBase):
         return data
 
     def read1(self, size: int = -1) -> bytes:
-        """As `read`."""
         return self.read(size)
 
     def truncate(self, size: int | None = None) -> int:
@@ -228,7 +224,7 @@ class WritableFile(Save, io.BufferedIOBase):
         super().close()
 
     def close(self) -> None:
-        """Returns once everything is durable, or raises why it is not."""
+        """Stores everything durably and closes the file. Raises if the data was not stored."""
         self.save_state.end()
         try:
             if self._draft is not None and self.save_state.exception_name:
@@ -253,13 +249,14 @@ class WritableFile(Save, io.BufferedIOBase):
             self.save_state.warn(f"was stored while {cause}, and may be incomplete")
 
     def _check_conditions(self, if_absent: bool, if_match: str = "") -> None:
-        """An empty allocation checks the permission and the conditions before data is sent."""
+        """Checks the permission and the conditions before data is sent, by allocating nothing."""
         probe = write_operation(_Kind.ALLOCATE, self._writer.volume.id, self.name, if_absent)
         probe.if_match = if_match
         self._writer.namespace.write(probe)
 
     def _leave_order(self) -> None:
-        """A key that may read nothing cannot put a draft in order, so it continues in place."""
+        """Prepares for an out-of-order write. A key that cannot read cannot reorder a draft, so the
+        draft is stored now, and the file is then changed in place."""
         permitted = self._writer.volume.permitted
         is_blind = any("read" in each.actions and not each.prefixes for each in permitted)
         self._store() if is_blind else self.flush()

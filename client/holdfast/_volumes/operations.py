@@ -38,7 +38,7 @@ class Attributes(TypedDict, total=False):
     tags: Mapping[str, str] | None
     """S3's tags, up to 8 KiB. They replace all that were there."""
     xattrs: Mapping[str, bytes | None] | None
-    """Extended attributes to set, or with None to remove. The others stay."""
+    """Extended attributes to set. A value of None removes one, and those not named are kept."""
 
 
 def write_operation(
@@ -115,20 +115,20 @@ def _set_xattrs(update: ns.AttributeUpdate, xattrs: Mapping[str, bytes | None]) 
 
 
 def checked_path(path: str) -> str:
-    """Returns a valid path. Raises InvalidArgument."""
+    """Validates a path, and returns it. Raises InvalidArgument."""
     encode_path(path)
     return path
 
 
 def checked_paths(paths: Iterable[str]) -> list[str]:
-    """Returns valid paths. Raises InvalidArgument."""
+    """Validates paths, and returns them as a list. Raises InvalidArgument."""
     if isinstance(paths, str):
         raise InvalidArgument("paths must be a sequence of paths, not one str")
     return [checked_path(path) for path in paths]
 
 
 def checked_offset(what: str, value: int) -> int:
-    """Returns a valid offset or size. Raises InvalidArgument."""
+    """Validates an offset or a size, and returns it as an int. Raises InvalidArgument."""
     check_integer(what, value, 0, FILE_BYTES_MAX)
     return int(value)
 

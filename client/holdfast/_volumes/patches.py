@@ -33,7 +33,7 @@ def hunks(before: Entry | None, after: Entry | None, old: bytes, new: bytes) -> 
         return b""
     if 0 in old or 0 in new:
         return omitted(before, after)
-    # A tab ends a name that has spaces.
+    # As in git, a name that contains spaces is followed by a tab.
     names = [name + b"\t" * (b" " in name) for name in _names(before, after)]
     lines = io.BytesIO(old).readlines(), io.BytesIO(new).readlines()
     return b"".join(_ended(difflib.diff_bytes(difflib.unified_diff, *lines, names[0], names[1])))
@@ -45,7 +45,7 @@ def omitted(before: Entry | None, after: Entry | None) -> bytes:
 
 
 def quoted(path: str) -> bytes:
-    """Returns a path that stays on its line, with the quoting of C if it needs any."""
+    """Returns a path for a patch, in C-style quotes if it has special characters."""
     data = path.encode()
     escaped = _ESCAPED.sub(lambda found: b"\\%03o" % found[0][0], data)
     return data if escaped == data else b'"%b"' % escaped

@@ -23,7 +23,7 @@ _FILES_AT_ONCE = 256
 _JOB_BYTES_MAX = 8 << 20
 _JOBS_IN_FLIGHT = 8
 _JOBS_PER_S = 8
-"""With a bandwidth limit, jobs are small enough for this many a second."""
+"""With a bandwidth limit, jobs are sized so that about this many run per second."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,13 +32,13 @@ class PrefetchReport:
 
     files: int
     nbytes: int
-    """The sizes of the files added up."""
+    """The total size of the files."""
     fetched_bytes: int
-    """What had to come from the home."""
+    """The bytes that were not yet cached, and came from the home site."""
 
 
 class Prefetch:
-    """One run. Only bytes that cross the link count against `bytes_per_s`."""
+    """One run of `Volume.prefetch`. Only bytes from the home site count against `bytes_per_s`."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class Prefetch:
         return PrefetchReport(self._files, self._nbytes, self._fetched)
 
     def _open(self, paths: list[str]) -> list[Layout | HoldfastError]:
-        """Also asks what later readers will, so that the gateway has the answers for a snapshot."""
+        """Opens files, and makes the lookups of later readers so that the gateway caches them."""
         kinds, volume = ns.ReadOperation, self._reader.volume_id
 
         def queries(

@@ -16,15 +16,15 @@ class Reencoding:
     """The progress of a change of redundancy. Sizes are those of chunks, before redundancy."""
 
     source: str
-    """The redundancy that the data had. Until the change ends, some may have only this one.
+    """The previous redundancy. Until the change ends, some data may have only this one.
 
-    If a change has replaced an unfinished one, it is the weaker of their sources."""
+    If a change has replaced an unfinished one, this is the weaker of their sources."""
     done_bytes: int
     total_bytes: int
     is_listing: bool
     """Whether the data is still being listed, so that `total_bytes` grows."""
     problem: str
-    """Why the last attempt left data behind, or empty. The cluster keeps trying."""
+    """Why the last attempt did not convert all data, or empty. The cluster keeps trying."""
 
 
 def reencoding_of(owner: ns.VolumeRecord | pb.TopicRecord) -> Reencoding | None:

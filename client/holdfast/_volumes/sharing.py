@@ -1,4 +1,4 @@
-"""With which sites a volume is shared, where its replicas are, and which site is its home."""
+"""Manages a shared volume: its sites, its replicas and its home."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from holdfast_proto import sites_pb2 as pb
 
 _LOOK_S = 0.1
 _STUCK_S = 15.0
-"""A move is cancelled when it has had a problem for this long."""
+"""A move of the home is cancelled when it has had a problem for this long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,15 +28,15 @@ class SiteCopy:
 
     site: str
     role: str
-    """ "cache", "replica", "standby" (a replica that fences the home), or "leaving"."""
+    """One of "cache", "replica", "standby" (a replica that fences the home) and "leaving"."""
     is_current: bool
     """Whether the site has carried out the latest change of the sharing."""
     has_replica: bool
     """Whether the replica's first copy is complete."""
     position: int
-    """Of the newest change that the replica has."""
+    """The change log position of the newest change that the replica has."""
     lag_changes: int
-    """Changes that the replica lacks. A replica itself counts those that it has heard of."""
+    """The number of changes that the replica lacks. A replica counts only those it knows of."""
     lag_s: float
     """The age of the oldest change that the replica lacks. Only the home reports it."""
     as_of_ms: int
@@ -53,15 +53,15 @@ class SharingStatus:
     """A shared volume, as one site sees it."""
 
     site: str
-    """The site that reports."""
+    """The site that made this report."""
     home: str
     sites: tuple[str, ...]
     """The other sites that the volume is shared with."""
     fence_after_s: float
-    """For how long the home serves without word from the standby; 0 without a standby."""
+    """How long the home serves without contact with the standby, or 0 without a standby."""
     moving_to: str
     copies: tuple[SiteCopy, ...]
-    """The home reports on every other site, and another site on itself."""
+    """The other sites' copies if the home reports, or else only the reporting site's copy."""
     problem: str
     """Why the home does not serve the volume at present."""
     is_cut_off: bool = False
@@ -73,11 +73,11 @@ class SharingStatus:
 
 
 class Sharing:
-    """`Cluster.sharing` returns it. Changes need the tenant's own key, and are made at the home.
+    """Manages how a volume is shared. Changes need the tenant's API key, and are made at the home.
 
         cluster.sharing("datasets").share("us", replica=True)
 
-    A change takes effect although the other site is unreachable, and then raises Unavailable.
+    If the other site is unreachable, a change still takes effect, but raises Unavailable.
     """
 
     def __init__(self, namespace: Namespace, name: str) -> None:
@@ -105,10 +105,10 @@ class Sharing:
             site: A site with which the tenant is linked.
             replica: Whether that site keeps a full replica; by default, as it does now.
             fence_after: Makes the replica the standby, which can be promoted even if the home is
-                only cut off, because the home stops serving after this many seconds without word
-                from it. With 0 it is a plain replica, which is what a new one is by default.
-            force: Stop waiting for word from an unreachable site: a replica after the home was
-                down, or a standby that gives up that role. You vouch that it is not promoted.
+                only cut off, because the home stops serving after this many seconds without contact
+                with it. With 0 it is a plain replica, which is what a new one is by default.
+            force: Stop waiting for a response from an unreachable site: a replica after the home
+                was down, or a standby that gives up that role. You vouch that it is not promoted.
         """
         request = self._request(site, force)
         if replica is not None:
@@ -148,14 +148,14 @@ class Sharing:
         timeout: float = 86_400.0,
         progress: Callable[[SharingStatus], None] | None = None,
     ) -> SharingStatus:
-        """Hands the volume over while it is in use. This site keeps a replica.
+        """Moves the volume's home to `site` while it is in use. This site keeps a replica.
 
         A move that fails or is interrupted is cancelled, and leaves a replica at `site`.
 
         Args:
-            site: A site that the volume is shared with. The present home cancels a move.
+            site: A site that the volume is shared with. Naming the current home cancels a move.
             timeout: Seconds for copying the volume.
-            progress: Is called with the status now and then.
+            progress: Is called periodically with the status.
         """
         home = self._change(methods.MOVE_HOME, self._request(site, False)).site
         well_at_s = monotonic()

@@ -15,7 +15,7 @@ from holdfast_proto import namespace_pb2 as ns
 _LOG = logging.getLogger("holdfast")
 _RENEWED_AT_ONCE = 4096
 RENEW_AT = 0.25
-"""The share of the grace period after which a lease is renewed."""
+"""The fraction of the grace period after which a slice lease is renewed."""
 
 
 def now_s() -> float:
@@ -24,9 +24,9 @@ def now_s() -> float:
 
 
 class SliceLease:
-    """Slices that are renewed until `release` is called, which its owner must do on every path.
+    """Keeps slices from garbage collection until `release`, which the owner must always call.
 
-    Dropping it is not enough. Any error, even one that was handled, can keep the frames of all its
+    Dropping the object is not enough. Any error, even a handled one, can keep the frames of all its
     callers in a reference cycle, which an idle process never collects.
     """
 
@@ -34,17 +34,17 @@ class SliceLease:
         self.slices = list(slices)
         self.renewed_at_s = since_s
         self.renewer = leases
-        """It says at which site the slices are."""
+        """The object that renews this lease, which also identifies the site of the slices."""
         self.spaces: dict[bytes, Sequence[int]] = {}
-        """By write secret: where a slice must be put, if its allocation has said so."""
+        """The spaces for each slice, by write secret, if its allocation named any."""
 
     def place(self, secrets: Iterable[bytes], spaces: Sequence[int]) -> None:
-        """Notes the `spaces` of an allocation, which it has only after a change of redundancy."""
+        """Records the spaces of new slices. Allocations name any only after a redundancy change."""
         if spaces:
             self.spaces.update(dict.fromkeys(secrets, tuple(spaces)))
 
     def release(self) -> None:
-        """Leaves the slices that nothing refers to to garbage collection."""
+        """Stops the renewals, so that unreferenced slices can be garbage-collected."""
         self.slices = []
 
     def check(self) -> None:
@@ -68,7 +68,7 @@ class SliceLease:
 
 
 class SliceLeases:
-    """Renews the leases of one client, on a thread that runs only while there are any."""
+    """Renews the slice leases of one client, on a thread that runs only while there are any."""
 
     def __init__(self, write: Callable[[Sequence[ns.WriteOperation]], list[Outcome]]) -> None:
         self._write = write
@@ -76,14 +76,14 @@ class SliceLeases:
         self._held: weakref.WeakSet[SliceLease] = weakref.WeakSet()
         self._is_running = False
         self.grace_s = 1.0
-        """As the cluster last reported it."""
+        """The grace period of garbage collection, as the cluster last reported it."""
 
     def hold(self, slices: Iterable[bytes], since_s: float) -> SliceLease:
         """Leases slices that were known to exist at the time `since_s`."""
         return self.take(SliceLease(self, slices, since_s))
 
     def take(self, lease: SliceLease) -> SliceLease:
-        """Renews a lease from now on. Its slices must be at this renewer's site."""
+        """Takes over the renewal of a slice lease, whose slices must be at this object's site."""
         if (former := lease.renewer) is not self:
             with former._lock:
                 former._held.discard(lease)

@@ -14,9 +14,9 @@ from typing import NamedTuple
 from holdfast_proto import namespace_pb2 as ns
 
 SPARE_BYTES_MAX = 256 << 10
-"""A larger write allocates its own slices, which also refuses it before its upload."""
+"""A larger write allocates its own slices, so that it can be refused before its upload."""
 _RUN_S = 0.25
-"""A small write gets no spares if the one before had ended this long before it began."""
+"""A small write requests spare slices only if it follows the previous one within this time."""
 _STOCK_MAX = 1024
 
 
@@ -43,7 +43,7 @@ class Spares:
     def __init__(self) -> None:
         self._lock = Lock()
         self._stock: dict[Shape, deque[Spare]] = defaultdict(deque)
-        """The oldest first."""
+        """The spare slices of each shape, oldest first."""
         self._used_at_s = float("-inf")
 
     def take(self, shape: Shape, oldest_s: float) -> Spare | None:
@@ -61,7 +61,7 @@ class Spares:
         return is_close
 
     def note_end(self, now_s: float) -> None:
-        """Notes the end of a small write's commit. A slow one must not end a run."""
+        """Records the end of a small write, so that a slow commit does not count as a pause."""
         self._used_at_s = now_s
 
     def add(self, shapes: Sequence[Shape], result: ns.OperationResult, since_s: float) -> None:
@@ -74,13 +74,12 @@ class Spares:
                     stock.append(Spare(secret, since_s, tuple(result.spaces)))
 
     def clear(self) -> None:
-        """Forgets the stock."""
         with self._lock:
             self._stock.clear()
 
 
 def refill(shapes: Sequence[Shape], like: ns.WriteOperation) -> ns.WriteOperation:
-    """Returns the request for spares. It names the path of `like`, for the key's permission."""
+    """Returns the request for spare slices. Access is checked against the path of `like`."""
     request = ns.WriteOperation(
         kind=ns.WriteOperation.ALLOCATE, volume=like.volume, path=like.path, as_object=True
     )

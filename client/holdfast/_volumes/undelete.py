@@ -33,7 +33,7 @@ def unix_ns(since: object) -> int:
 
 
 def wait_for_sweep(is_deleting: Callable[[], bool]) -> None:
-    """Waits until the files of all deleted trees have become versions."""
+    """Waits until the background sweep has turned the files of deleted trees into versions."""
     end_s = monotonic() + _SWEEP_S_MAX
     while is_deleting():
         if monotonic() > end_s:
@@ -72,6 +72,6 @@ def undelete(
         for outcome in namespace.write_all(batch):
             if not isinstance(outcome, HoldfastError):
                 restored += outcome.HasField("entry")
-            elif not isinstance(outcome, ConditionFailed):  # It has been written again meanwhile.
+            elif not isinstance(outcome, ConditionFailed):  # The path was written meanwhile.
                 raise outcome
     return restored

@@ -33,7 +33,7 @@ class Upload:
         self.path = checked_path(path)
         self.id = upload_id
         self.created_at_ms = created_at_ms
-        """0 if this object came from `Volume.upload`."""
+        """When the upload was created, or 0 if this object came from `Volume.upload`."""
 
     def put_part(self, number: int, data: Any) -> Part:
         """Stores a part durably, replacing any of the same number.
@@ -46,7 +46,7 @@ class Upload:
         return _part(self._writer.commit(operation, data).entry)
 
     def parts(self) -> list[Part]:
-        """Returns the stored parts by number."""
+        """Returns the stored parts, sorted by number."""
         _, parts = read_parts(self._writer.namespace, self._writer.volume.id, self.path, self.id)
         return [_part(entry) for entry in parts]
 
@@ -94,21 +94,21 @@ def _part(entry: ns.NamedInode) -> Part:
 
 
 def on_upload(operation: ns.WriteOperation, upload: str) -> ns.WriteOperation:
-    """Names the upload of `operation`, and returns that. Raises InvalidArgument."""
+    """Sets the upload id of `operation`, and returns the operation. Raises InvalidArgument."""
     check_lookup_name("upload id", upload)
     operation.upload = upload
     return operation
 
 
 def on_part(operation: ns.WriteOperation, number: int) -> ns.WriteOperation:
-    """Names the part that `operation` stores, and returns that. Raises InvalidArgument."""
+    """Sets the part number of `operation`, and returns the operation. Raises InvalidArgument."""
     check_integer("the part number", number, 1, PARTS_MAX)
     operation.part = number
     return operation
 
 
 def add_parts(operation: ns.WriteOperation, parts: Iterable[tuple[int, str]]) -> None:
-    """Names the parts that complete an upload, by number and ETag. Raises InvalidArgument."""
+    """Adds the (number, ETag) of each part to a completion. Raises InvalidArgument."""
     for number, etag in parts:
         check_integer("a part number", number, 1, PARTS_MAX)
         check_lookup_name("a part's ETag", etag)
@@ -122,7 +122,7 @@ def add_parts(operation: ns.WriteOperation, parts: Iterable[tuple[int, str]]) ->
 def read_parts(
     namespace: Namespace, volume: int, path: str, upload: str, after: int = 0
 ) -> tuple[ns.UploadRecord, list[ns.NamedInode]]:
-    """Returns an upload, and its parts behind the number `after`."""
+    """Returns an upload, and its parts with numbers above `after`."""
     check_lookup_name("upload id", upload)
     kind = ns.ReadOperation.PARTS
     query = ns.ReadOperation(kind=kind, volume=volume, path=path, upload=upload, position=after)

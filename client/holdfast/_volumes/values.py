@@ -11,7 +11,7 @@ from holdfast_kvstore.objects.export_marks import UNFINISHED_IMPORT
 from holdfast_proto import namespace_pb2 as ns
 
 POLL_S = 0.1
-"""The interval between reads that wait for something, if the metadata node cannot wait."""
+"""The polling interval for metadata nodes that do not support long polls."""
 FOLLOW_S = 3600
 """The longest wait for one page of a change log."""
 EntryKind = Literal["file", "directory", "symlink"]
@@ -27,10 +27,10 @@ class Entry:
     """A file, directory or symbolic link. Times are nanoseconds since the Unix epoch."""
 
     path: str
-    """From the volume's root. That of a directory ends with "/", except for the root's."""
+    """The path from the volume's root. That of a directory other than the root ends with "/"."""
     kind: EntryKind
     size: int
-    """Bytes; 0 for a directory, unless S3 has put content into its key."""
+    """The size in bytes. It is 0 for a directory, unless S3 has put content into its key."""
     etag: str
     """Changes whenever the content does. A directory has none."""
     mode: int
@@ -39,11 +39,11 @@ class Entry:
     mtime_ns: int
     ctime_ns: int
     atime_ns: int
-    """Changes only when it is set."""
+    """The access time. Reads do not update it: it changes only when it is set."""
     links: int
     """The number of hard links."""
     inode: int
-    """Unique within the volume, and equal for hard links to one file."""
+    """The inode number, which is unique within the volume and shared by hard links."""
     target: str
     """What a symbolic link points to."""
     metadata: Mapping[str, str] = field(hash=False)
@@ -65,7 +65,7 @@ class Entry:
 
 
 def entry_of(named: ns.NamedInode) -> Entry:
-    """Converts an entry of a response."""
+    """Converts a `NamedInode` of a response to an `Entry`."""
     inode = named.inode
     kind, metadata = _KINDS[inode.kind], inode.metadata
     return Entry(
@@ -92,7 +92,7 @@ class ListPage:
 
     entries: list[Entry]
     next_token: str | None
-    """Pass it as `token` to get the next page; None after the last one."""
+    """The `token` for the next page, or None on the last page."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,18 +100,18 @@ class Change:
     """One entry of a volume's change log."""
 
     position: int
-    """Pass it as `after` to resume behind this change."""
+    """The position in the change log. Pass it as `after` to resume after this change."""
     kind: str
-    """ "put", "write", "attributes", "mkdir", "rename", "delete" or "rollback"."""
+    """One of "put", "write", "attributes", "mkdir", "rename", "delete" and "rollback"."""
     path: str
-    """If it ends with "/", a rename or delete concerns the whole tree."""
+    """The changed path. If it ends with "/", a rename or delete concerns the whole tree."""
     source: str
     """The old path of a rename, or the snapshot of a rollback."""
     etag: str
     size: int
     time_ms: int
     inode: int
-    """The number of the file or directory that was changed."""
+    """The inode number of the file or directory that was changed."""
     origin: int = 0
     """The `Posix.origin` of the mount that made the change, or 0."""
 
@@ -122,12 +122,12 @@ class ChangePage:
 
     changes: list[Change]
     position: int
-    """Pass it as `after` to get the next page."""
+    """The position to pass as `after` to get the next page."""
     more: bool
-    """Whether the log already goes on behind `position`."""
+    """Whether the log already has changes after `position`."""
     restored_position: int = 0
     """Where the log resumed after the latest restore from a backup, or 0. When this changes, writes
-    that the follower had not reached yet may have been undone, its own among them."""
+    beyond the reader's position may have been undone, including its own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,29 +148,29 @@ class VolumeInfo:
     redundancy: str
     created_at_ms: int
     origin: str
-    """What it was cloned from, or empty."""
+    """The volume or snapshot that this one was cloned from, or empty."""
     used_bytes: int
-    """The sizes of its files added up, whether or not their data is shared."""
+    """The total size of the files, whether or not their data is shared."""
     files: int
-    """Files, links and directories that were made with `mkdir`."""
+    """The number of files, links, and directories that were made with `mkdir`."""
     upload_bytes: int
-    """The parts of unfinished multipart uploads. They count towards the quota."""
+    """The size of the parts of unfinished multipart uploads, which counts towards the quota."""
     quota_bytes: int
-    """0 means none."""
+    """The limit on bytes, or 0 if there is none."""
     quota_files: int
     snapshots: int
     position: int
-    """Of the newest change; for a snapshot, of the newest change that it contains."""
+    """The change log position of the newest change that the volume or snapshot contains."""
     changes_kept: int
     """The retention limit of the change log."""
     is_deleting: bool
     """Whether the usage still includes part of a deleted tree. Only `Volume.info` reports it."""
     audit: str = "off"
-    """What the audit log records of its files: "off", "writes" or "all"."""
+    """The volume's audit level: "off", "writes" or "all"."""
     home: str = ""
     """The home site of a shared volume. Listings at other sites have no usage or redundancy."""
     free_bytes: int | None = None
-    """What its quota still permits, or None. `Volume.info` also heeds the tenant's quota."""
+    """The bytes left under the quota, or None. `Volume.info` also applies the tenant's quota."""
     free_files: int | None = None
     is_versioned: bool = False
     """Whether versioning was ever enabled, so that a change may keep what it replaces."""
@@ -181,7 +181,7 @@ class VolumeInfo:
 
 
 def info_of(record: ns.VolumeRecord) -> VolumeInfo:
-    """Converts the record of a volume or snapshot."""
+    """Converts the record of a volume or snapshot to a `VolumeInfo`."""
     return VolumeInfo(
         f"{record.name}@{record.snapshot}" if record.snapshot else record.name,
         "" if record.is_away else record.redundancy,
@@ -207,9 +207,9 @@ def info_of(record: ns.VolumeRecord) -> VolumeInfo:
 
 
 def oldest_first(snapshots: list[ns.VolumeRecord]) -> list[ns.VolumeRecord]:
-    """Sorts the snapshots of one volume. Each of its homes has had its own ids and its own clock.
+    """Sorts the snapshots of one volume by position, since ids and clocks differ between sites.
 
-    Times decide only between snapshots of the same position, if one is from below level 10.
+    Ties are broken by revision, or by time if a snapshot is from below feature level 10.
     """
     by_time = {it.position for it in snapshots if not it.revision}
     return sorted(

@@ -73,7 +73,7 @@ class Volume(Listings):
 
     @property
     def redundancy(self) -> str:
-        """ "single", "mirror:N" or "ec:K+M", as of the last `info` or `update`."""
+        """The redundancy as of the last `info` or `update`: "single", "mirror:N" or "ec:K+M"."""
         return self._record.redundancy
 
     @property
@@ -88,17 +88,17 @@ class Volume(Listings):
 
     @cached_property
     def aio(self) -> VolumeAio:
-        """The same calls for asyncio."""
+        """The volume's calls as coroutines, for asyncio."""
         return VolumeAio(self, self._namespace)
 
     @cached_property
     def objects(self) -> Objects:
-        """The same files as S3 sees them. Programs need it for versions and lifecycle rules."""
+        """The volume's files as S3 objects, with versions and lifecycle rules."""
         return Objects(self._reader, self._writer)
 
     @cached_property
     def posix(self) -> Posix:
-        """The same files as a mounted file system needs them: inodes, updates and locks."""
+        """The volume's files with POSIX semantics, for mounts: inodes, updates and locks."""
         return Posix(self._reader, self._writer)
 
     def permitted_prefixes(
@@ -171,7 +171,7 @@ class Volume(Listings):
         return Upload(self._writer, path, upload_id)
 
     def uploads(self, prefix: str = "") -> Iterator[Upload]:
-        """Yields the unfinished multipart uploads whose paths start with `prefix`, by id."""
+        """Yields the unfinished multipart uploads whose paths start with `prefix`, sorted by id."""
         encode_prefix(prefix)
         for record in scan_uploads(self._namespace, self._id, prefix):
             yield Upload(self._writer, record.path, record.id, record.created_at_ms)
@@ -180,7 +180,7 @@ class Volume(Listings):
 
     @property
     def global_id(self) -> str:
-        """Tells the volume from all others, also of other clusters. Its form is CLUSTER-VOLUME."""
+        """An id of the form CLUSTER-VOLUME, which is unique across clusters."""
         return f"{self._namespace.session.cluster_id.hex()}-{self._id}"
 
     def info(self) -> VolumeInfo:
@@ -355,11 +355,11 @@ class Volume(Listings):
         bytes_per_s: int | None = None,
         progress: Callable[[int, int], None] | None = None,
     ) -> PrefetchReport:
-        """Fills this site's cache with files whose home is another site. At the home it lists them.
+        """Fills this site's cache with files whose home is another site. The home only counts them.
 
         Args:
             prefix: What their paths start with.
-            bytes_per_s: The most that may cross the link; by default there is no limit.
+            bytes_per_s: The bandwidth limit between the sites; by default there is none.
             progress: Is called with the files and bytes that are done.
         """
         if bytes_per_s is not None:

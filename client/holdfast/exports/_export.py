@@ -43,7 +43,7 @@ class ExportReport:
     is_full: bool
     """Whether all files were read, not only those that have changed."""
     sent_bytes: int
-    """File data. What the store had already is not counted."""
+    """The bytes of file data that were uploaded, without what the store already had."""
 
 
 def export_volume(
@@ -93,7 +93,7 @@ def export_volume(
     else:
         if not adopt:
             export.check_continues(previous, repository.url)
-        # Otherwise the retries of a job that cannot delete would use up the kept states.
+        # Prune first. If deletes fail, retries must not add states that push out the kept ones.
         repository.prune(previous)
         if not full:
             repository.check_manifests(previous)
@@ -101,7 +101,7 @@ def export_volume(
     if full and given is None:
         export.delete_snapshots(previous.snapshot if previous else "")
     elif given is None and (interrupted := export.interrupted(previous)) is not None:
-        # The same snapshot gives the same objects, so what was sent of it is of use.
+        # Finish the interrupted snapshot first, which reuses the objects that were already sent.
         first = run.add_state(interrupted, previous, False)
         second = run.add_state(export.take_snapshot(first.state), first.state, False)
         return ExportReport(second.state, first.is_full, first.sent_bytes + second.sent_bytes)
@@ -111,8 +111,8 @@ def export_volume(
 def forget_export(cluster: Cluster, name: str, url: str) -> None:
     """Deletes the snapshots that a volume keeps for an export, and ends the reports of its age.
 
-    The hash that a report names can stand for `url`. The export itself stays. Raises NotFound if
-    the volume has neither.
+    `url` can also be the hash that such a report shows. The export itself stays. Raises NotFound if
+    the volume keeps nothing for this export.
     """
     export = _Export(cluster, name, url)
     had_mark = export.mark() is not None
@@ -131,7 +131,7 @@ class _Export:
         self._stem, self._property = f"export-{tag}-", EXPORT_PREFIX + tag
 
     def check_allowed(self) -> None:
-        """Raises unless the volume may be exported, and an export would be all of it."""
+        """Raises unless the volume may be exported, is complete, and is wholly readable."""
         check_may_leave(self.volume)
         check_whole_access(self.volume, "read", "list")
         if self.volume.info().is_importing:
@@ -170,15 +170,14 @@ class _Export:
         return settings | {name: getattr(info, name) for name in names}
 
     def mark(self) -> ExportMark | None:
-        """Returns what the cluster knows of the export's age."""
+        """Returns the mark with the export's time and allowed age, or None."""
         return ExportMark.parse(self.volume.objects.settings().properties.get(self._property, ""))
 
     def put_mark(self, mark: ExportMark | None) -> None:
-        """Stores or removes the mark."""
         self.volume.objects.configure(properties={self._property: mark and mark.encode()})
 
     def expect(self, max_age_s: int) -> None:
-        """Sets the allowed age before the store is used, so that failures to use it are noticed."""
+        """Records the allowed age. Call it before using the store, so that failures are noticed."""
         old = self.mark()
         new = ExportMark(old.time_ms if old else int(1000 * time.time()), max_age_s)
         if new != old:
@@ -205,7 +204,7 @@ class _Export:
         return self._cluster.volume(f"{self.volume.name}@{name}")
 
     def base(self, previous: State | None) -> Volume | None:
-        """Returns the snapshot of a state, unless it is gone or is another one of its name."""
+        """Returns the snapshot of `previous`, or None if it was deleted or replaced."""
         if previous is None or previous.volume_id != self.volume_id:
             return None
         found = self._open(previous.snapshot)
@@ -240,7 +239,7 @@ class _Run:
             try:
                 state = self._write(upload, number, snapshot, previous, full)
             except (Corrupt, InvalidArgument):
-                # Otherwise every later attempt would fail on the same file of this snapshot.
+                # Drop the snapshot, or every later attempt would fail on the same file.
                 export.delete_snapshots(previous.snapshot if previous else "", up_to=number)
                 raise
         check_may_leave(export.volume)
@@ -262,7 +261,7 @@ class _Run:
     ) -> State:
         info, base = snapshot.info(), None if full else self.export.base(previous)
         position = self.export.volume.info().position
-        # A full export lets go of obsolete objects. This rule spreads its cost over the changes.
+        # Only a full export frees obsolete objects. It is due once half of the data was replaced.
         whole_bytes = info.used_bytes + _LINE_BYTES * info.files
         if base is not None and previous and previous.replaced_bytes <= whole_bytes // 2:
             self._replaced_bytes, last_full = previous.replaced_bytes, previous.last_full
@@ -293,14 +292,14 @@ class _Run:
         )
 
     def _changed(self, base: Volume, snapshot: Volume) -> Iterator[str]:
-        self._replaced_bytes += _LINE_BYTES  # Every manifest has the root.
+        self._replaced_bytes += _LINE_BYTES  # Every manifest has an entry for the root.
         for difference in base.diff(snapshot, renames=False):
             if difference.before is not None:
                 self._replaced_bytes += _LINE_BYTES + difference.before.size
             yield difference.path
 
     def _compacted(self, number: int, manifests: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        """Merges the latest manifests until each has over twice the entries of those behind it.
+        """Merges the newest manifests until each has over twice the entries of all later ones.
 
         Their number thus grows with the logarithm of the changes. The first is never rewritten.
         """
@@ -320,7 +319,7 @@ def _all_paths(snapshot: Volume) -> Iterator[str]:
 
 
 def _with_directories(paths: Iterable[str]) -> Iterator[str]:
-    """Adds the root and the directories above ascending paths, whose times may have changed."""
+    """Yields sorted paths with the root and their ancestors, whose times may have changed."""
     yield (last := "")
     for path in filter(None, paths):
         assert path > last, "listings and differences are in the order of their paths"

@@ -40,25 +40,25 @@ class State:
     """One exported snapshot of a volume."""
 
     number: int
-    """Counts the exports to one URL, from 1."""
+    """The sequence number of the state within its export, from 1."""
     volume: str
     volume_id: str
-    """Tells the volume from those of the same name, in this cluster and in others."""
+    """The volume's `global_id`, which distinguishes it from others of the same name."""
     snapshot: str
     snapshot_id: int
     position: int
-    """Of the volume's change log, at or behind the snapshot. It shows what a restore has undone."""
+    """A change log position at or after the snapshot, used to detect changes lost in a restore."""
     time_ms: int
     """When the snapshot was taken."""
     files: int
     used_bytes: int
     settings: dict[str, Any]
     manifests: list[dict[str, Any]]
-    """The oldest first. An entry overrides those of its path in earlier manifests."""
+    """The manifests, oldest first. An entry overrides earlier ones with the same path."""
     last_full: int
     """The number of the latest state for which all files were read."""
     replaced_bytes: int
-    """An estimate of what has become obsolete since that state."""
+    """An estimate of the bytes that have become obsolete since the state `last_full`."""
     keep: int
     earlier: list[int]
     """The numbers of the other states that are kept, in ascending order."""
@@ -70,7 +70,7 @@ class State:
 
     @property
     def checksum(self) -> str:
-        """Identifies the state with all that it refers to."""
+        """A checksum that identifies the state, and thereby all that it refers to."""
         return _checksum({"version": VERSION, **asdict(self)})
 
 

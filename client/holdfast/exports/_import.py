@@ -33,9 +33,9 @@ from holdfast_proto import namespace_pb2 as ns
 _Kind = ns.WriteOperation
 _BATCH_BYTES = REQUESTS_MAX * PIECE_BYTES_MAX
 _ITEM_BYTES = 32 << 10
-"""What an entry or a piece counts for in a batch, besides its data."""
+"""The overhead that each entry or piece adds to the size of a batch."""
 _S3_ETAG = re.compile(r"[0-9a-f]{32}(-\d+)?")
-"""Other ETags count the changes of a volume, so the new volume could issue them a second time."""
+"""The ETags that an import keeps. Others are counters, which the new volume could issue again."""
 _PUBLIC_ACL = "s3.acl"
 
 
@@ -126,7 +126,7 @@ def import_volume(
     volume = cluster.volume(name, create=True)
     check_whole_access(volume, "read", "write")
     if not begun:
-        _begun(cluster, name)  # Reading the manifests takes time.
+        _begun(cluster, name)  # Check again, because reading the manifests took time.
         volume.objects.configure(properties={UNFINISHED_IMPORT: mark})
     with ThreadPoolExecutor(REQUESTS_MAX) as pool:
         restore = _Restore(volume, linked, f".import-{state.checksum[:16]}")
@@ -146,7 +146,7 @@ def _numbers(repository: Repository) -> list[int]:
 
 
 def _chosen(repository: Repository, number: int | None) -> State:
-    """Reads no other state, because that one might be damaged."""
+    """Returns the state `number` or the newest, without reading others, which may be damaged."""
     numbers = _numbers(repository)
     if number is not None and number not in numbers:
         raise NotFound(
@@ -171,7 +171,7 @@ def _begun(cluster: Cluster, name: str) -> str:
 
 
 def _survey(entries: Iterable[Entry], level: int) -> set[int]:
-    """Returns the inodes that may have several names. Raises if the level is too low."""
+    """Returns the inodes that may have hard links. Raises if the feature level is too low."""
     linked = set()
     for entry in entries:
         if "links" in entry:
@@ -212,14 +212,14 @@ def _checked(content: bytes | Corrupt) -> bytes:
 
 
 class _Restore:
-    """Writes entries in the order of their paths. A file has its time only once it is whole."""
+    """Writes entries in path order. A file gets its mtime last, which marks it as complete."""
 
     def __init__(self, volume: Volume, linked: set[int], temporary_name: str) -> None:
         self._volume, self._linked, self._temporary_name = volume, linked, temporary_name
         self._first_names: dict[str, str] = {}
         self._pending: list[tuple[ns.WriteOperation, bytes]] = []
         self._empty_parent = ""
-        """The implicit directory that the next entry is the first of, if any."""
+        """The implicit directory that the next entry must create, or "" if there is none."""
 
     def plan(self, entries: list[Entry], *, is_resumed: bool) -> list[Entry]:
         """Returns the entries that are left to write, with further names of a file as links."""
@@ -238,7 +238,7 @@ class _Restore:
     def _as_link(self, entry: Entry) -> Entry:
         if entry["inode"] not in self._linked:
             return entry
-        # The entries of one file can come from several exports, and an inode number can be stale.
+        # Compare more than the inode number, which can be stale in entries of earlier manifests.
         fields = ("inode", "type", "size", "etag", "mtime_ns", "mode", "uid", "gid", "link_limit")
         first = self._first_names.setdefault(repr([*map(entry.get, fields)]), entry["path"])
         return entry if first == entry["path"] else entry | {"source": first, "data": []}
@@ -266,7 +266,7 @@ class _Restore:
     def _write_directory(self, entry: Entry, contents: Iterator[bytes]) -> None:
         if entry.get("implicit") or not entry["path"]:
             return
-        # A file creates the parents as implicit directories, which `mkdir` would not.
+        # A temporary file creates the parents as implicit directories, which `mkdir` would not.
         temporaries = [self._empty_parent + self._temporary_name] if self._empty_parent else []
         for path in temporaries:
             self._add(self._operation(_Kind.PUT, path))
@@ -337,7 +337,7 @@ class _Restore:
         self._pending.append((operation, content))
 
     def _check_unfinished(self) -> None:
-        """Precedes each write, because the volume is in use once any import of it has ended."""
+        """Raises if another import has finished, since the volume may then be in use."""
         if not self._volume.info().is_importing:
             raise AlreadyExists(
                 f"another import into volume {self._volume.name!r} has finished meanwhile"
@@ -353,7 +353,7 @@ class _Restore:
 
 
 def _apply_settings(volume: Volume, state: State) -> None:
-    """Ends the import. Limits that the volume was created with stay."""
+    """Applies the exported settings, which ends the import. Existing quotas are kept."""
     settings, info = state.settings, volume.info()
     volume.update(
         quota_bytes=info.quota_bytes or settings["quota_bytes"],
@@ -364,7 +364,7 @@ def _apply_settings(volume: Volume, state: State) -> None:
     properties = settings["properties"] | {UNFINISHED_IMPORT: None}
     if volume.name != state.volume:  # Like a clone, a volume of another name is private.
         properties.pop(_PUBLIC_ACL, None)
-    # An enabled rule could delete at once what was restored.
+    # Lifecycle rules are imported disabled, because they could delete the restored files at once.
     rules = [LifecycleRule(**rule | {"disabled": True}) for rule in settings["lifecycle"]]
     volume.objects.configure(
         versioning=None if settings["versioning"] == "off" else settings["versioning"],

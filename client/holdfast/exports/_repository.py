@@ -35,7 +35,7 @@ from holdfast.errors import (
 from holdfast.exports._format import Entry, Piece, State, decode_state, grouped, sha256
 
 _PART_BYTES = 4 << 20
-"""Of a manifest, before compression."""
+"""The size of one part of a manifest, before compression."""
 _CHECKS_AHEAD = 8
 _STATE = re.compile(r"states/(\d{10})\.json")
 _OBJECT = re.compile(r"(?:data|manifests)/(\d{10})/([0-9a-f]{64})(?:\.jsonl\.gz)?")
@@ -63,7 +63,7 @@ def _state_name(number: int) -> str:
 
 
 def _make_private_folder(folder: Path) -> None:
-    """Its parent must exist, so that a disk that is not mounted is noticed."""
+    """Creates a folder with mode 0700. Its parent must exist, which detects an unmounted disk."""
     try:
         folder.mkdir(0o700, exist_ok=True)
     except OSError as error:
@@ -103,7 +103,7 @@ class Repository:
         return sorted(int(it[1]) for it in map(_STATE.fullmatch, self.sizes("states/")) if it)
 
     def newest(self) -> State | None:
-        """Returns the state that says which others are kept, or None before the first."""
+        """Returns the newest state, which lists the other kept states, or None if there is none."""
         numbers = self.numbers()
         return self.state(numbers[-1]) if numbers else None
 
@@ -140,14 +140,14 @@ class Repository:
     def commit(self, state: State) -> None:
         """Makes `state` the newest. Raises FailedPrecondition if another export was first."""
         self._create(_state_name(state.number), state.encode())
-        # A retry may have met its own first attempt, and pruning may have freed the number.
+        # Read it back: a retried put can hit its own file, and pruning can free an old number.
         if (newest := self.newest()) is None or newest.checksum != state.checksum:
             raise FailedPrecondition(
                 f"another export to {self.url} has finished meanwhile: run this one again"
             )
 
     def prune(self, newest: State) -> None:
-        """Deletes the states that `newest` does not keep, and at times their objects."""
+        """Deletes the states that `newest` does not keep, and sweeps unused objects when due."""
         kept = [*newest.earlier, newest.number]
         dropped = [it for it in self.numbers() if it < newest.number and it not in kept]
         try:
@@ -202,7 +202,7 @@ class Repository:
         return (next(same) for _, same in groupby(lines, path_of))
 
     def entries(self, state: State) -> Iterator[Entry]:
-        """Yields all that a state holds, in the order of the paths."""
+        """Yields the entries of a state, sorted by path."""
         return (entry for entry in self.merged(state.manifests) if entry["type"] != "deleted")
 
     def objects_of(self, states: Iterable[State]) -> set[str]:
@@ -214,7 +214,7 @@ class Repository:
     # ------------------------------------------------------------------------ data
 
     def read_pieces(self, pieces: Sequence[Piece]) -> list[bytes | Corrupt]:
-        """Reads pieces of one object with one request. Returns the bytes of each, or its damage."""
+        """Reads pieces of one object with one request. Returns the bytes or the error of each."""
         name, start = pieces[0]["object"], min(it["object_offset"] for it in pieces)
         end = max(it["object_offset"] + it["length"] for it in pieces)
         try:

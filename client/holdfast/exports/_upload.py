@@ -18,10 +18,10 @@ from holdfast_proto import namespace_pb2 as ns
 
 REQUESTS_MAX = 8
 PIECE_BYTES_MAX = 8 << 20
-"""Files are cut at its multiples, so that a change in place alters only the pieces that it hits."""
+"""Files are cut at multiples of this size, so a change in place alters only the pieces it hits."""
 _OWN_OBJECT_BYTES_MIN = 1 << 20
 _PACK_BYTES = PIECE_BYTES_MAX - _OWN_OBJECT_BYTES_MIN
-"""No object needs a multipart upload, which a kill would leave behind."""
+"""Packs end at this size, so that none needs a multipart upload, which a crash would orphan."""
 _OPENED_MAX = 256
 _WAITING_BYTES_MAX = 4 << 20
 _ENTRY_BYTES = 400
@@ -29,11 +29,11 @@ _ENTRY_BYTES = 400
 
 
 class Upload:
-    """Objects are named by their content, so none that the store has is sent again.
+    """Uploads the data of one state. Objects are named by content, so none is sent twice.
 
     Args:
         repository: Where to store the data.
-        number: Of the new state.
+        number: The number of the new state.
         reusable: The previous state, whose objects may be referred to.
         pool: Runs the requests.
         progress: Is called with the bytes of each read.
@@ -51,18 +51,18 @@ class Upload:
         self._pool, self._progress = pool, progress
         self._folder = data_folder(number)
         self.leftovers = repository.sizes(self._folder)
-        """What earlier attempts have sent, and this one has not used yet."""
+        """The objects that earlier attempts have sent, and that this one has not used yet."""
         self._stored = {(name[-64:], size): name for name, size in self.leftovers.items()}
         self._requests: deque[Future[object]] = deque()
         self._pack, self._packed = bytearray(), list[Piece]()
         self.sent_bytes = 0
 
     def reuse_nothing(self) -> None:
-        """Has all data sent again, because what the store has may be damaged."""
+        """Makes this upload send all data again, because the stored objects may be damaged."""
         self._reusable, self._stored = None, {}
 
     def reuse_earlier_objects(self) -> None:
-        """Learns what the previous state has stored, in time by the size of the whole export."""
+        """Indexes the previous state's objects for reuse. The time grows with the whole export."""
         if self._reusable is not None:
             used, self._reusable = self._repository.objects_of([self._reusable]), None
             sizes = self._repository.sizes("data/")
@@ -74,7 +74,7 @@ class Upload:
             it for some in grouped(paths, _OPENED_MAX) for it in self._read(snapshot, some)
         )
         for waiting in grouped(described, _WAITING_BYTES_MAX, lambda it: it[1]):
-            self._close_pack()  # Only then do its pieces know their object.
+            self._close_pack()  # Pieces get their object's name only when the pack is closed.
             yield from (entry for entry, _ in waiting)
         while self._requests:
             self._requests.popleft().result()
@@ -89,7 +89,7 @@ class Upload:
             for path, file in zip(paths, files, strict=True):
                 if isinstance(file, HoldfastError) and not _is_absence(file):
                     raise file
-                # In place of a missing file, the directory of its name is opened.
+                # If the file is missing, the open returns a directory of the same name, if any.
                 if isinstance(file, HoldfastError) or file.entry.path != path:
                     found.append(({"path": path, "type": "deleted"}, _ENTRY_BYTES + len(path)))
                     continue
@@ -129,8 +129,8 @@ class Upload:
             self._pack, self._packed = bytearray(), []
 
     def _store(self, data: bytes, checksum: str) -> str:
-        """Returns the name of the object that has this content, or soon will."""
-        # A large change may be a rename or an append. Finding out then costs less than sending it.
+        """Starts the upload of data unless it is stored already, and returns the object's name."""
+        # A large change may be a rename or an append. Indexing old objects is then the cheaper way.
         if self._reusable and self.sent_bytes + len(data) > 1000 * self._reusable.files:
             self.reuse_earlier_objects()
         if (name := self._stored.get((checksum, len(data)))) is None:

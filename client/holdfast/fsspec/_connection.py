@@ -33,7 +33,7 @@ _NUMBERS: dict[type, int] = {
 
 
 def os_error(error: errors.HoldfastError, path: str) -> OSError:
-    """Returns the subclass of OSError that belongs to the error's number."""
+    """Converts a Holdfast error to the OSError with the matching errno."""
     number = next(_NUMBERS[kind] for kind in type(error).__mro__ if kind in _NUMBERS)
     return OSError(number, error.message, path)
 
@@ -55,7 +55,7 @@ class Connection:
         self._volumes: LruCache[str, Volume] = LruCache(_VOLUMES_MAX)
 
     def volume(self, name: str) -> Volume:
-        """Opens a volume or snapshot, unless it is open."""
+        """Returns a volume or snapshot, and opens it on first use."""
         if (volume := self._volumes.get(name)) is None:
             self._volumes.put(name, volume := self.cluster.volume(name))
         return volume

@@ -62,7 +62,6 @@ class HoldfastFile(Save, AbstractBufferedFile):
         return line
 
     def write(self, data: Any) -> int:
-        """Adds data to the file."""
         if not self.writable():
             raise ValueError("the file is not open for writing")
         with os_errors(self.path):
@@ -83,12 +82,11 @@ class HoldfastFile(Save, AbstractBufferedFile):
                 self._file.flush()
 
     def commit(self) -> None:
-        """Stores the file."""
         if self._is_discarded or self._process != os.getpid():
             return  # After a fork, the file belongs to the parent process.
         if self._file.closed:
             raise OSError(errno.EIO, "the file was not stored, because a write failed", self.path)
-        self.save_state.end(has_succeeded=True)  # After `close`, this changes nothing.
+        self.save_state.end(has_succeeded=True)  # No effect if `close` came first.
         with os_errors(self.path):
             self._file.close()
 
@@ -116,7 +114,7 @@ class HoldfastFile(Save, AbstractBufferedFile):
 
 
 class _Output(io.RawIOBase):
-    """What a compressor writes to. It cannot close the file, and can finish after a discard."""
+    """A compressor's output. Closing it leaves the file open, and writes after a discard vanish."""
 
     def __init__(self, file: Any) -> None:
         self._file = file
@@ -129,7 +127,7 @@ class _Output(io.RawIOBase):
 
 
 class _CompressedSave(Save, io.BufferedIOBase):
-    """Closes the file too. Compressors leave that to garbage collection, which hides errors."""
+    """A compressor that also closes its file. Leaving that to garbage collection hides errors."""
 
     def __init__(self, file: Any, compressor: IO[bytes]) -> None:
         self._file, self._compressor = file, compressor
@@ -171,7 +169,7 @@ class _CompressedSave(Save, io.BufferedIOBase):
 def open_for_saving(
     fs: AbstractFileSystem, path: str, mode: str, compression: str | None, **options: Any
 ) -> Any:
-    """As fsspec's `open` in the modes "w" and "x", with layers that pass a failure down."""
+    """Like fsspec's `open` for the modes "w" and "x", but a failure discards the file."""
     if "+" in mode and not options.get("autocommit", not fs._intrans):
         raise OSError(errno.EINVAL, f"mode {mode!r} cannot be used in a transaction", path)
     codec = get_compression(fs._strip_protocol(path), compression)

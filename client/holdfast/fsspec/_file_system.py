@@ -113,16 +113,16 @@ class HoldfastFileSystem(AbstractFileSystem):
         return found
 
     def _to_change(self, paths: Sequence[str]) -> list[str]:
-        """Follows the links to each path's directory. A link at its end is itself changed."""
+        """Resolves the links in each path's directory, but not in its last component."""
         parts = [self._strip_protocol(path).rpartition("/") for path in paths]
         directories = self._resolved(directory + slash for directory, slash, _ in parts)
         return [directories[directory + slash] + name for directory, slash, name in parts]
 
     def _expand_to_delete(self, path: Any, **options: Any) -> dict[str, bool]:
-        """Expands patterns, and tells of each path whether it was named literally.
+        """Expands patterns, and maps each path to whether it was named literally.
 
-        It follows only the links that the caller has named. What lies behind any other link keeps
-        a path through that link, which no delete finds.
+        It follows only the links that the caller has named. A file behind any other link keeps its
+        path through that link, so a delete does not find it.
         """
         given = self._strip_protocol(path if isinstance(path, list) else [path])
         heads = self._resolved(_MAGIC.split(it)[0].rpartition("/")[0] + "/" for it in given)
@@ -168,7 +168,7 @@ class HoldfastFileSystem(AbstractFileSystem):
         return self._call(path, path_info)
 
     def _type(self, path: str) -> str | None:
-        """Unlike fsspec's defaults, does not take an unreachable cluster for a missing file."""
+        """Returns a path's type, or None if it is missing. Unlike fsspec, raises in an outage."""
         try:
             return str(self.info(path)["type"])
         except OSError as error:
@@ -183,7 +183,7 @@ class HoldfastFileSystem(AbstractFileSystem):
         return self._type(path) == "file"
 
     def isdir(self, path: str) -> bool:
-        with contextlib.suppress(PermissionError):  # A key may write where it cannot look.
+        with contextlib.suppress(PermissionError):  # A key may be able to write but not to stat.
             return self._type(path) == "directory"
         return False
 
@@ -259,7 +259,7 @@ class HoldfastFileSystem(AbstractFileSystem):
     def cat(
         self, path: Any, recursive: bool = False, on_error: str = "raise", **kwargs: Any
     ) -> Any:
-        if kwargs:  # A range of each file.
+        if kwargs:  # The arguments select a range of each file.
             return super().cat(path, recursive, on_error, **kwargs)
         paths = self.expand_path(path, recursive=recursive)
         if not isinstance(path, list) and paths == [self._strip_protocol(path)]:
@@ -291,7 +291,7 @@ class HoldfastFileSystem(AbstractFileSystem):
         _raise_first(self._call_batch(values, put).values())
 
     def get_file(self, rpath: str, lpath: Any, *args: Any, **kwargs: Any) -> None:
-        """S3 can store keys with "..", for which fsspec would create directories anywhere."""
+        """Downloads a file. `info` first rejects "..", with which fsspec could write anywhere."""
         self.info(rpath)
         super().get_file(rpath, lpath, *args, **kwargs)
 
@@ -328,7 +328,7 @@ class HoldfastFileSystem(AbstractFileSystem):
         self.makedirs(path)
 
     def makedirs(self, path: str, exist_ok: bool = False) -> None:
-        """Creates directories, but no volume: libraries call it unasked, also for mistyped URLs."""
+        """Creates directories, but never a volume: libraries call this even for mistyped URLs."""
         path = self._strip_protocol(path)
         if exist_ok:
             path = self._resolved([f"{path}/"])[f"{path}/"]
@@ -436,7 +436,7 @@ class HoldfastFileSystem(AbstractFileSystem):
         paths = list(is_literal)[::-1]
         parents = set(map(self._parent, paths))
         outcomes = self._call_batch(paths, delete)
-        # A directory may have gone with its last entry.
+        # An implicit directory disappears with its last entry, so ENOENT is no error there.
         _raise_first(
             outcome
             for name, outcome in outcomes.items()

@@ -17,7 +17,7 @@ _UNFOLLOWED = (NotFound, IsADirectory, InvalidArgument, PermissionDenied)
 
 
 def following(volume: Volume, path: str, read: Callable[[str], _Result]) -> _Result:
-    """Calls `read` with a path, and if it finds nothing, with where the links in it lead."""
+    """Calls `read` with a path. On NotFound, it resolves the path's links and tries again."""
     try:
         return read(path)
     except NotFound:
@@ -91,7 +91,7 @@ def _list(volume: Volume, path: str, *, recursive: bool) -> list[tuple[str, Entr
 
 
 def _infos(volume: Volume, named: Sequence[tuple[str, Entry]]) -> list[Info]:
-    """A symbolic link is described as what it leads to."""
+    """Returns fsspec's description of each entry. A symbolic link is described as its target."""
     behind = _behind_links(volume, [path for path, entry in named if entry.target])
     infos = []
     for path, own in named:

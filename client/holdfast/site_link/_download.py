@@ -1,4 +1,4 @@
-"""Fetches chunks from another site, in calls of the size that the link carries in a moment."""
+"""Fetches chunks from another site, in calls whose size adapts to the link's bandwidth."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from holdfast_kvstore.objects.slices import CHUNK_BYTES
 from holdfast_proto import sites_pb2 as pb
 
 _STALL_S, _OUTAGE_S = 20.0, 86_400.0
-"""Calls that fail are repeated until none has succeeded for this long.
+"""How long a download is retried without success while the link is up, and while it is down.
 
-An outage of the link is waited out, because giving up loses the parts of unfinished chunks. The
-flow of a client's fetch ends it much earlier.
+An outage is waited out, because giving up loses the parts of unfinished chunks. A client's fetch is
+ended much earlier by its `Flow`.
 """
 _RETRY_S = 0.25
 _TRIMMED_BYTES_MAX = 16 << 10
-"""Chunks up to this size are often mostly padding."""
+"""Chunks up to this size are often mostly padding, so they are sent without trailing zeros."""
 
 
 def call_like(call: pb.SiteCall) -> pb.SiteCall:
@@ -32,7 +32,7 @@ def call_like(call: pb.SiteCall) -> pb.SiteCall:
 
 
 def reply_to(fetch: pb.Chunks, data: bytes) -> pb.SiteReply:
-    """Returns what another site has asked for of the data of whole chunks."""
+    """Builds the reply to another site's fetch from the data of the whole chunks."""
     size = CHUNK_BYTES[fetch.size_class]
     if fetch.length == len(data) and size <= _TRIMMED_BYTES_MAX:
         starts = range(0, len(data), size)
@@ -41,7 +41,7 @@ def reply_to(fetch: pb.Chunks, data: bytes) -> pb.SiteReply:
 
 
 class Download:
-    """The chunks of `call.fetch`. Threads pass them to `store` with their keys, as they arrive."""
+    """Downloads the chunks of `call.fetch`. Worker threads pass them to `store` as they arrive."""
 
     def __init__(
         self,
@@ -53,12 +53,12 @@ class Download:
         self._peer, self._flow, self._call, self._store = peer, flow, call, store
         self._chunk_bytes = CHUNK_BYTES[call.fetch.size_class]
         self._wanted = deque([range(len(call.fetch.keys) * self._chunk_bytes)])
-        """The bytes that no call is fetching, with the chunks laid end to end."""
+        """The byte ranges that remain to be requested, with the chunks laid end to end."""
         self._running: dict[Future[HoldfastError | None], range] = {}
         self._failing_since_s: float | None = None
         self._lock = Lock()
         self._parts: dict[bytes, dict[int, bytes]] = {}
-        """By key and offset: what has arrived of chunks that take several calls."""
+        """The parts received of chunks that take several calls, by key and offset."""
 
     def run(self) -> None:
         """Returns when all chunks are stored. After an error, some may still be stored later."""
@@ -71,7 +71,7 @@ class Download:
             self._flow.check()
 
     def _start_call(self) -> None:
-        """A call gets whole chunks, or a range of one."""
+        """Starts the next call, which fetches either whole chunks or a range of one chunk."""
         wanted, size, window = self._wanted.popleft(), self._chunk_bytes, self._peer.window
         offset = wanted.start % size
         nbytes = min(len(wanted), size - offset) if offset else len(wanted)
@@ -94,7 +94,7 @@ class Download:
             self._pause_after(failure)
 
     def _pause_after(self, failure: HoldfastError) -> None:
-        """Returns when the next call is worth making, or raises the failure."""
+        """Waits until a retry is worthwhile, or raises the failure."""
         self._failing_since_s = since_s = self._failing_since_s or monotonic()
         if not failure.retryable or monotonic() - since_s > _STALL_S:
             raise failure
@@ -107,7 +107,7 @@ class Download:
             self._failing_since_s = None
 
     def _fetch(self, grant: Grant, asked: range) -> HoldfastError | None:
-        """Returns the error of the call. That of `store` is raised, and ends the download."""
+        """Fetches and stores one range. Returns a call's error, but raises one from `store`."""
         size, request = self._chunk_bytes, call_like(self._call)
         keys = self._call.fetch.keys[asked.start // size : asked[-1] // size + 1]
         fetch = request.fetch
@@ -130,7 +130,7 @@ class Download:
             self._peer.window.release(grant)
 
     def _joined(self, key: bytes, offset: int, data: bytes) -> bytes:
-        """Returns the chunk once this was its last part."""
+        """Adds a part of a chunk. Returns the chunk once it is complete, and else empty bytes."""
         with self._lock:
             parts = self._parts.setdefault(key, {})
             parts[offset] = data

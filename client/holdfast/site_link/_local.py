@@ -31,7 +31,7 @@ _IMPORTS_AT_ONCE = 8
 
 
 class LocalSite:
-    """Thread-safe."""
+    """The gateway's client for the metadata and data nodes of its own site. Thread-safe."""
 
     def __init__(self, address: str, secret: Secret, tls: Tls | None) -> None:
         self._address, self._tls = address, tls
@@ -62,21 +62,21 @@ class LocalSite:
         return state
 
     def now_ms(self) -> int:
-        """Returns a time that the metadata nodes' clocks have passed."""
+        """Returns a lower bound on the current time of the metadata nodes."""
         then_ms, at_s = self._clock
         return then_ms + int(min(time.monotonic() - at_s, 5.0) * 1000)
 
     def serve(self, call: pb.SiteCall, deadline_s: float) -> pb.SiteReply:
-        """Has another site's call admitted and answered."""
+        """Passes another site's call to the metadata nodes, which authorize and answer it."""
         return self._metadata.call(methods.SERVE_SITE, call, deadline_s)
 
     def store(self, command: pb.SiteCommand) -> pb.SiteReply:
-        """Logs a command."""
+        """Commits a command to this site's Raft log."""
         return self._metadata.call(methods.STORE_FROM_SITE, command, _STORE_S)
 
     @contextmanager
     def importing(self) -> Iterator[None]:
-        """Keeps the local work of many replicas from crowding out this site's clients."""
+        """Limits concurrent imports, so that replicas do not crowd out this site's clients."""
         if not self._imports.acquire(timeout=3 * _STORE_S):
             raise Busy("this site is slow to store what its replicas receive")
         try:

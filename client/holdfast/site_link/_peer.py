@@ -28,24 +28,24 @@ from holdfast_proto import sites_pb2 as pb
 
 _LOG = structlog.get_logger("gateway")
 CALL_S = 1.7
-"""For a call that a client waits for: less than the deadline of the relay."""
+"""The deadline of a call that a client waits for. It is shorter than that of the relay."""
 _BULK_S = 60.0
 _GRANTED_S = 30.0
 _BYTES_PER_S_MIN = 4 << 10
-"""A call that cannot be made smaller gets the time that it needs at this rate."""
+"""The bandwidth that is assumed for the deadline of a call that cannot be made smaller."""
 _POLL_S = 3.0
 _LOST_POLLS, _LOST_S = 3, 5.0
 """A site counts as unreachable once this many polls in a row have failed, over this much time."""
 _RETRY_S = 0.25
 _REFUSED_RETRY_S = 3.0
 _READ_LEASE_S = 0.9 * READ_LEASE_MS / 1000
-"""The rest allows for clocks that run at different rates."""
+"""How long a read lease is trusted. The margin allows for clock drift."""
 _BULK_CONNECTIONS = 4
 _TRANSFERS = 16
 
 
 class Connection:
-    """Calls to another site's gateway, over one connection. `count` gets the sizes of each."""
+    """One connection to another site's gateway. `count` gets the bytes sent and received."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class Connection:
         self._count = count
 
     def call(self, call: pb.SiteCall, deadline_s: float) -> pb.SiteReply:
-        """Raises the other site's error, or Unavailable."""
+        """Makes one call, and returns the reply. Raises the other site's error, or Unavailable."""
         where, body = f"site {self._site.name!r} at {self._site.address}", call.SerializeToString()
         try:
             reply: bytes | None = self._call(body, timeout=deadline_s)
@@ -72,13 +72,13 @@ class Connection:
             if self._count is not None:
                 self._count(len(body), len(reply))
             return checked_reply(pb.SiteReply.FromString(reply))
-        except Unauthenticated as error:  # This must not look as if the client's key were wrong.
+        except Unauthenticated as error:  # Do not suggest that the client's key is wrong.
             raise PermissionDenied(f"{where} refuses this site: {error.message}") from None
         except grpc.RpcError as error:
             if error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED:
                 raise Busy(f"the gateway of {where} has too many calls in progress") from None
             why = (error.details() or "")[:300]
-            if is_unknown_issuer(why):  # Clients would blame their own cluster's certificate.
+            if is_unknown_issuer(why):  # Reword it, or clients would blame their own certificate.
                 why = "its gateway has another identity: it is starting, or the site was rebuilt"
             raise Unavailable(
                 f"{where} is unreachable: {why}",
@@ -89,7 +89,7 @@ class Connection:
 
 
 class Peer:
-    """Polls the other site until it is closed. Thread-safe."""
+    """The link to another site, which it polls until it is closed. Thread-safe."""
 
     def __init__(
         self,
@@ -108,9 +108,9 @@ class Peer:
         self.serves_ranges = False
         self.local_version = 0
         self.has_refused = False
-        """Both are set from this site's state. They make its directory be merged again."""
+        """This and `local_version` come from this site's state, and trigger directory merges."""
         self._local, self._on_directory = local, on_directory
-        # Leases and small calls must not queue behind chunks.
+        # Polls and small calls get their own connection, so that they never queue behind chunks.
         self._control, *self._bulk = (
             Connection(info, identity.private_key, identity.info.certificate, self._count)
             for _ in range(1 + _BULK_CONNECTIONS)
@@ -122,10 +122,10 @@ class Peer:
         """The number of polls that have failed in a row, and when the first of them began."""
         self._heard_at_s = now_s()
         self._leases: tuple[frozenset[int], float] = (frozenset(), 0.0)
-        """Serial numbers, and until when they hold."""
+        """The serial numbers of the read leases that are held, and when they expire."""
         self._merged = (0, 0, 0, 0.0)
-        """At the last merge: the versions of its directory, of this site's state then and before
-        the poll, and the time."""
+        """As of the last merge: the version of the peer's directory, the versions of this site's
+        state at the merge and before the poll, and the time."""
         self._closed = Event()
         Thread(target=self._poll, name=f"holdfast-poll-{info.name}", daemon=True).start()
 
@@ -147,7 +147,7 @@ class Peer:
         return self._bulk[next(self._turn) % len(self._bulk)].call(call, deadline_s)
 
     def granted_call(self, call: pb.SiteCall, grant: Grant) -> pb.SiteReply:
-        """Fetches chunks or rows, and tells the window how that went."""
+        """Fetches chunks or rows under a grant, and reports the outcome to the window."""
         # A single row can be large, and a home of 0.3.0 chooses the size of a page itself.
         least_bytes = PAGE_BYTES_MAX if call.HasField("rows") else grant.unit_bytes
         try:
@@ -160,7 +160,7 @@ class Peer:
         return reply
 
     def held_leases(self) -> frozenset[int]:
-        """Returns the serial numbers of the leases that hold at this moment."""
+        """Returns the serial numbers of the read leases that are valid now."""
         serials, until_s = self._leases
         return serials if now_s() < until_s else frozenset()
 
@@ -172,7 +172,7 @@ class Peer:
         return status
 
     def check_reachable(self) -> None:
-        """Raises Unavailable if polls have been failing for as long as a lease lasts."""
+        """Raises Unavailable if polls have been failing for as long as a read lease lasts."""
         status = self.status()
         if self._closed.is_set():
             raise Unavailable(f"the link to site {self.info.name!r} is being closed")
@@ -187,7 +187,7 @@ class Peer:
             self._status.received_bytes += received_bytes
 
     def _poll(self) -> None:
-        """Only this loop changes the leases, so a late reply cannot bring back a released one."""
+        """Polls the peer. Only this loop sets read leases, so no late reply can revive one."""
         poll, directory, deadline_s = pb.Poll(), pb.Directory(), _POLL_S
         fetched_at_s = now_s()
         while not self._closed.is_set():
@@ -217,14 +217,14 @@ class Peer:
                 lease_changes=reply.lease_changes,
                 released=reply.recalled,
             )
-            # A home below level 10 lists a forced unshare later, and under the same version.
+            # Refetch: a home below level 10 lists a forced unshare without a new version.
             is_old = now_s() - fetched_at_s > _REFUSED_RETRY_S
             if self.has_refused and is_old and not directory.confirms_purges:
                 poll.directory_version = 0
             self._merge_if_due(directory, asked)
 
     def _merge_if_due(self, directory: pb.Directory, asked: pb.PeerDirectory) -> None:
-        """A merge also tells this site that its replicas there have not been promoted."""
+        """Stores the peer's directory, which also confirms that it has promoted no replica."""
         name = self.info.name
         versions = (directory.version, self.local_version, asked.asked_at_version)
         periods_s = [
@@ -260,5 +260,5 @@ class Peer:
 
 
 def _next_deadline_s(began_s: float) -> float:
-    """A slow link or a large directory may need more time than a poll usually gets."""
+    """Returns the next poll's deadline, which grows for a slow link or a large directory."""
     return min(max(2 * (now_s() - began_s), _POLL_S), _BULK_S)

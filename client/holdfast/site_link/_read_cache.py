@@ -24,11 +24,11 @@ _ENTRY_BYTES = 400
 """What Python needs for an entry, beyond its content."""
 _REPLY_BYTES_MAX = 4 << 20
 _RECORD_S = 4.0
-"""No lease covers the room in the tenant's quota, which a volume's record shows."""
+"""How long a volume's record is cached. It shows free quota, which no read lease covers."""
 _Kind = ns.ReadOperation
 _CACHED_KINDS = (_Kind.STAT, _Kind.OPEN, _Kind.LIST, _Kind.VERSIONS, _Kind.CHANGES, _Kind.RESOLVE)
 _Key = tuple[int, bytes, bytes]
-"""The volume, what the caller's key permits, and the request."""
+"""A cache key: the volume, what the caller's access key permits, and the request."""
 
 
 class _Entry(NamedTuple):
@@ -36,15 +36,15 @@ class _Entry(NamedTuple):
     holder: bytes
     lease: int
     snapshot: int
-    """Its id, or 0 for a result of the volume itself."""
+    """The id of the snapshot that was read, or 0 for the volume itself."""
     until_s: float = math.inf
 
 
 class ReadCache:
-    """The least recently used results go first. Thread-safe.
+    """An LRU cache of the results of reads at other sites. Thread-safe.
 
-    A snapshot never changes, so its results are also served while the home is unreachable,
-    unless it is known to be deleted.
+    A snapshot never changes, so its results are also served while the home is unreachable, unless
+    it is known to be deleted.
     """
 
     def __init__(self, snapshots: KnownSnapshots) -> None:
@@ -133,7 +133,7 @@ class ReadCache:
         return operation.volume
 
     def _without_home(self, key: _Key, operation: ns.ReadOperation, error: HoldfastError) -> bytes:
-        """After `not_now`, the client tries again for a while, without holding up other reads."""
+        """Answers a read while the home is unreachable: from a snapshot, or with "retry later"."""
         if self._snapshots.is_deleted(key[0], operation.volume):
             return _failure(NotFound("the snapshot was deleted", reason=Reason.VOLUME_GONE))
         return self._of_snapshot(key) or _failure(not_now(error.message))
@@ -164,13 +164,13 @@ class ReadCache:
 
 
 def _scope(call: pb.SiteCall) -> bytes:
-    """Keys that may read the same get the same results. This site has checked the volume."""
+    """Returns the caller's read permissions as a cache key. The volume was checked earlier."""
     actions = [
         a
         for a in (Action.READ, Action.LIST)
         if not call.HasField("key") or a in call.key.scope.actions
     ]
-    own = call.key.scope  # The prefixes of a key with rules are a digest of those.
+    own = call.key.scope  # For a key with rules, `prefixes` holds a digest of the rules.
     scope = ns.AccessScope(prefixes=own.prefixes, read_prefixes=own.read_prefixes, actions=actions)
     return scope.SerializeToString()
 

@@ -24,10 +24,10 @@ from holdfast_proto import sites_pb2 as pb
 
 _LOG = structlog.get_logger("gateway")
 _QUERIES_AT_ONCE = 8
-"""Calls to one home that ask for a round."""
+"""The most concurrent calls that ask one home site for a round of replication."""
 _LOOK_S, _BUSY_S, _IDLE_S = 0.05, 0.25, 1.0
 _SHORT_ROUND_S = 3.0
-"""After a round that was this short, the next may be the final one of a move."""
+"""After a round shorter than this, the next one may be the final round of a move."""
 _LONG_ROUNDS_MAX = 4
 
 
@@ -40,14 +40,14 @@ class _Progress:
     long_rounds: int = 1
     problem: str = ""
     reported: str = ""
-    """The problem, unless it is one of the link, which is over when the home can be told."""
+    """The problem to report to the home. Failures of the link itself are not reported."""
     is_stuck: bool = False
-    """Whether the last attempt has failed in a way that repeating it does not cure."""
+    """Whether the last attempt failed with an error that is not retryable."""
     unfinished: Round | None = None
 
 
 class Replication:
-    """Every round has a thread of its own, and the window of each link decides whose turn it is."""
+    """Schedules rounds of replication. Each has a thread, and the link's window paces them."""
 
     def __init__(
         self,
@@ -60,7 +60,7 @@ class Replication:
         self._snapshots, self._stopped = snapshots, stopped
         self._copies = ThreadPoolExecutor(SHARED_MAX, "holdfast-replica")
         self.volumes: Mapping[int, pb.DirectoryEntry] = {}
-        """By id. Is set from this site's state."""
+        """The volumes to replicate, by id. The caller sets this from the site's state."""
 
     def run(self) -> None:
         """Runs until `stopped` is set."""

@@ -21,11 +21,11 @@ from holdfast_proto import sites_pb2 as pb
 _CALL_S = 10.0
 _LOOK_S = 0.05
 _FIRST_PAGE_BYTES = 16 << 10
-"""Most rounds are smaller, and should not reserve more of the link."""
+"""The size of a round's first page. It is small, as most rounds are, to save link capacity."""
 
 
 class Round:
-    """`check` is called now and then, and raises to end the attempt."""
+    """Copies one round of a volume's changes. It calls `check` periodically, which may raise."""
 
     def __init__(
         self, local: LocalSite, peer: Peer, entry: pb.DirectoryEntry, check: Callable[[], None]
@@ -35,11 +35,11 @@ class Round:
         self.slices = SliceCopy(local, peer, self._call, check)
         self._own = pb.SiteReply()
         self.started = pb.Round()
-        """As the home has described it. Its point is 0 if the replica is up to date."""
+        """The round as the home describes it. Its `point` is 0 if the replica is up to date."""
 
     @property
     def is_new(self) -> bool:
-        """Whether the home has begun the round for this attempt."""
+        """Whether the home has started a new round, as opposed to resuming an unfinished one."""
         return self.started.point not in (0, self._own.replica.unfinished)
 
     def begin(self, problem: str, *, is_stuck: bool, may_be_final: bool) -> bool:
@@ -52,13 +52,12 @@ class Round:
         # A replica that lacks chunks must not become the home.
         has.may_be_final = may_be_final and not own.slices
         if has.unfinished and not (own.round.is_resumable or is_stuck):
-            self.started = own.round  # A home below level 10 would start another if it were asked.
+            self.started = own.round  # Do not ask: a home below level 10 would start a new round.
         else:
             self.started = self._peer.call(request, _CALL_S).round
         return bool(self.started.point or own.slices)
 
     def copy(self) -> None:
-        """Completes the round."""
         own, started = self._own, self.started
         self.slices.fetch_again(own.slices, own.spaces)
         if not started.point:
@@ -100,7 +99,7 @@ class Round:
         self.slices.store(command)
 
     def _ask_for_home(self) -> None:
-        """The home may have to wait for read leases. Its directory then tells this site."""
+        """Asks the home to hand the volume over, and retries while it waits for read leases."""
         request, end_s = call_like(self._call), monotonic() + _CALL_S
         request.hand_over = self.started.point
         while True:
@@ -114,7 +113,7 @@ class Round:
 
 
 def _steps(page: pb.RowPage) -> Iterator[tuple[list[pb.Row], list[pb.SliceInfo]]]:
-    """Yields runs of rows with their slices. Only a stored row keeps its data without a lease."""
+    """Yields groups of rows with their slices. Storing a group ends the need for slice leases."""
     rows, slices, nbytes = list[pb.Row](), dict[bytes, pb.SliceInfo](), 0
     for row in page.rows:
         rows.append(row)

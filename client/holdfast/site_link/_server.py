@@ -48,10 +48,10 @@ class Observation(NamedTuple):
 
     operation: str
     tenant: str
-    """Empty unless the call was admitted for one."""
+    """The tenant for which the call was admitted, or empty."""
     error: HoldfastError | None
     seconds: float | None
-    """None for a long poll."""
+    """The duration of the call, or None for a long poll."""
     received_bytes: int
     sent_bytes: int
 
@@ -83,7 +83,7 @@ class SiteLink:
         self._jobs, self._transfers = Jobs(), Transfers(self._local)
         self._replication = Replication(self._local, self._peer, self._snapshots, self._stopped)
         self._adoptions = ThreadPoolExecutor(8, "holdfast-adopt")
-        # Until the cluster is a site, nobody knows the key that could connect.
+        # Until the cluster is a site, use a throwaway identity, with which nobody can connect.
         key, certificate = new_identity()
         self._identity = pb.LocalSite(info=pb.SiteInfo(certificate=certificate), private_key=key)
         self._trusted, self._offered = certificate, b""
@@ -125,7 +125,7 @@ class SiteLink:
     # ------------------------------------------------------------------------ this site's state
 
     def _certificates(self) -> grpc.ServerCertificateConfiguration | None:
-        """gRPC asks at each new connection. None means no change."""
+        """Returns the TLS configuration, or None if unchanged. gRPC calls it per connection."""
         if (trusted := self._trusted) == self._offered:
             return None
         self._offered, own = trusted, self._identity
@@ -196,7 +196,7 @@ class SiteLink:
         except Exception as error:
             if isinstance(error, HoldfastError) and not isinstance(error, Closed):
                 failure = error
-            else:  # It must be retryable, because a change may have been applied.
+            else:  # Report a retryable error, because a change may have been applied.
                 if not self._stopped.is_set():
                     _LOG.exception("request failed", method=method)
                 failure = Unavailable("a site gateway has failed or is stopping: see its log")
@@ -214,7 +214,7 @@ class SiteLink:
         return data
 
     def _relay(self, call: pb.SiteCall) -> pb.SiteReply:
-        """Takes a call from a metadata node of this site, which has authenticated its client."""
+        """Handles a call from a metadata node of this site, which has authenticated its client."""
         if call.certificate != self._identity.info.certificate:
             raise PermissionDenied("only this site's metadata nodes may relay calls")
         kind, call.certificate = call.WhichOneof("call"), b""
@@ -238,7 +238,7 @@ class SiteLink:
         return reply
 
     def _call(self, call: pb.SiteCall) -> pb.SiteReply:
-        """Takes a call from another site. The metadata nodes admit it, or not."""
+        """Handles a call from another site, after the metadata nodes have authorized it."""
         kind, data = call.WhichOneof("call"), call.push.data
         if kind == "push":
             call.push.data = b""

@@ -21,7 +21,7 @@ _RENEW_S, _PUT_S = IMPORT_GRACE_MS / 10_000, IMPORT_GRACE_MS / 2000
 
 
 class SliceCopy:
-    """For one thread. `check` is called now and then, and raises to end the copy."""
+    """Copies slices, on one thread. It calls `check` periodically, which may raise to stop it."""
 
     def __init__(
         self, local: LocalSite, peer: Peer, call: pb.SiteCall, check: Callable[[], None]
@@ -32,7 +32,7 @@ class SliceCopy:
         self._renewed_at_s = now_s()
 
     def run(self, slices: Sequence[pb.SliceInfo]) -> int:
-        """Returns the bytes that crossed the link. All slices are then complete, and leased."""
+        """Copies slices under slice leases, and returns the bytes that crossed the link."""
         self._leased, self._renewed_at_s, copied = [], now_s(), 0
         for group in _groups(slices):
             needed = self.store(pb.SiteCommand(lease_slices=group))
@@ -45,7 +45,7 @@ class SliceCopy:
 
     @property
     def has_leases(self) -> bool:
-        """Whether `renew` has slices to keep."""
+        """Whether a copy is unfinished, and holds slice leases that `renew` must keep."""
         return bool(self._leased)
 
     def renew(self) -> None:
@@ -69,7 +69,7 @@ class SliceCopy:
                 self.store(pb.SiteCommand(complete_slices=group))
 
     def store(self, command: pb.SiteCommand) -> pb.SiteReply:
-        """Logs a command on the volume."""
+        """Commits a command on this volume to the local Raft log."""
         command.volume, command.takes_spaces = self._call.volume, True
         with self._local.importing():
             return self._local.store(command)
@@ -86,7 +86,7 @@ class SliceCopy:
         return sum(self._copy_chunks(*where, keys) for where, keys in by_space.items())
 
     def _copy_chunks(self, space: int, size_class: int, keys: list[bytes]) -> int:
-        """Chunks that are here already are put again, in case their put was interrupted."""
+        """Copies chunks. Those already here are put again, in case their put was interrupted."""
         local, tenant, spaces = self._local, self._call.tenant, [space] * len(CHUNK_BYTES)
 
         def put(some: Sequence[bytes], data: bytes) -> None:

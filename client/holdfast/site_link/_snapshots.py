@@ -14,16 +14,16 @@ _DELETED_MAX = 1 << 18
 
 
 class KnownSnapshots:
-    """Ids are never reused, so a late reply cannot bring a deleted snapshot back. Thread-safe."""
+    """Tracks which snapshots exist. Thread-safe. Ids are never reused, so deletions are final."""
 
     def __init__(self) -> None:
         self._lock = Lock()
         self._existing: dict[int, dict[int, ns.VolumeRecord]] = {}
-        """By the ids of the volume and the snapshot."""
+        """The existing snapshots, by volume id and snapshot id."""
         self._deleted: LruCache[tuple[int, int], bool] = LruCache(_DELETED_MAX)
 
     def exists(self, volume: int, snapshot: int) -> bool:
-        """Returns whether the home has shown a snapshot, and no sign of its deletion since."""
+        """Returns whether the home has reported a snapshot, and no deletion of it since."""
         return snapshot in self._existing.get(volume, ())
 
     def is_deleted(self, volume: int, snapshot: int) -> bool:
@@ -36,7 +36,7 @@ class KnownSnapshots:
             self._existing = {volume: self._existing.get(volume, {}) for volume in volumes}
 
     def note_existing(self, volume: int, record: ns.VolumeRecord) -> None:
-        """Notes a snapshot, of which only the id must be known. It replaces one of its name."""
+        """Records a snapshot, which replaces any of the same name. Only its id is required."""
         with self._lock:
             known = self._existing.get(volume, {})
             if self.is_deleted(volume, record.id) or (record.id in known and not record.snapshot):
@@ -60,13 +60,13 @@ class KnownSnapshots:
             self._delete(volume, {it for it in unlisted if is_deleted(known[it], existing)})
 
     def note_directory(self, site: str, directory: pb.Directory) -> None:
-        """Takes the lists that a home announces whenever it has deleted a snapshot."""
+        """Records the snapshot lists in a home's directory, which change with each deletion."""
         for entry in directory.entries:
             if entry.sharing.home == site and entry.HasField("snapshots"):
                 self.note_list(entry.id, entry.snapshots)
 
     def note_round(self, volume: int, started: pb.Round) -> None:
-        """Takes the list of a round that the home has just begun."""
+        """Records the snapshot list of a round of replication that the home has just begun."""
         self.note_list(
             volume, pb.SnapshotIds(ids=started.snapshots, revision=started.record.revision)
         )
@@ -74,7 +74,7 @@ class KnownSnapshots:
             self.note_existing(volume, started.record)
 
     def note_reply(self, call: pb.SiteCall, reply: pb.SiteReply) -> None:
-        """Takes what the home has answered to a call on a volume."""
+        """Records what the home's reply to a call on a volume shows about its snapshots."""
         if call.HasField("delete_snapshot"):
             self.note_deleted(call.volume, reply.volume.id)
         elif reply.volume.snapshot:

@@ -30,17 +30,17 @@ class Work(NamedTuple):
 
     own: list[Future[int]]
     joined: Sequence[Future[int]] = ()
-    """Started by other jobs."""
+    """The transfers that other jobs have started, and that this one also waits for."""
 
 
 def pieces_of(keys: Sequence[bytes], size_class: int) -> Iterator[list[bytes]]:
-    """Cuts the keys of chunks into those of one message each."""
+    """Splits chunk keys into lists whose data fits in one message."""
     step = _MESSAGE_BYTES // CHUNK_BYTES[size_class]
     return (list(keys[first : first + step]) for first in range(0, len(keys), step))
 
 
 def keys_of_write_keys(write_keys: Sequence[bytes]) -> list[bytes]:
-    """Only the writer of a slice can name its chunks this way."""
+    """Derives the chunk keys from write keys, which only the writer of a slice knows."""
     return [chunk_key(slice_id_of(key[:-1]), key[-1]) for key in write_keys]
 
 
@@ -54,7 +54,7 @@ class Jobs:
         """The bytes that the latest jobs have moved, for a client that has missed the reply."""
 
     def run(self, call: pb.SiteCall, peer: Peer, start: Callable[[], Work]) -> pb.SiteReply:
-        """Starts the call's job unless it runs. With `wait`, waits a second for its outcome."""
+        """Starts the call's job unless it is running. With `call.wait`, waits up to a second."""
         name = (call.certificate, call.tenant, call.job[:16])
         with self._lock:
             if (moved_bytes := self._finished.peek(name)) is not None:
@@ -81,16 +81,16 @@ class Jobs:
 
 
 class Transfers:
-    """Thread-safe."""
+    """Fetches chunks into this site's cache, and pushes them to the home site. Thread-safe."""
 
     def __init__(self, local: LocalSite) -> None:
         self._local = local
         self._lock = Lock()
         self._fetching: dict[tuple[int, bytes], Future[int]] = {}
-        """By cache space and key."""
+        """The fetches in flight, by cache space and chunk key."""
 
     def fetch(self, peer: Peer, call: pb.SiteCall) -> Work:
-        """Starts to fill the cache. Chunks that are on their way already are not asked for."""
+        """Starts to fetch chunks into the cache, and joins the fetches already in flight."""
         space, own = call.cache_spaces[call.fetch.size_class], []
         with self._lock:
             keys = dict.fromkeys(call.fetch.keys)

@@ -1,4 +1,4 @@
-"""Limits the bytes on their way from one site, and shares them among tenants and volumes."""
+"""Limits the bytes in flight from one site, and shares them among tenants and volumes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _QUEUE_S = 0.4
 """The delay that transfers may add to the link. Polls and clients' calls wait behind them."""
 _GROWTH_MAX = 8
 _PERIOD_S = 5.0
-"""A size that no call has confirmed for one to two periods expires: the link may have changed."""
+"""The window shrinks if calls have not confirmed its size for one to two such periods."""
 _RESERVE = 0.5
 """Several flows may exceed the window by this share, so that one that stalls blocks no other."""
 CHECK_S = 0.5
@@ -41,7 +41,7 @@ class Grant:
 
     flow: Flow
     nbytes: int
-    """At first what is wanted, and then what the call may ask for."""
+    """The bytes that are wanted until the grant is given, and then the bytes that are granted."""
     unit_bytes: int
     is_sequential: bool
     given: Event = field(default_factory=Event)
@@ -50,9 +50,9 @@ class Grant:
 
 
 class Window:
-    """A delay-based congestion window: the link's rate times a round trip and `_QUEUE_S`.
+    """A delay-based congestion window: the link's rate times the sum of RTT and `_QUEUE_S`.
 
-    So a call takes about a second on any link, and a reset loses little. Thread-safe.
+    A call thus takes about a second on any link, and a connection reset loses little. Thread-safe.
     """
 
     def __init__(self, clock: Callable[[], float] = monotonic) -> None:
@@ -65,17 +65,17 @@ class Window:
         self._waiting: list[Grant] = []
         self._running: set[Grant] = set()
         self._turns: dict[str, tuple[float, int]] = {}
-        """By tenant: when its last turn was, and how many it has had."""
+        """The time of each tenant's last grant, and the number of its grants."""
 
     def acquire(
         self, flow: Flow, wanted_bytes: int, unit_bytes: int = 1, *, is_sequential: bool = False
     ) -> Grant:
-        """Waits for the flow's turn. `release` must follow.
+        """Waits for the flow's turn, and returns a grant, which the caller must `release`.
 
         Args:
-            flow: Who asks.
+            flow: The flow that makes the call.
             wanted_bytes: The most that the call could ask for.
-            unit_bytes: The least.
+            unit_bytes: The least that the call can ask for.
             is_sequential: The flow makes one call at a time, which may get all the free room.
         """
         grant = Grant(flow, wanted_bytes, unit_bytes, is_sequential)
@@ -102,11 +102,11 @@ class Window:
             self._dispatch()
 
     def note_reply(self, grant: Grant, nbytes: int) -> None:
-        """Adapts the size to what the link has delivered during a call."""
+        """Adapts the window's size to what the link has delivered during a call."""
         with self._lock:
             took_s, size = max(self._clock() - grant.given_at_s, 1e-6), self._size_bytes
             self._delivered_bytes += nbytes
-            # Behind the smallest window there is no queue, so the round trip itself has grown.
+            # The smallest window causes no queue, so a slow call means that the RTT has grown.
             if took_s < self._round_trip_s or nbytes <= size == _BYTES_MIN:
                 self._round_trip_s = took_s
             growth = min((self._round_trip_s + _QUEUE_S) / took_s, _GROWTH_MAX)
@@ -116,7 +116,7 @@ class Window:
             self._size_bytes = min(max(size, _BYTES_MIN), _BYTES_MAX)
 
     def note_failure(self) -> None:
-        """Starts slowly again, because the link may have become slower."""
+        """Shrinks the window after a failed call, because the link may have become slower."""
         with self._lock:
             self._size_bytes = min(max(self._size_bytes // 2, _BYTES_MIN), _BYTES_FIRST)
 
@@ -130,7 +130,7 @@ class Window:
 
     def _dispatch(self) -> None:
         while len(self._running) < CALLS_MAX:
-            # A home of 0.3.0 sends whole chunks. One that exceeds the window only fills it.
+            # A home of 0.3.0 sends whole chunks. One larger than the window counts as its size.
             size = self._size_bytes
             free_bytes = size - sum(
                 size if it.unit_bytes > size else it.nbytes for it in self._running
@@ -157,10 +157,10 @@ class Window:
             grant.given.set()
 
     def _next_of(self, ready: list[Grant]) -> Grant:
-        """Takes the tenant with the fewest bytes on their way, and its flow with the fewest calls.
+        """Picks the tenant with the fewest bytes in flight, and its flow with the fewest calls.
 
-        Among equal flows, the turns alternate between the one that has waited longest and the one
-        that has had least. So a small round passes a thousand first copies, and none starves.
+        Ties alternate between the flow that has waited longest and the one with the fewest bytes so
+        far. A small round thus overtakes large initial copies, and no flow starves.
         """
         used = Counter[str]()
         for grant in self._running:

@@ -1,4 +1,4 @@
-"""The events that a member has fetched and not finished, and how they form batches."""
+"""The events that a consumer has fetched but not finished, and how they form batches."""
 
 from __future__ import annotations
 
@@ -20,26 +20,26 @@ class Pending:
 
     next_offset: TopicPartition
     record: Event | None
-    """None at the end of a partition, which may lie behind a gap."""
+    """The event, or None for the end of a partition, which may follow a gap in the offsets."""
     is_counted: bool
-    """Whether `next_offset` has the count of lost events, or needs none."""
+    """Whether the count of lost events was added to `next_offset`, or is not needed."""
     due_s: float
-    """When its batch is delivered, even if that is not full."""
+    """When the event's batch is delivered, even if it is not full."""
     batch_size: int = 1
-    """The largest batch that it may be in. A call that fails halves it."""
+    """The size of the largest batch that the event may join. A failed call halves it."""
     hops: int = 0
     nbytes: int = 0
     is_delayed: bool = False
-    """Whether it, and so its partition, must wait until `due_s`."""
+    """Whether the event, and therefore its partition, must wait until `due_s`."""
     calls: int = 0
     attempts: int = 0
-    """The calls that had no other event. Only these use up its retries."""
+    """The number of calls with only this event. Only these use up its retries."""
     extra_attempts: int = 0
     error: str = ""
 
     @property
     def key(self) -> Key:
-        """Its partition."""
+        """The event's topic and partition."""
         return self.next_offset.topic, self.next_offset.partition
 
 
@@ -49,10 +49,10 @@ class Backlog:
     def __init__(self, batch_bytes: int) -> None:
         self._batch_bytes = batch_bytes
         self.queues: dict[Key, deque[Pending]] = {}
-        """None of them is empty."""
+        """The pending events of each partition. No queue is empty."""
 
     def add(self, pending: Pending) -> None:
-        """Appends an event, in place of an end of its partition, which would cut a batch."""
+        """Appends an event. It replaces an end-of-partition marker, which would split a batch."""
         queue = self.queues.setdefault(pending.key, deque())
         if queue and queue[-1].record is None:
             queue.pop()
@@ -75,10 +75,10 @@ class Backlog:
         return len(sizes), sum(sizes)
 
     def next_batch(self, now_s: float) -> list[Pending]:
-        """Returns events that can share a call, or the end of a partition, or nothing.
+        """Returns events that can share a call, or an end-of-partition marker, or nothing.
 
-        They have the same hop count. Otherwise, what a call writes for a new event would inherit
-        the count of another, and could reach the hop limit without being part of a loop.
+        All events of a batch have the same hop count. Otherwise, the writes for one event would
+        inherit the count of another, and could reach the hop limit without being part of a loop.
         """
         if not (queues := sorted(self._ready(now_s), key=lambda it: it[0].due_s)):
             return []

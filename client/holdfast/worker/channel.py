@@ -18,7 +18,6 @@ class Channel:
         self._unpacker = msgpack.Unpacker(max_buffer_size=_MESSAGE_BYTES_MAX, use_list=False)
 
     def send(self, message: dict[str, Any], wait_s: float | None = None) -> None:
-        """Sends one message."""
         self._socket.settimeout(wait_s)
         self._socket.sendall(msgpack.packb(message, unicode_errors="backslashreplace"))
 
@@ -32,5 +31,4 @@ class Channel:
         return dict(message)
 
     def close(self) -> None:
-        """Closes this end."""
         self._socket.close()

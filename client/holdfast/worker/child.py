@@ -30,7 +30,7 @@ _Handlers = dict[str, Callable[..., object]]
 
 
 def main(channel_descriptor: int, lifeline: int) -> None:
-    """Responds first with the file's functions, and then to each call with its error or none."""
+    """Loads the file and reports its functions. Then runs each call and reports any error."""
     _die_with_worker(channel_descriptor, lifeline)
     os.set_inheritable(channel_descriptor, False)
     channel = Channel(socket.socket(fileno=channel_descriptor))
@@ -110,7 +110,7 @@ def _load(path: Path) -> _Handlers:
 
 
 def _report(error: BaseException) -> str:
-    """Prints the frames outside this module, and returns the error in one line."""
+    """Prints the traceback without this module's frames, and returns a summary of the error."""
     frames = error.__traceback__
     while frames is not None and frames.tb_frame.f_code.co_filename == __file__:
         frames = frames.tb_next

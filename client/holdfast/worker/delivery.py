@@ -32,11 +32,11 @@ _CLUSTER_RETRY_S = 5
 _WARNING_S = 10
 _CLOSE_S = 10
 _SPARE_EVENTS, _SPARE_BYTES = 1000, 8 << 20
-"""With this much more than a batch ready, each partition that yields an event is paused."""
+"""Partitions are paused when the backlog exceeds one batch by this many events or bytes."""
 
 
 class Delivery:
-    """An offset is committed only after its call has returned, or its dead letter is stored."""
+    """Delivers events to a function. It commits an offset after the call or the dead letter."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class Delivery:
         self._spec, self._process, self._cluster, self._settings = spec, process, cluster, settings
         self._backlog = Backlog(spec.batch_bytes)
         self._paused: set[Key] = set()
-        """Each of these partitions is resumed when its queue is empty. The others go on."""
+        """The paused partitions. Each is resumed when its queue is empty."""
         self._quiet_until_s = 0.0
         self._source_id = 0
         self._check_source_at_s = 0.0
@@ -91,7 +91,7 @@ class Delivery:
     def _fill(self) -> bool:
         """Adds to the backlog for a short time, and returns whether a batch is full.
 
-        It polls at least once, which keeps this member in its group.
+        It polls at least once, which keeps this consumer in its group.
         """
         spec, end_s = self._spec, monotonic() + _POLL_S
         due_s, size_max = min(end_s, self._backlog.due_s()), spec.batch_size or 1
@@ -134,15 +134,15 @@ class Delivery:
         return None
 
     def close(self) -> None:
-        """Commits and leaves the group. Without a gateway, the Kafka client would wait for ever."""
+        """Commits and leaves the group, with a timeout: the Kafka client alone may wait forever."""
         closing = Thread(target=self.consumer.close, name="holdfast-close", daemon=True)
         closing.start()
         closing.join(_CLOSE_S)
 
     def _check_source(self) -> bool:
-        """Starts over, and returns True, if the topic was created again.
+        """Rejoins the group and returns True if the topic was deleted and created again.
 
-        The consumer would keep its positions in the former one.
+        The old consumer would keep its positions in the former topic.
         """
         self._check_source_at_s = monotonic() + _CLUSTER_RETRY_S
         former = self._source_id
@@ -176,21 +176,21 @@ class Delivery:
         for pending in batch:
             self._backlog.remove(pending)
         for key, partition in {it.key: it.next_offset for it in batch}.items():
-            with contextlib.suppress(KafkaException):  # It now belongs to another member.
+            with contextlib.suppress(KafkaException):  # The partition was reassigned.
                 if key not in self._backlog.queues:
                     self._resume(key)
                 self.consumer.store_offsets(offsets=[partition])
                 self._losses.note_stored(partition)
 
     def _call(self, batch: list[Pending]) -> str:
-        """Returns the error of the call, or nothing."""
+        """Calls the function with a batch, and returns the error message, or "" on success."""
         for pending in batch:
             pending.calls += 1
         records = [it.record for it in batch if it.record]
         return self._process.call(self._spec, records, max(it.calls for it in batch))
 
     def _split(self, batch: list[Pending], error: str) -> None:
-        """Has the halves of a failed batch delivered at once, until a bad event is alone."""
+        """Schedules the halves of a failed batch for immediate delivery, to isolate a bad event."""
         log = _LOG.bind(function=self._spec.name, events=len(batch), error=error)
         log.warning("call failed, and its batch is split")
         now_s = monotonic()
@@ -204,7 +204,7 @@ class Delivery:
 
     def _pause(self, key: Key) -> None:
         self._paused.add(key)
-        with contextlib.suppress(KafkaException):  # It now belongs to another member.
+        with contextlib.suppress(KafkaException):  # The partition was reassigned.
             self.consumer.pause([TopicPartition(*key)])
 
     def _resume(self, key: Key) -> None:
@@ -213,7 +213,7 @@ class Delivery:
             self.consumer.resume([TopicPartition(*key)])
 
     def _count_losses(self, pending: Pending) -> float | None:
-        """Returns the seconds until the next attempt, or None if the count is known."""
+        """Counts the events lost before `pending`. Returns None, or the seconds until a retry."""
         if pending.is_counted:
             return None
         place = pending.next_offset
@@ -228,7 +228,7 @@ class Delivery:
         return None
 
     def _attempt(self, pending: Pending, record: Event) -> float | None:
-        """Returns the seconds until the next attempt, or None if the event is done."""
+        """Delivers or dead-letters one event. Returns None, or the seconds until a retry."""
         spec, event = self._spec, parsed_event(record)
         log = _LOG.bind(function=spec.name, id=event.id, path=event.path)
         if event.hops >= spec.max_hops:
@@ -262,7 +262,7 @@ class Delivery:
         return None
 
     def _warn(self, error: KafkaError) -> None:
-        """The Kafka client retries by itself, and reports each attempt."""
+        """Logs an error of the Kafka client, at a limited rate, because it reports every retry."""
         if monotonic() > self._quiet_until_s:
             self._quiet_until_s = monotonic() + _WARNING_S
             _LOG.warning("Kafka error", function=self._spec.name, error=error.str())

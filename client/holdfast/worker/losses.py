@@ -16,20 +16,20 @@ _LOG = structlog.get_logger("worker")
 
 
 class LossCounter:
-    """Follows one member's partitions of the topic that its function reads."""
+    """Counts the lost events in one consumer's partitions of its function's source topic."""
 
     def __init__(self, spec: FunctionSpec, cluster: Cluster, consumer: Consumer) -> None:
         self._spec, self._streams, self._consumer = spec, cluster.streams, consumer
         self._progress: dict[int, Progress] = {}
         self._newest: dict[int, int] = {}
-        """The last offset that was noted in each partition, also in those that were given up."""
+        """The last offset seen in each partition, including partitions that were revoked."""
         self._stored: dict[int, int] = {}
-        """The last offset to commit in each of them. It is behind `_newest` while events wait."""
+        """The last offset to commit in each partition. It lags `_newest` while events wait."""
 
     def advance(self, partition: int, offset: int, next_offset: int) -> TopicPartition:
-        """Notes that the consumer has got nothing before `offset` since the last call.
+        """Counts the events that were dropped between the previous call and `offset`.
 
-        Returns what to commit once all before `next_offset` is done. Raises HoldfastError.
+        Returns what to commit once all events before `next_offset` are done. Raises HoldfastError.
         """
         before = self._progress.get(partition) or self._committed(partition)
         lost = before.lost
@@ -50,18 +50,18 @@ class LossCounter:
         return TopicPartition(self._spec.topic, partition, next_offset, after.metadata)
 
     def note_stored(self, place: TopicPartition) -> None:
-        """Call it with each offset that the consumer is to commit."""
+        """Records an offset that the consumer is about to commit."""
         if place.topic == self._spec.topic:
             self._stored[place.partition] = place.offset
 
     def has_passed(self, message: Message) -> bool:
-        """Returns whether a record or an end lies before what was noted in its partition."""
+        """Returns whether a message lies before the last offset seen in its partition."""
         return (message.offset() or 0) < self._newest.get(message.partition() or 0, 0)
 
     def delete_stale_offsets(self) -> None:
-        """Deletes the former topic's offsets that the closed consumer has committed to a new one.
+        """Deletes offsets that the closed consumer has wrongly committed to a recreated topic.
 
-        It commits them again whenever it gives up a partition. Raises HoldfastError.
+        The consumer commits its old offsets whenever it gives up a partition. Raises HoldfastError.
         """
         group, topic = resource_name(self._spec.name), self._spec.topic
         committed = self._streams.committed(group, [topic])
@@ -69,7 +69,7 @@ class LossCounter:
         self._streams.delete_group(group, topic, stale)
 
     def forget(self, partition: int) -> None:
-        """Call it when another member may take over the partition."""
+        """Drops the cached progress of a partition that another consumer may take over."""
         self._progress.pop(partition, None)
 
     def _committed(self, partition: int) -> Progress:
@@ -78,7 +78,7 @@ class LossCounter:
         return next(found, Progress())
 
     def _may_start_behind(self, partition: int, offset: int) -> bool:
-        """Each fetch tells the consumer the start, so the gaps of compaction cost no call."""
+        """Returns whether the partition may start after `offset`, by the cached watermark."""
         place = TopicPartition(self._spec.topic, partition)
         try:
             start, _ = self._consumer.get_watermark_offsets(place, cached=True)

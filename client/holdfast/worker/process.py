@@ -69,9 +69,9 @@ class FunctionProcess:
         self._running: tuple[subprocess.Popen[bytes], Channel, int] | None = None
         self._failed_loads = 0
         self._takes_batches: dict[str, bool] = {}
-        """By name, when the file was first loaded. The worker keeps those declarations."""
+        """Whether each function took batches at the first load, which the worker relies on."""
         self.specs: dict[str, FunctionSpec] = {}
-        """The file's functions by name, when it was last loaded."""
+        """The file's functions by name, as of the last load."""
 
     def start(self) -> None:
         """Loads the file in a new process, unless one runs. Raises ConfigInvalid."""
@@ -90,9 +90,9 @@ class FunctionProcess:
         self.specs = {spec["name"]: FunctionSpec(**spec) for spec in response["specs"]}
 
     def load(self, name: str) -> bool:
-        """Returns whether a process has the function, after a few attempts to start one.
+        """Ensures that a process has loaded the function. Returns False after several failures.
 
-        The pause after a failure grows until an attempt succeeds, also in later calls.
+        The pause after a failure keeps growing, also across calls, until an attempt succeeds.
         """
         for _ in range(_LOAD_ATTEMPTS):
             try:
@@ -123,7 +123,7 @@ class FunctionProcess:
         return False
 
     def call(self, spec: FunctionSpec, records: Sequence[Event], attempt: int) -> str:
-        """Calls a function, and returns its error or nothing. Raises NotLoadedError."""
+        """Calls a function, and returns its error message or "". Raises NotLoadedError."""
         if not self.load(spec.name):
             raise NotLoadedError
         message = {"name": spec.name, "records": [*map(asdict, records)], "attempt": attempt}

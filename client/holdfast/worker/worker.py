@@ -37,12 +37,12 @@ _KEPT_MS = 7 * 86_400_000
 """Events that are done are kept this long, for replays."""
 _PARTITIONS = 16
 _BATCH_BYTES = 8 << 20
-"""The most that a topic allows, because the records of any other may be copied here."""
+"""The largest batch size that a topic allows, because records of any topic may be copied here."""
 
 
 @dataclass(frozen=True, slots=True)
 class KafkaOptions:
-    """What overrides the gateways that the cluster knows."""
+    """Options that override the Kafka gateways which the cluster lists."""
 
     address: str = ""
     tls: bool = False
@@ -56,12 +56,13 @@ class Worker:
     def __init__(self, path: Path, connection: Connection, kafka: KafkaOptions) -> None:
         self._path, self._connection, self._kafka = path, connection, kafka
         self._settings: dict[str, str] = {}
-        """Of the Kafka client. Deliveries connect again when it is replaced."""
+        """The Kafka client's settings. Deliveries reconnect when this dict is replaced."""
         self.stopping = threading.Event()
         """Set it to make `run` return, once the calls in progress have ended."""
 
     def run(self, on_ready: Callable[[list[str]], None]) -> None:
-        """Raises if the file cannot be loaded at first, the key ends, or a function is deleted."""
+        """Runs the functions until `stopping` is set. Raises if the first load of the file fails,
+        the key stops working, or a function is deleted."""
         with contextlib.ExitStack() as stack:
             cluster = stack.enter_context(self._connection.open())
 
@@ -94,7 +95,7 @@ class Worker:
     def _deliver(self, cluster: Cluster, spec: FunctionSpec, process: FunctionProcess) -> None:
         is_first = True
         while not self.stopping.is_set():
-            # Without its function, a member stays out of the group, and others take its events.
+            # Stay out of the group until the function loads, so that other workers get its events.
             if not process.load(spec.name):
                 continue
             settings = self._settings
@@ -113,13 +114,13 @@ class Worker:
                         delivery.step()
 
     def _find_gateways(self, cluster: Cluster) -> None:
-        """Replaces the settings if the key has changed, or none of their gateways still runs."""
-        key = cluster._key()  # That of a role changes with the role.
+        """Updates the Kafka settings if the key has changed, or all their gateways are gone."""
+        key = cluster._key()  # A role's key changes when the role is changed.
         if self._settings.get("sasl.password", key) != key:
             self._settings = self._settings | {"sasl.password": key}
         addresses, has_tls = [self._kafka.address], self._kafka.tls
         if not self._kafka.address:
-            # A new metadata leader first has to hear from the gateways.
+            # Wait briefly: a new metadata leader knows no gateways until they announce themselves.
             gateways, deadline_s = cluster.gateways("kafka"), time.monotonic() + _CHECK_S
             while not gateways and time.monotonic() < deadline_s:
                 if self._settings or self.stopping.wait(0.2):
@@ -146,7 +147,7 @@ class Worker:
         }
 
     def _check(self, cluster: Cluster, specs: list[FunctionSpec], is_trim_due: bool) -> None:
-        """Raises what no retry can cure. The Kafka client would retry it for ever."""
+        """Runs periodic checks, and raises on errors that the Kafka client would retry forever."""
         try:
             for spec in specs:
                 try:
@@ -210,7 +211,7 @@ def register(cluster: Cluster, spec: FunctionSpec) -> None:
 
 
 def _commit_baseline(cluster: Cluster, group: str, topic: str) -> None:
-    """Records where a function begins, because what the topic has dropped before is no loss."""
+    """Commits the start offsets, so that records dropped earlier do not count as lost."""
     ranges = cluster.streams.describe(topic).ranges
     known = {it.partition for it in cluster.streams.committed(group, [topic])}
     starts = {(topic, it.partition): it.start_offset for it in ranges if it.partition not in known}
@@ -219,7 +220,7 @@ def _commit_baseline(cluster: Cluster, group: str, topic: str) -> None:
 
 
 def _open_topic(cluster: Cluster, name: str, partitions: int, function: str) -> Topic:
-    """Records never expire here, however long no worker runs: workers delete what is done."""
+    """Opens or creates a function's topic. It has no retention: workers delete what is done."""
     try:
         topic = cluster.topic(name)
     except NotFound:

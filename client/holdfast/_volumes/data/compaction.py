@@ -23,23 +23,23 @@ from holdfast_proto import namespace_pb2 as ns
 _LOG = logging.getLogger("holdfast")
 _EXTENTS_TOLERATED = 64
 _RUN = 32
-"""Extents that are merged at a time."""
+"""The number of file extents that are merged at a time."""
 _SPAN_BYTES = 2 << 20
 _SPAN_DOUBLES_EVERY = 3000
-"""The more extents a file has, the more bytes are rewritten to merge a run of them."""
+"""The longest span that a merge rewrites doubles for every this many extents in the file."""
 _DEAD_BYTES_TOLERATED = 256 << 10
 _FREED_BYTES_MAX = 256 << 20
-"""Slices that one round empties."""
+"""The total size of the slices that one round of compaction frees."""
 _ROUNDS_MAX = 8
 _MARGIN_BYTES_MAX = 64 << 20
 _CROWDED_EXTENTS = 200_000
-"""Beyond this, runs are merged however long they are, so that the file stays below its limit."""
+"""Above this count of file extents, runs of any length are merged to stay below the limit."""
 _BATCHED_BYTES_MAX = 64 << 10
 _Span = tuple[int, int]
 
 
 def compact_if_due(reader: Reader, writer: Writer, changed: ns.OperationResult) -> None:
-    """Compacts the file of a change if that seems worthwhile. A failure leaves it as it is."""
+    """Compacts a file after a change if that seems worthwhile. A failure is only logged."""
     count, path = changed.extent_count, changed.entry.path
     try:
         for _ in range(_ROUNDS_MAX if changed.dead_bytes > _DEAD_BYTES_TOLERATED else 0):
@@ -48,7 +48,7 @@ def compact_if_due(reader: Reader, writer: Writer, changed: ns.OperationResult) 
                 _rewrite_all(reader, writer, file, spans)
             if not spans:
                 break
-        # A write adds at most three extents, so one look in eight is enough.
+        # A write adds at most three file extents, so this checks about every eighth write.
         if count > _CROWDED_EXTENTS or (count > _EXTENTS_TOLERATED and count % 24 < 3):
             _merge_runs(reader, writer, changed)
     except HoldfastError as error:
@@ -56,7 +56,7 @@ def compact_if_due(reader: Reader, writer: Writer, changed: ns.OperationResult) 
 
 
 def _merge_runs(reader: Reader, writer: Writer, changed: ns.OperationResult) -> None:
-    """Looks only around the change, if the metadata node says where that is."""
+    """Merges runs of file extents near the change, or anywhere if its range is not reported."""
     count, around = changed.extent_count, changed.changed
     if count > _CROWDED_EXTENTS:
         span_max, excess = None, count - _CROWDED_EXTENTS
@@ -72,7 +72,7 @@ def _merge_runs(reader: Reader, writer: Writer, changed: ns.OperationResult) -> 
 
 
 def _mostly_dead(extents: Sequence[FileExtent]) -> Iterator[_Span]:
-    """Yields the ranges that hold what is left of slices of which less than half is used."""
+    """Yields the file ranges that still use slices of which more than half is dead."""
     by_slice: dict[bytes, list[FileExtent]] = defaultdict(list)
     for extent in extents:
         by_slice[extent.slice_id].append(extent)
@@ -83,14 +83,14 @@ def _mostly_dead(extents: Sequence[FileExtent]) -> Iterator[_Span]:
             continue
         if used[-1].end - used[0].offset <= 2 * stored:
             yield used[0].offset, used[-1].end
-        else:  # One update has scattered it over the file.
+        else:  # The live parts are scattered over the file, so rewrite each one separately.
             yield from ((extent.offset, extent.end) for extent in used)
         if (freed := freed + stored) > _FREED_BYTES_MAX:
             return
 
 
 def _runs(extents: Sequence[FileExtent], span_max: int | None) -> list[_Span]:
-    """Returns the ranges that hold a run of extents and are short enough, the shortest first."""
+    """Returns the ranges of `_RUN` adjacent file extents within `span_max`, shortest first."""
     live = [0, *accumulate(extent.length for extent in extents)]
     found = []
     for first in range(len(extents) - _RUN + 1):
@@ -103,7 +103,7 @@ def _runs(extents: Sequence[FileExtent], span_max: int | None) -> list[_Span]:
 
 
 def _apart(spans: Iterable[_Span], count_max: int | None = None) -> list[_Span]:
-    """Returns the first spans that do not overlap an earlier one, by their offsets."""
+    """Greedily picks up to `count_max` non-overlapping spans, and returns them sorted by offset."""
     taken: list[_Span] = []
     for start, end in spans:
         at = bisect_right(taken, start, key=lambda span: span[1])

@@ -1,4 +1,4 @@
-"""A device array as the memory of a volume's call."""
+"""Lets volume calls read from and write to arrays in GPU memory."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class DeviceView:
     GPU. Whole chunks do not pass through here, but move as blocks of `region`."""
 
     def __init__(self, source: Any) -> None:
-        """Notes the work that this thread's stream has been given so far."""
+        """Marks the work queued so far on this thread's GPU stream, for `wait_for_stream`."""
         if _is_delegated.get():
             raise InvalidArgument(
                 "an asyncio call cannot order GPU arrays from an iterator behind the caller's "
@@ -43,7 +43,7 @@ class DeviceView:
         self._mark = self._device.mark([self.region.memory])
 
     def wait_for_stream(self) -> None:
-        """Returns once that work has ended. Raises DeadlineExceeded."""
+        """Waits for the GPU work queued before this view was made. Raises DeadlineExceeded."""
         limit_s = self.region.gpu._stream_wait_s
         until_s = time.monotonic() + limit_s
         while not self._mark.done:
@@ -83,7 +83,7 @@ class DeviceView:
             raise translated(error) from error
         try:
             yield self.region._native.address
-        except Exception as error:  # CuPy has several trees of errors.
+        except Exception as error:  # CuPy's errors have no common base class.
             raise Unavailable(f"a copy from or to GPU memory failed: {error}") from error
         finally:
             native.release()
@@ -95,15 +95,15 @@ def is_on_gpu(source: Any) -> bool:
 
 
 def run_delegated(call: Callable[[], _Result]) -> _Result:
-    """Makes a call for another thread, which has applied `with_device_views` to its arguments.
-    It needs a context of its own."""
+    """Runs a call on behalf of another thread, which has applied `with_device_views` to its
+    arguments. Run it in a separate `contextvars` context, because it sets a variable."""
     _is_delegated.set(True)
     return call()
 
 
 def with_device_views(argument: Any) -> Any:
-    """Replaces the device arrays in an argument of a call that another thread will make, because
-    the current stream belongs to the calling thread."""
+    """Replaces the device arrays in an argument by `DeviceView`s. The calling thread must do this
+    before it hands a call to another thread, because the current GPU stream is per thread."""
     if type(argument) in (list, tuple):
         return type(argument)(map(with_device_views, argument))
     if isinstance(argument, ItemsView) and any(is_on_gpu(value) for _, value in argument):

@@ -23,13 +23,13 @@ class Draft:
         self._stream = self._new_stream()
         self._streamed_bytes = 0
         self._extents: list[FileExtent] = []
-        """Their `slice_offset` is an offset in the stream."""
+        """The written file extents. Each `slice_offset` is an offset in the stream."""
         self._run_start = self._run_end = 0
         """The range of the latest consecutive writes, which has no extent yet."""
         self.size = 0
 
     def write(self, offset: int, data: Any) -> int:
-        """Returns the length of the data."""
+        """Writes data at an offset, and returns its length."""
         if offset != self._run_end:
             self._end_run()
             self._run_start = self._run_end = offset

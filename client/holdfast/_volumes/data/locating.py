@@ -1,4 +1,4 @@
-"""Finds chunks that a change of redundancy has put into other spaces than the caller knows."""
+"""Locates chunks that a change of redundancy has moved to other spaces."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from holdfast_proto import namespace_pb2 as ns
 def untried_spaces(
     namespace: Namespace, keys: Sequence[bytes], tried: Collection[int]
 ) -> dict[int, list[int]]:
-    """Groups the positions in `keys` by the next space to ask. Those without one are under 0.
+    """Groups the positions in `keys` by the next space to try, or under 0 if none is left.
 
     Raises a retryable error if the metadata cluster did not respond.
     """

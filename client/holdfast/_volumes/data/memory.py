@@ -35,7 +35,7 @@ class Memory:
 
     @property
     def region(self) -> Region:
-        """The memory as a region. Other memory than a region is not worth pinning for RDMA."""
+        """The memory as a region. A temporary one is not pinned for RDMA, which costs too much."""
         if self._region is None:
             self._region = Region.transient(self._source, 1, _CLOSE_S)
         return self._region
@@ -45,13 +45,13 @@ class Memory:
             view = memoryview(buffer)
             return view.cast("B") if view.nbytes else memoryview(bytearray())
         except (TypeError, ValueError, BufferError):
-            # Without the buffer protocol, only the region knows the address, or what is wrong.
+            # There is no buffer protocol, so the region finds the address or raises the error.
             native = self.region._native
             view = memoryview((ctypes.c_char * native.nbytes).from_address(native.address))
             return view.cast("B").toreadonly() if native.readonly else view.cast("B")
 
     def close(self) -> None:
-        """Lets go of the caller's memory."""
+        """Releases the caller's memory."""
         if self._region is not None and self._region is not self._source:
             self._region.close()
         self.view.release()

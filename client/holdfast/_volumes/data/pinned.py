@@ -14,9 +14,9 @@ Info = TypeVar("Info")
 
 
 class PinnedFile(Generic[Info]):
-    """Stays readable until it is closed, whatever happens to the file. Thread-safe.
+    """An open version of a file, which stays readable until it is closed. Thread-safe.
 
-    A read raises Expired if this process could not renew its lease, and the data is gone.
+    A read raises Expired if this process could not renew its slice lease, and the data is gone.
     """
 
     def __init__(self, reader: Reader, layout: Layout, info: Info) -> None:
@@ -62,7 +62,7 @@ class PinnedFile(Generic[Info]):
         return hashlib.sha256(sizes + inode.inline + inode.extents).hexdigest()
 
     def close(self) -> None:
-        """Lets garbage collection have the data, if nothing else refers to it."""
+        """Releases the slice lease, so that unreferenced data can be garbage-collected."""
         self._layout.release()
 
     def __enter__(self) -> Self:

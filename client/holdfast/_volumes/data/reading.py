@@ -26,15 +26,15 @@ from holdfast_proto import namespace_pb2 as ns
 _SYMLINKS_MAX = 16
 _STAGED_BYTES_MAX = 32 << 20
 _DIRECT_BYTES_MIN = 256 << 10
-"""Smaller chunks are staged, so that those of many files share calls."""
+"""Smaller chunks go through a staging buffer, so that one call can fetch those of many files."""
 _ZEROS = memoryview(bytes(1 << 20))
 
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """One version of a file. Its data stays readable until it is released.
+    """The extents of one version of a file. Its data stays readable until `release`.
 
-    A user must release it: the traceback of an error can keep it alive for an unlimited time.
+    Release it explicitly: the traceback of an error can keep it alive for an unlimited time.
     """
 
     entry: ns.NamedInode
@@ -43,11 +43,10 @@ class Layout:
 
     @property
     def size(self) -> int:
-        """The file's size."""
         return self.entry.inode.size
 
     def release(self) -> None:
-        """Stops renewing the lease on the data."""
+        """Stops renewing the slice lease on the file's data."""
         if self.lease is not None:
             self.lease.release()
 
@@ -86,9 +85,9 @@ class Reader:
     def open_all(
         self, paths: Sequence[str], *, to_write: bool = False
     ) -> list[Layout | HoldfastError]:
-        """Returns the layout of each file, following symbolic links, or why there is none.
+        """Returns the layout or the error of each file, following symbolic links.
 
-        `to_write` says that the caller will change the files that the links lead to.
+        Set `to_write` if the caller will change the files that the links lead to.
         """
         kind, began_s = ns.ReadOperation.OPEN, now_s()
         operations = [ns.ReadOperation(kind=kind, volume=self._volume.id, path=p) for p in paths]
@@ -97,7 +96,7 @@ class Reader:
         return [self._layout(*pair, began_s, to_write) for pair in pairs]
 
     def open(self, path: str, *, to_write: bool = False) -> Layout:
-        """Returns the layout of a file, or raises why there is none."""
+        """Returns the layout of one file, or raises its error. See `open_all`."""
         found = self.open_all([path], to_write=to_write)[0]
         if isinstance(found, HoldfastError):
             raise found
@@ -114,7 +113,7 @@ class Reader:
         return found
 
     def open_each(self, operations: Sequence[ns.ReadOperation]) -> list[Layout | HoldfastError]:
-        """Returns the layout of whatever each operation finds, or why there is none."""
+        """Runs the operations, and returns the layout or the error of each."""
         began_s = now_s()
         return [
             each if isinstance(each, HoldfastError) else self.layout_of(each.entry, began_s)
@@ -122,7 +121,7 @@ class Reader:
         ]
 
     def layout_of(self, entry: ns.NamedInode, began_s: float) -> Layout:
-        """Leases the content of an entry from a call that began at the time `began_s`."""
+        """Returns an entry's layout with a slice lease. `began_s` is when its lookup began."""
         extents = layout.unpack(entry.inode.extents)
         slices = {extent.slice_id for extent in extents}
         leases = self._namespace.slice_leases_of(self.volume_id)
@@ -132,7 +131,7 @@ class Reader:
         self, operation: ns.ReadOperation, outcome: Outcome, began_s: float, to_write: bool
     ) -> Layout | HoldfastError:
         path = operation.path
-        limits: list[tuple[str, ...]] = []  # A link's limit also binds the links that it leads to.
+        limits: list[tuple[str, ...]] = []  # A link's prefixes also restrict all later links.
         for _ in range(_SYMLINKS_MAX + 1):
             if isinstance(outcome, HoldfastError):
                 return outcome
@@ -173,7 +172,7 @@ class Reader:
         return result.getvalue()
 
     def read_each(self, wanted: Sequence[tuple[Layout, int, int]]) -> list[bytes | HoldfastError]:
-        """Reads (file, start, end) together, and returns the bytes of each, or why it failed."""
+        """Reads several (file, start, end) together, and returns the bytes or the error of each."""
         if len(wanted) == 1:
             return [self._read_one(wanted[0], is_retry=False)]
         ranges, total = [], 0
@@ -186,7 +185,8 @@ class Reader:
             except HoldfastError as error:
                 if error.retryable:
                     return [error] * len(wanted)
-                return [self._read_one(each, is_retry=True) for each in wanted]  # finds the damage
+                # Read each range alone, to find out which of them are damaged.
+                return [self._read_one(each, is_retry=True) for each in wanted]
             return [bytes(memory.view[at : at + end - start]) for _, start, end, at in ranges]
 
     def _read_one(self, part: tuple[Layout, int, int], *, is_retry: bool) -> bytes | HoldfastError:
@@ -196,9 +196,9 @@ class Reader:
             return error
 
     def read(self, ranges: Sequence[Range], memory: Memory, *, is_retry: bool = False) -> None:
-        """Fills `memory`. Whole large chunks go straight into it.
+        """Reads ranges of files into `memory`. Whole large chunks are not copied.
 
-        A retry takes a miss as final, because the first attempt has waited for a newer map.
+        With `is_retry`, a miss is final, because the first attempt has waited for a newer map.
         """
         for each in ranges:
             if each.file.entry.inode.is_withheld:
@@ -210,7 +210,7 @@ class Reader:
         try:
             self._get_chunks(ranges, memory, leases[0], is_retry)
         except HoldfastError as error:
-            # The files may have been opened at a former home, which no longer has the volume.
+            # The volume's home site may have changed since the files were opened.
             if error.retryable or not self._namespace.router.bring_home(leases):
                 raise
             self._get_chunks(ranges, memory, leases[0], is_retry)
@@ -236,11 +236,11 @@ class _Staging:
         self._transfer = transfer
         self._view = view
         self._wanted: dict[int, dict[bytes, list[tuple[int, int, int]]]] = defaultdict(dict)
-        """By size class and key: (start in the chunk, end in the chunk, target)."""
+        """The copies to make, by size class and chunk key: (start, end in the chunk, target)."""
         self._nbytes = 0
 
     def add(self, extent: FileExtent, start: int, end: int, target: int) -> None:
-        """Asks for the bytes from `start` to `end` of the extent's slice."""
+        """Queues a read of the bytes from `start` to `end` of the file extent's slice."""
         chunk_bytes = CHUNK_BYTES[extent.size_class]
         while start < end:
             if self._nbytes >= _STAGED_BYTES_MAX:

@@ -21,7 +21,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 
 class Slicing:
-    """The rules for a volume that has the first `classes` size classes."""
+    """The rules for cutting data into slices, in a volume with the first `classes` size classes."""
 
     def __init__(self, classes: int, redundancy: str) -> None:
         self._size_class = partial(size_class_for, classes=classes, redundancy=redundancy)
@@ -38,7 +38,7 @@ class Slicing:
         return [*lengths, nbytes - whole] if nbytes > whole else lengths
 
     def spare_shape(self, volume: int, nbytes: int) -> Shape | None:
-        """Returns the shape of a spare slice for data that is small and in one piece, or None."""
+        """Returns the shape of a preallocated slice that fits `nbytes`, or None for large data."""
         if nbytes > min(SPARE_BYTES_MAX, self.chunk_bytes):
             return None
         size_class = self._size_class(nbytes)

@@ -37,23 +37,23 @@ _CALL_CHUNKS_MAX = 512
 _CALLS_IN_FLIGHT = 4
 _LARGE_BYTES = 1 << 20
 _CALL_S_MIN = 10.0
-"""The calls in flight share the bandwidth, so each needs more time than a single small one."""
+"""The least deadline of a call. It is long because the calls in flight share the bandwidth."""
 _BACKOFF = Backoff(0.01, 0.5)
 _DEFINITE_S = 1.5
-"""How long a miss or refusal is retried: a new map or ticket may be on its way."""
+"""How long a miss or a refusal is retried, in case a new cluster map or ticket arrives."""
 _LOCATE_AFTER_S = 1.0
-"""How long other failures of a get last before it asks whether the chunks lie elsewhere too."""
+"""After a get has failed for this long, the client looks for the chunks in other spaces."""
 _DONE = bytes([Status.HIT, Status.STORED, Status.PRESENT])
 _BUSY = bytes([Status.BUSY])
 _EVICTED = bytes.maketrans(bytes([Status.MISS, Status.CORRUPT]), _BUSY * 2)
-"""The cache may lose a chunk that was just fetched, which is no reason to give up."""
+"""Maps misses to BUSY, so that a chunk that the site's cache has just evicted is refetched."""
 _DEFINITE = frozenset([Status.MISS, Status.REFUSED, Status.FULL])
 
 
 @dataclass(slots=True)
 class _Call:
     space: Space | NotFound
-    """An error if the space of a get was removed, as happens after a change of redundancy."""
+    """The space, or NotFound if it was removed, as happens after a change of redundancy."""
     size_class: int
     keys: Sequence[bytes]
     region: Region
@@ -63,15 +63,15 @@ class _Call:
     crossing: Callable[[], int] | None = None
     """Waits for the transfer of these chunks from or to another site."""
     tried: frozenset[int] = frozenset()
-    """The other spaces that were asked since the last pause."""
+    """The numbers of the other spaces that were tried since the last backoff."""
 
     def narrowed(self, positions: Sequence[int]) -> _Call:
-        """Returns a call on some of its chunks."""
+        """Returns a copy of this call with only the chunks at `positions`."""
         keys, indices = [self.keys[at] for at in positions], [self.indices[at] for at in positions]
         return replace(self, keys=keys, indices=indices)
 
     def statuses(self) -> bytes:
-        """Waits for the data nodes."""
+        """Waits for the call, and returns one status byte for each chunk."""
         if isinstance(self.space, NotFound):
             return bytes([Status.MISS]) * len(self.keys)
         if self.pending is None:
@@ -101,7 +101,7 @@ class Transfer:
         self.definite_s = _DEFINITE_S
         """For how long a miss or a refusal is retried."""
         self.hints: dict[int, int] = {}
-        """By size class: the space in which a get has last found chunks that `spaces` lacked."""
+        """For each size class, the space outside `spaces` in which a get last found chunks."""
         self._call_s = min(self._stall_s, max(timeouts.put_s, timeouts.get_s, _CALL_S_MIN))
 
     def add(self, size_class: int, keys: Sequence[bytes], region: Region, offset: int) -> None:
@@ -148,7 +148,7 @@ class Transfer:
                 self._namespace.large_transfers.take_until_end()
         step = min(_CALL_CHUNKS_MAX, _CALL_BYTES // chunk_bytes)
         for first in range(0, len(keys), step):
-            # A batch of small files has a call for each of many classes, which go out together.
+            # Calls of different size classes do not wait for each other: small files need many.
             has_class = any(call.size_class == size_class for call in self._calls)
             if has_class and len(self._calls) >= _CALLS_IN_FLIGHT:
                 self._finish_oldest()
@@ -183,7 +183,7 @@ class Transfer:
         start = call.space.futures.put if self._is_put else call.space.futures.get
         try:
             call.pending = start(call.keys, segments, deadline=deadline_s)
-        except Busy:  # other threads have used up the client's limits
+        except Busy:  # Other threads have used up the client's limits.
             call.pending = None
         except NotFound as error:
             if not self._may_locate():
@@ -203,7 +203,8 @@ class Transfer:
             failed = [index for index, status in enumerate(raw) if status not in _DONE]
             statuses = {Status(raw[index]) for index in failed}
             if Status.REFUSED in statuses and self._namespace.session.watch.has_lapsed():
-                statuses = statuses - {Status.REFUSED} | {Status.UNREACHABLE}  # As in an outage.
+                # Refusals after the ticket has lapsed are retried like an outage.
+                statuses = statuses - {Status.REFUSED} | {Status.UNREACHABLE}
             if len(failed) < len(raw):
                 progressed_at_s, pauses = monotonic(), _BACKOFF.pauses()
             call = self._calls[0] = call.narrowed(failed)
@@ -215,7 +216,7 @@ class Transfer:
                     continue
             except HoldfastError:
                 if is_definite and stalled_s > self.definite_s:
-                    raise  # It is not known that the chunks are lost.
+                    raise  # The lookup failed, so do not report the chunks as lost.
             else:
                 if isinstance(call.space, NotFound) and not call.tried:
                     raise NotFound(call.space.message, **call.space.details)
@@ -242,7 +243,7 @@ class Transfer:
         return True
 
     def _fetch(self, home: Home, call: _Call) -> bytes:
-        """Has missing chunks fetched into the cache, also for the calls behind, and gets again."""
+        """Fetches the missing chunks of all queued calls from the home site, and repeats `call`."""
         if not (raw := call.statuses()).strip(_DONE):
             return raw
         for each in self._calls:
@@ -262,7 +263,7 @@ class Transfer:
         return call.statuses().translate(_EVICTED)
 
     def _push(self, home: Home, call: _Call) -> bytes:
-        """Has the chunks that are in the cache sent to the home, also those of the calls behind."""
+        """Pushes the cached chunks of all queued calls to the home site, and waits for `call`."""
         for each in self._calls:
             pairs = zip(each.keys, each.statuses(), strict=True)
             if not each.crossing and (keys := [key for key, status in pairs if status in _DONE]):
@@ -272,7 +273,7 @@ class Transfer:
         try:
             if call.crossing is not None:
                 call.crossing()
-        except Corrupt:  # The cache has lost some already.
+        except Corrupt:  # The cache has evicted some chunks, so they must be put again.
             return _BUSY * len(call.keys)
         return call.statuses()
 

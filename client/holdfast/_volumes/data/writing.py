@@ -33,22 +33,22 @@ class Writer:
         self.volume = volume
         self._rules = namespace.classes_to_write(volume), volume.redundancy
         self.slicing = Slicing(*self._rules)
-        """`follow` replaces it at any time, so a write reads it once."""
+        """`follow` may replace this at any time, so each write reads the attribute only once."""
 
     def follow(self, redundancy: str) -> None:
-        """Chooses the chunks of later writes for this redundancy and the present feature level."""
+        """Adapts the chunk sizes of later writes to `redundancy` and the current feature level."""
         if (rules := (self.namespace.classes_to_write(self.volume), redundancy)) != self._rules:
             self._rules, self.slicing = rules, Slicing(*rules)
 
     def _follow_pool(self, lease: SliceLease) -> None:
-        """A mount or gateway learns of a change of redundancy only from where it is told to put."""
+        """Adopts the redundancy of the latest allocation. Nothing else reports a change of it."""
         spaces = next(reversed(lease.spaces.values()), None)
         with suppress(HoldfastError):  # The next write tries again.
             self.follow(self.namespace.space(spaces[-1]).redundancy if spaces else self._rules[1])
 
     @property
     def _uses_spares(self) -> bool:
-        """Spare slices are this site's, so they end once the volume has been found elsewhere."""
+        """Whether preallocated slices may be used. They are local, so not if the home is remote."""
         return self.namespace.router.home_of(self.volume.id) is None
 
     def commit(self, operation: ns.WriteOperation, data: Any) -> ns.OperationResult:
@@ -81,7 +81,7 @@ class Writer:
                 memory.close()
 
     def stage(self, operation: ns.WriteOperation, data: Any) -> SliceLease:
-        """Stores data, and adds its pieces to `operation`. The lease keeps it until the commit."""
+        """Stores data and adds its pieces to `operation`. Hold the result until the commit."""
         with Memory(data) as memory:
             check_size(len(memory.view))
             lease = self.namespace.slice_leases.hold((), now_s())
@@ -206,7 +206,7 @@ class Stream:
         self._buffer = bytearray()
         self._sent_bytes = 0
         self._free_chunks = 0
-        """Of the last slice."""
+        """The number of chunks that are still unused in the last slice."""
         self._secret = b""
         """The write secret of the last slice."""
         self._lease = writer.namespace.slice_leases.hold((), now_s())
@@ -234,7 +234,7 @@ class Stream:
         return nbytes
 
     def contents(self) -> tuple[Layout, bytearray]:
-        """Returns what was sent, readable until `discard`, and the data that follows it."""
+        """Returns the layout of the sent data, valid until `discard`, and the unsent rest."""
         self._transfer.finish()
         extents: list[FileExtent] = []
         for piece in self._operation.pieces:
@@ -287,7 +287,7 @@ class Stream:
         self._free_chunks = capacity // self._slicing.chunk_bytes
 
     def _allocate(self, lengths: list[int], added_bytes: int) -> Sequence[bytes]:
-        """Leases slices, and returns their write secrets."""
+        """Allocates slices under the stream's slice lease, and returns their write secrets."""
         size, began_s = self._sent_bytes + added_bytes, now_s()
         check_size(self._operation.offset + size)
         request = self._slicing.allocation(self._operation, lengths, size)
@@ -312,7 +312,7 @@ def _is_stream(data: Any) -> bool:
     if not hasattr(data, "read"):
         return False
     try:
-        memoryview(data).release()  # an mmap is both
+        memoryview(data).release()  # An mmap also has `read`, but is treated as memory.
     except TypeError:
         return True
     return False

@@ -15,9 +15,9 @@ from holdfast_kvstore.runtime.waiting import on_loop
 _SMALL_BYTES_MAX = 256 << 10
 _ITEMS_MAX = 128
 _GATHER_S_MAX = 0.05
-"""A slow batch holds up the next one for no longer than this."""
+"""The longest time for which a batch waits for the previous one to finish."""
 _Many = Callable[[list[Any]], list[Any]]
-"""Returns the result or the error of each item."""
+"""A `_many` call, which returns the result or the error of each item."""
 _Calls = list[tuple[Any, asyncio.Future[Any]]]
 _Group = tuple[object, ...]
 
@@ -53,7 +53,7 @@ class ObjectsAio:
 
     def _join(self, many: _Many, item: object) -> asyncio.Future[Any]:
         loop = asyncio.get_running_loop()
-        # The calls run in the context of the first one, so they must be for the same client.
+        # A batch runs in its first caller's context, so only calls for one client share it.
         group = (loop, many, CLIENT_ADDRESS.get(), CLIENT_HOPS.get())
         if (calls := self._gathering.get(group)) is None or len(calls) == _ITEMS_MAX:
             calls = self._gathering[group] = []
@@ -96,7 +96,7 @@ def _outcomes(many: _Many, items: list[Any]) -> list[Any]:
     try:
         return many(items)
     except Exception as error:
-        # One wrong argument is found before anything is sent, and must not fail the other calls.
+        # An invalid argument fails the batch before anything is sent, so retry each item alone.
         if isinstance(error, TypeError | InvalidArgument) and len(items) > 1:
             return [_outcomes(many, [item])[0] for item in items]
         return [error] * len(items)

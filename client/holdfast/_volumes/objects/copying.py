@@ -27,7 +27,7 @@ class _Objects(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class CopySource:
-    """What a copy reads."""
+    """The object version that a copy reads."""
 
     objects: _Objects
     """The `objects` of a volume or snapshot of the same tenant."""

@@ -12,15 +12,15 @@ from holdfast_kvstore.objects.names import version_id
 from holdfast_proto import namespace_pb2 as ns
 
 _BEHIND = b"\xff"
-"""Sorts behind whatever may follow in UTF-8."""
+"""A byte that sorts after every byte of UTF-8 text."""
 _SKIPPING_PAGE = 64
-"""The size of a page after one whose end was skipped, because it lay within a common prefix."""
+"""The page size after a page that ended within a common prefix, whose entries are discarded."""
 
 
 def list_objects(
     namespace: Namespace, query: ns.ReadOperation, delimiter: str, limit: int
 ) -> ObjectPage:
-    """Returns up to `limit` objects and common prefixes behind the query's cursor."""
+    """Returns up to `limit` objects and common prefixes after the query's cursor."""
     is_versions = query.kind == ns.ReadOperation.VERSIONS
     query.recursive = delimiter != "/"  # With "/", each directory is one common prefix.
     query.limit = min(limit + 1, PAGE_MAX)
@@ -73,6 +73,6 @@ def _common_prefix(key: str, prefix: str, delimiter: str) -> str | None:
 def archived_versions(
     namespace: Namespace, volume: int, prefix: str = ""
 ) -> Iterator[ns.NamedInode]:
-    """Yields all versions that are not in the tree, and all delete markers."""
+    """Yields the noncurrent versions of objects, and all delete markers."""
     query = ns.ReadOperation(kind=ns.ReadOperation.VERSIONS, volume=volume, path=prefix)
     return (it for page in namespace.pages(query) for it in page.entries if it.inode.archived_at_ms)

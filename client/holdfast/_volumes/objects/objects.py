@@ -46,7 +46,7 @@ from holdfast_kvstore.objects.names import encode_literal
 from holdfast_proto import namespace_pb2 as ns
 
 _AFTER_BYTES_MAX = 64 << 10
-"""A mount, or the rename of a directory, can make paths that are longer than a key."""
+"""The limit on `after`. A mount or a directory rename can make paths longer than any key."""
 _MARKER = re.compile(r"(null|[0-9a-f]{16})\.(?P<position>[0-9a-f]{34})")
 """A version id with its position in a listing, which stays valid if the version is deleted."""
 _Kind = ns.WriteOperation
@@ -157,7 +157,7 @@ class Objects:
         elif versions and (version := version_number(after_version)) is not None:
             query.version = version
         elif versions and after:
-            query.cursor += b"\0" + b"\xff" * 8  # behind every version of the key
+            query.cursor += b"\0" + b"\xff" * 8  # Skip every version of the key.
         return list_objects(self._namespace, query, delimiter, limit)
 
     def _query(
@@ -237,7 +237,7 @@ class Objects:
         return object_of(self._namespace.write(configured(operation, attributes=attributes)).entry)
 
     def delete(self, key: str, version: str | None = None) -> ObjectInfo | None:
-        """Deletes an object, or one version of it for good. A missing one is no error.
+        """Deletes an object, or one version of it permanently. A missing one is not an error.
 
         Returns the delete marker that was added, or the version that was deleted, if any.
         """

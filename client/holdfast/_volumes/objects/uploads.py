@@ -42,7 +42,7 @@ class ObjectUploads:
         return _upload_of(result.uploads[0])
 
     def scan(self, prefix: str = "") -> Iterator[UploadInfo]:
-        """Yields the uploads whose keys start with `prefix`, by id."""
+        """Yields the uploads whose keys start with `prefix`, sorted by id."""
         encode_literal(prefix, PATH_BYTES_MAX)
         return map(_upload_of, scan_uploads(self._namespace, self._id, prefix))
 
@@ -73,7 +73,7 @@ class ObjectUploads:
         etag: str = "",
         xattrs: Mapping[str, bytes] | None = None,
     ) -> PartInfo:
-        """Makes a range of another object a part."""
+        """Copies a range of another object into a part of an upload."""
         operation = on_part(self._on_upload(_Kind.COPY_PART, key, upload, etag), number)
         operation.offset = checked_offset("offset", offset)
         operation.size = checked_offset("length", length)

@@ -28,18 +28,18 @@ class ObjectInfo(NamedTuple):
     mtime_ns: int
     """S3's Last-Modified: when the key got this content, whatever the file's own time says."""
     version: str
-    """ "null" unless it was written while versioning was enabled."""
+    """The version id, which is "null" unless versioning was enabled at the time of the write."""
     is_latest: bool
     is_delete_marker: bool
     metadata: Mapping[str, str]
     tags: Mapping[str, str]
     xattrs: Mapping[str, bytes]
     resolved_key: str = ""
-    """If symbolic links were followed: the key that they led to."""
+    """The key that symbolic links led to, if any were followed."""
 
 
 def object_of(named: ns.NamedInode) -> ObjectInfo:
-    """Converts an entry of a response."""
+    """Converts a `NamedInode` of a response to an `ObjectInfo`."""
     inode = named.inode
     return ObjectInfo(
         named.path,
@@ -103,12 +103,12 @@ class ObjectPage:
 
     objects: list[ObjectInfo]
     prefixes: list[str]
-    """What keys have in common up to the delimiter."""
+    """The common prefixes: what keys share up to and including the delimiter."""
     more: bool
     last_key: str
     """The last object or prefix. Pass it as `after` to get the next page."""
     last_version: str | None
-    """Of a listing of versions: pass it as `after_version`. None if the page ends in a prefix."""
+    """The `after_version` for the next page of versions. None if this page ends in a prefix."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,13 +142,13 @@ class LifecycleRule:
     larger_than: int | None = None
     smaller_than: int | None = None
     expire_after_ms: int = 0
-    """Since the content was written. With versioning, this adds a delete marker."""
+    """The age of the content at which an object expires. Versioning then adds a delete marker."""
     expire_at_ms: int = 0
-    """Since the Unix epoch."""
+    """The Unix time at which the selected objects expire."""
     noncurrent_after_ms: int = 0
-    """Since the version was replaced."""
+    """How long after its replacement a noncurrent version is deleted."""
     noncurrent_kept: int = 0
-    """The newest noncurrent versions, which stay whatever their age."""
+    """How many of the newest noncurrent versions are kept regardless of their age."""
     expire_delete_markers: bool = False
     """Removes a delete marker that is the only version of its key."""
     abort_uploads_after_ms: int = 0
@@ -168,7 +168,7 @@ _RULE_FIELDS = [each.name for each in fields(LifecycleRule)]
 
 
 def settings_of(record: ns.VolumeRecord) -> ObjectSettings:
-    """Converts the description of a volume."""
+    """Extracts the object settings from a volume's record."""
     rules = [
         LifecycleRule(**{f.name: dict(v) if f.name == "tags" else v for f, v in rule.ListFields()})  # type: ignore[arg-type]
         for rule in record.settings.lifecycle

@@ -15,7 +15,7 @@ Stored = TypeVar("Stored")
 
 
 class ObjectWriter(Generic[Stored]):
-    """Stores nothing unless `commit` is called. One thread uses it at a time.
+    """Streams the data of one object or part, which exists only after `commit`. Not thread-safe.
 
     with volume.objects.writer("model.bin") as writer:
         writer.write(data)
@@ -34,7 +34,7 @@ class ObjectWriter(Generic[Stored]):
         self._stream = Stream(writer, operation, checked_offset("size", size))
 
     def reserve(self) -> None:
-        """With a `size` of 8 MiB or more, checks the key and the quota before any data."""
+        """Checks access and the quota before any data is written, if `size` is 8 MiB or more."""
         self._stream.reserve()
 
     def write(self, data: Any) -> int:

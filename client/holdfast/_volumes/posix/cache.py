@@ -1,4 +1,4 @@
-"""What a mount knows of its subtree while it holds a lease on it."""
+"""A mount's cache of names, inodes and contents, valid while it holds a subtree lease."""
 
 from __future__ import annotations
 
@@ -20,35 +20,35 @@ from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_proto import namespace_pb2 as ns
 
 LISTED_MAX = 20_000
-"""A larger directory is never cached whole."""
+"""A directory with more entries than this is never cached whole."""
 _CONTENT_ENTRY_BYTES = 1024
 _CHANGE_BYTES = 200
 
 
 class Cache:
-    """Not thread-safe. What it has is never replaced by a read, because that may lack a change
-    which is still in the journal. Its rows take about `bytes_max`, and so do its contents."""
+    """The cache of one subtree, with about `bytes_max` each for rows and for contents. Not
+    thread-safe. Reads never replace cached rows, which may include uncommitted changes."""
 
     def __init__(
         self, volume: ns.VolumeRecord, prefix: str, bytes_max: int, made_at: int = 0
     ) -> None:
         self.made_at = made_at
-        """A tick of the lease's holder."""
+        """The value of the holder's logical clock when this cache was created."""
         self.volume, self.prefix, self.bytes_max = volume, prefix, bytes_max
         self.rows = CachedRows()
         self.contents: LruCache[int, ns.NamedInode] = LruCache(bytes_max)
-        """By inode: a layout, or all bytes inline. It is valid while it has the inode's ETag."""
+        """Each file's layout or bytes, by inode. An item is valid while its ETag is current."""
         self.changed_at: dict[int, int] = {}
-        """By inode: the tick of this mount's last change."""
+        """The logical time of this mount's last change to each inode."""
         self.steps: dict[int, int] = {}
-        """By inode: the step of its last deferred change."""
+        """The journal step of the last deferred change to each inode."""
         self.plain_links: set[int] = set()
-        """The symbolic links that are known to have no limit, which depends on the path."""
+        """Inodes of the symbolic links that are known to have no `link_limit` at their path."""
         self._tree: Tree | None = None
 
     @property
     def is_full(self) -> bool:
-        """Whether it should be replaced by an empty one."""
+        """Whether the cache has outgrown its limit, and should be replaced by an empty one."""
         return self.rows.nbytes + _CHANGE_BYTES * len(self.changed_at) > self.bytes_max
 
     def emptied(self, tick: int) -> Cache:
@@ -59,13 +59,13 @@ class Cache:
 
     @property
     def tree(self) -> Tree:
-        """Its lookups raise MissError and UncachedError, and so may this."""
+        """The cached tree. Raises MissError until the top directory of the subtree is cached."""
         if self._tree is None:
             raise MissError(None)
         return self._tree
 
     def find(self, file: AnyFile | AnyName) -> Node:
-        """Returns an inode as the cluster would."""
+        """Looks up a file by the cluster's rules. Raises MissError or UncachedError."""
         path, tree = file.path.encode(), self.tree
         if isinstance(file, FileRef) or (isinstance(file, EntryRef) and file.inode):
             return tree.find_guarded(path, file.inode)
@@ -75,7 +75,7 @@ class Cache:
         return tree.find(path)
 
     def is_trusted(self, node: Node) -> bool:
-        """Returns whether the row is all that a stat would return."""
+        """Returns whether the cached inode is current and complete enough to answer a stat."""
         is_plain = node.inode.kind != SYMLINK or node.number in self.plain_links
         return is_plain and node.number not in self.rows.outdated
 
@@ -87,7 +87,7 @@ class Cache:
         return names.get(raw, unknown) == names.get(raw + b"/", unknown) == 0
 
     def listing(self, directory: AnyFile, cursor: bytes) -> list[FileStat]:
-        """Returns the entries of a directory that sort behind a path."""
+        """Returns the entries of a directory whose paths sort after `cursor`."""
         path, number, inode = self.find(directory)
         is_large = inode.size > LISTED_MAX
         if inode.kind != DIRECTORY or path != directory.path.encode() or is_large:
@@ -106,13 +106,13 @@ class Cache:
     # ------------------------------------------------------------------------ filling
 
     def add_top(self, entry: ns.NamedInode) -> None:
-        """Notes the directory of the prefix."""
+        """Caches the top directory of the subtree."""
         if self._tree is None:
             self.rows.add_inode(entry.number, entry.inode)
             self._tree = Tree(self.rows, self.volume, (self.prefix.encode(), entry.number))
 
     def add_name(self, directory: Directory, name: bytes, entry: ns.NamedInode | None) -> None:
-        """Notes what a stat of `name` has found: a file, or else a directory, or else nothing."""
+        """Caches the result of a stat of `name`: a file, or else a directory, or else nothing."""
         found = split(entry.path.encode())[1] if entry is not None else None
         for each in (name,) if name.endswith(b"/") else (name, name + b"/"):
             if each not in directory.names and not directory.is_complete:
@@ -122,7 +122,7 @@ class Cache:
                 return
 
     def add_listing(self, directory: Directory, entries: Iterable[ns.NamedInode]) -> None:
-        """Notes all entries of a directory."""
+        """Caches all entries of a directory."""
         if directory.is_complete:
             return
         for entry in entries:
@@ -138,7 +138,7 @@ class Cache:
         return entry.number
 
     def set_inode(self, entry: ns.NamedInode, *, has_limit: bool) -> None:
-        """Takes an inode from a read. `has_limit` says that a link has its limit, if it has one."""
+        """Caches an inode from a read. `has_limit` says whether the read reports `link_limit`."""
         number, inode = entry.number, ns.Inode()
         inode.CopyFrom(entry.inode)
         inode.inline = inode.extents = b""
@@ -152,5 +152,4 @@ class Cache:
             self.plain_links.add(number)
 
     def set_content(self, content: ns.NamedInode, nbytes: int) -> None:
-        """Keeps the content of a file."""
         self.contents.put(content.number, content, _CONTENT_ENTRY_BYTES + nbytes)

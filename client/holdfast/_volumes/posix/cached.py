@@ -1,4 +1,4 @@
-"""POSIX calls that are answered from memory while a lease covers their subtree."""
+"""POSIX calls that are answered from memory while a subtree lease is held."""
 
 from __future__ import annotations
 
@@ -44,18 +44,18 @@ _PRECONDITION: ContextVar[Callable[[], None] | None] = ContextVar("precondition"
 
 
 class CachedPosix(Posix):
-    """The calls of `Posix` for one subtree, with a cache under leases that the cluster recalls.
+    """The calls of `Posix` for one subtree, with a cache that subtree leases keep coherent.
 
     Every call gives the result that it would give without the cache. With `write_back`, a change
     may return before it is durable: others still see it at once, and `flush` waits for it. Call
     `close` at the end.
 
     Args:
-        posix: Of the volume.
+        posix: The uncached calls of the volume.
         prefix: The subtree: empty, or a directory's path with its final "/". All calls stay in it.
-        user: Is told when leases begin and end.
+        user: Is notified when subtree leases begin and end.
         write_back: Whether to ask for delegations, and defer changes and locks under them.
-        memory_bytes: For names and attributes, for small files and for deferred data: a third each.
+        memory_bytes: The memory limit, split equally among metadata, small files and deferred data.
     """
 
     def __init__(
@@ -79,7 +79,7 @@ class CachedPosix(Posix):
         self._deferring = Deferring(self._reader, self._holder, self._reads, user, self._timeout_s)
 
     def lease_left_s(self) -> float:
-        """Returns for how long nobody else can change the subtree unnoticed, or 0."""
+        """Returns the seconds for which the subtree lease stays valid, or 0 without one."""
         lease = self._holder.lease
         return lease.left_s() if lease else 0.0
 
@@ -93,17 +93,17 @@ class CachedPosix(Posix):
         return self._holder.quiet_since_s if lease and lease.is_held else inf
 
     def is_unlimited(self) -> bool:
-        """Returns whether a lease has just said that no quota applies to the volume."""
+        """Returns whether a subtree lease is held whose grant says that no quota applies."""
         lease = self._holder.lease
         return lease is not None and lease.is_unlimited and lease.is_held
 
     def request_lease(self) -> None:
-        """Asks for a lease now, unless there is one or others have just needed the subtree."""
+        """Requests a subtree lease now, unless one is held or was recently recalled."""
         self._holder.valid(is_urgent=True)
 
     def quiet_position(self) -> int:
-        """Returns a position of the change log. Nobody else has changed the subtree between the
-        last `lease_begins` and it."""
+        """Returns a position of the change log up to which nobody else has changed the subtree
+        since the last call of `lease_begins`."""
         return self._holder.position()
 
     def count_calls(self) -> int:
@@ -125,8 +125,8 @@ class CachedPosix(Posix):
 
     @contextmanager
     def provided(self, check: Callable[[], None]) -> Iterator[None]:
-        """Calls `check` now, and again when a change in this context has waited for the journal,
-        which may have lost changes meanwhile. It raises to prevent the change."""
+        """Makes the changes in this context conditional on `check`, which raises to prevent them.
+        It runs now, and again after a wait for the journal, which may have lost changes."""
         check()
         token = _PRECONDITION.set(check)
         try:
@@ -136,7 +136,7 @@ class CachedPosix(Posix):
 
     @contextmanager
     def undeferred(self) -> Iterator[None]:
-        """Has the changes in this context committed at once, so that they get their own errors."""
+        """Commits the changes in this context synchronously, so that each reports its own error."""
         token = _IS_UNDEFERRED.set(True)
         try:
             yield
@@ -144,14 +144,14 @@ class CachedPosix(Posix):
             _IS_UNDEFERRED.reset(token)
 
     def close(self) -> None:
-        """Flushes, and releases the lease."""
+        """Flushes all deferred changes, and releases the subtree lease."""
         self._holder.is_closed = True
         self.flush()
         if (lease := self._holder.lease) is not None:
             lease.release(self._timeout_s)
 
     def reopen(self) -> None:
-        """Takes leases again, after `close`."""
+        """Allows subtree leases to be acquired again after `close`."""
         self._holder.is_closed = bool(self._writer.volume.snapshot)
 
     # ------------------------------------------------------------------------ handing over
@@ -170,12 +170,12 @@ class CachedPosix(Posix):
         return PinnedFile(self._reader, layout, info)
 
     def save_locks(self, session: LockSession) -> bytes | None:
-        """Returns what another process needs to go on with a session, or None if that is lost."""
+        """Serializes a lock session for another process. Returns None if its locks are lost."""
         saved = session._save()
         return None if saved is None else saved.SerializeToString()
 
     def restore_locks(self, saved: bytes | None, path: str, lease_s: float) -> LockSession:
-        """Goes on with the session of `save_locks`. Both sides need the same `write_back`."""
+        """Resumes a session from `save_locks`. Both processes need the same `write_back`."""
         if saved is not None:
             return self._lock_session(path, lease_s, handover.LockSession.FromString(saved))
         unknown = handover.LockSession(id=secrets.token_bytes(16), lease_ms=int(lease_s * 1000))
@@ -243,7 +243,7 @@ class CachedPosix(Posix):
         may_defer = self._write_back and session is locks and not _IS_UNDEFERRED.get()
         if may_defer and (pinned := self._deferring.update(operation, writes, locks)) is not None:
             return pinned
-        if session is not None:  # It may store locks, which must not wait for this change.
+        if session is not None:  # Fence first: storing locks would wait for this change.
             operation.session = session._fence(operation.inode)
         with self._sent(operation) as note:
             pinned = super()._update(operation, writes, None)
@@ -258,7 +258,7 @@ class CachedPosix(Posix):
 
     @contextmanager
     def _sent(self, operation: _Kind) -> Iterator[Callable[[ns.NamedInode], None]]:
-        """Covers a change that is not deferred. It must pass its result to what this yields."""
+        """Wraps a synchronous change. Pass its result to the yielded callback to cache it."""
         holder = self._holder
         key = operation.inode if operation.kind in ON_INODES else 0
         holder.valid()
@@ -296,7 +296,7 @@ class CachedPosix(Posix):
                 holder.spoil()
             return
         has_overlapped = cache.changed_at.get(number, 0) > since
-        if has_overlapped and result.inode.kind != DIRECTORY:  # Either may have come first.
+        if has_overlapped and result.inode.kind != DIRECTORY:  # Their order is unknown.
             cache.rows.outdated.add(number)
         cache.changed_at[number] = holder.tick()
         if operation.kind == _Kind.UPDATE:
@@ -304,6 +304,6 @@ class CachedPosix(Posix):
 
 
 def _deleting(operation: _Kind) -> Callable[[Journal], bool]:
-    """A delete may make the room that the journal waits for."""
+    """Returns a test of whether a delete may overtake the journal, which may need the space."""
     is_delete, deleted = operation.kind == _Kind.DELETE, FileRef(operation.path)
     return lambda journal: is_delete and not journal.concerns(deleted, is_tree=True)

@@ -33,9 +33,9 @@ from holdfast_proto import namespace_pb2 as ns
 T = TypeVar("T")
 _Read = ns.ReadOperation
 _ENTRIES_PER_MISS = 32
-"""A directory is fetched whole once its misses have cost about as much."""
+"""The cost of one miss in listed entries. A directory is listed once its misses cost as much."""
 _ATTEMPTS_MAX = 1_000
-"""More than a path has components, in practice."""
+"""The most cache fills for one lookup, which is more than a path has components in practice."""
 
 
 class CachedReads:
@@ -55,7 +55,7 @@ class CachedReads:
         return stat_of(entry)
 
     def cached_stat(self, file: AnyFile) -> FileStat | None:
-        """As `stat`, but returns None unless the cache has the answer under a lease."""
+        """Like `stat`, but returns None unless the cache can answer under a subtree lease."""
         node, is_trusted, _ = self._find(file)
         return stat_at(node.path.decode(), node.number, node.inode) if node and is_trusted else None
 
@@ -77,19 +77,19 @@ class CachedReads:
         return PinnedFile(self._reader, self._reader.layout_of(entry, began_s), stat_of(entry))
 
     def listing(self, directory: AnyFile, cursor: bytes) -> list[FileStat] | None:
-        """Returns all entries behind a cursor, or None if the cluster must be asked."""
+        """Returns all entries after a cursor, or None if the cluster must be asked."""
         return self._on_file(directory, lambda cache: cache.listing(directory, cursor))
 
     def direct(self, file: AnyFile | AnyName) -> AbstractContextManager[None]:
-        """Covers a read from the cluster. It overtakes other files' changes that wait for room.
+        """Wraps a read from the cluster, which may overtake other files' changes blocked by quota.
 
-        A listing then lacks the new names that wait, but no file shows outdated content.
+        A listing then lacks the names that are still blocked, but no file shows outdated content.
         """
         read = FileRef(file.path, 0 if isinstance(file, NameRef) else file.inode)
         return self._holder.direct(is_apart=lambda it: not it.concerns(read, is_tree=False))
 
     def cached(self, use: Callable[[Cache], T], position: int | None) -> T | None:
-        """Calls `use` under the lock, and fetches what it misses. Returns None if it cannot.
+        """Calls `use` under the lock, filling cache misses. Returns None if the cache cannot serve.
 
         `position` is that of an `EntryRef`, whose inode the cluster may find at another path.
         """
@@ -127,7 +127,7 @@ class CachedReads:
         return self.cached(use, file.position if isinstance(file, EntryRef) else None)
 
     def _find(self, file: AnyFile | AnyName) -> tuple[Node | None, bool, int]:
-        """Returns the cached inode, whether it can be trusted, and the present tick."""
+        """Returns the cached inode, whether it can be trusted, and the current logical time."""
 
         def find(cache: Cache) -> tuple[Node, bool, int]:
             return (node := cache.find(file)), cache.is_trusted(node), self._holder.tick()
@@ -142,7 +142,7 @@ class CachedReads:
         place: FileRef | NameRef,
         since: int,
     ) -> bool:
-        """Returns False if a direct change has overlapped the read, or its path is outdated."""
+        """Fills one miss. Returns False if a change overlapped the read, or the path is stale."""
         holder, is_whole = self._holder, directory is not None and not name
         query = self._query(_Read.LIST if is_whole else _Read.STAT, place)
         entries: list[ns.NamedInode] = []
@@ -169,8 +169,8 @@ class CachedReads:
     def _ask(
         self, kind: _Read.Kind.ValueType, file: AnyFile | AnyName, node: Node | None
     ) -> ns.NamedInode:
-        """If the cache knows the inode, only its own changes must be committed first, unless a
-        deferred rename has given it its path."""
+        """Reads an entry from the cluster. For a cached inode, it waits only for that inode's
+        deferred changes, unless the path turns out to depend on a deferred rename."""
         holder = self._holder
         if node is not None and holder.lease is not None:
             query = self._query(kind, file)
@@ -191,7 +191,7 @@ class CachedReads:
         return query
 
     def _trust(self, node: Node | None, entry: ns.NamedInode, since: int) -> bool:
-        """Returns whether the cached inode is known to be as a read has found it."""
+        """Refreshes the cached inode from `entry` if safe. Returns whether it is now trusted."""
         with self._changed:
             cache, number = self._holder.cache, entry.number
             if node is None or node.number != number or self._holder.cache.made_at > since:

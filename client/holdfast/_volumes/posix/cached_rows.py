@@ -12,7 +12,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 _ENTRY, _INODE = ENTRY[0], INODE[0]
 _NAME_BYTES, _INODE_BYTES, _DIRECTORY_BYTES = 130, 110, 500
-"""What Python needs for each, beyond its content."""
+"""The approximate memory overhead of one cached name, inode and directory."""
 
 
 @dataclass(slots=True, eq=False)
@@ -21,15 +21,15 @@ class Directory:
 
     number: int
     is_complete: bool
-    """Whether all other names are absent."""
+    """Whether `names` has all entries, so that any other name is known to be absent."""
     names: dict[bytes, int] = field(default_factory=dict)
-    """With 0 for an absent one. A subdirectory's name ends with "/"."""
+    """The inode of each name, or 0 if the name is absent. A subdirectory's name ends with "/"."""
     parent: Directory | None = None
     name: bytes = b""
     misses: int = 0
 
     def path(self) -> bytes:
-        """Returns its path from the top of the subtree."""
+        """Returns the directory's path relative to the top of the subtree."""
         names, directory = [], self
         while directory.parent is not None:
             names.append(directory.name)
@@ -38,7 +38,7 @@ class Directory:
 
 
 class MissError(Exception):
-    """A name is not cached. An empty one stands for all, and no `directory` for the top."""
+    """A cache miss. An empty `name` means the whole listing, and no `directory` means the top."""
 
     def __init__(self, directory: Directory | None, name: bytes = b"") -> None:
         super().__init__(name)
@@ -50,9 +50,9 @@ class UncachedError(Exception):
 
 
 class CachedRows:
-    """The `WritableRows` of the file rules. A row that is not known raises MissError.
+    """Cached rows for the file handlers, as `WritableRows`. An unknown row raises MissError.
 
-    Every inode that a cached entry refers to is cached too. Rows have no content.
+    Every inode that a cached entry refers to is cached too. Rows hold no file content.
     """
 
     depth = 1
@@ -73,7 +73,7 @@ class CachedRows:
             if self.refuses_outdated and number in self.outdated:
                 raise UncachedError
             return self.inodes[number]
-        if key[0] != _ENTRY:  # a long name
+        if key[0] != _ENTRY:  # The rows of long names are not cached.
             raise UncachedError
         directory = self.directories[number]
         found = directory.names.get(name := key[9:])
@@ -108,19 +108,18 @@ class CachedRows:
         number = int.from_bytes(key[1:9])
         if key[0] != _INODE:
             self.set_name(self.directories[number], key[9:], 0)
-        elif number not in self.outdated:  # Or else a further name may refer to it.
+        elif number not in self.outdated:  # An outdated inode may have another hard link.
             self.nbytes -= _INODE_BYTES + len(self.inodes.pop(number))
             self.nbytes -= _DIRECTORY_BYTES * bool(self.directories.pop(number, None))
 
     def add_inode(self, number: int, inode: ns.Inode) -> None:
-        """Sets the row of an inode."""
         self._set_inode(number, inode.SerializeToString())
         if inode.kind == DIRECTORY and number not in self.directories:
             self.directories[number] = Directory(number, is_complete=not inode.size)
             self.nbytes += _DIRECTORY_BYTES
 
     def set_name(self, directory: Directory, name: bytes, number: int) -> None:
-        """Notes the inode of a name, or with 0 that it is absent."""
+        """Sets the inode of a name. The number 0 records that the name is absent."""
         count = len(directory.names)
         if number or not directory.is_complete:
             directory.names[name] = number

@@ -27,7 +27,7 @@ _SYMLINK, _UPDATE = _Kind.SYMLINK, _Kind.UPDATE
 
 
 class Deferring:
-    """Each method returns None for a change that must be sent at once. Thread-safe."""
+    """Defers changes. A method returns None if its change must be sent at once. Thread-safe."""
 
     def __init__(
         self,
@@ -42,7 +42,7 @@ class Deferring:
         self._etag_prefix = secrets.token_hex(6)
 
     def apply(self, operation: _Kind) -> FileStat | None:
-        """Makes a change of names or attributes."""
+        """Defers a change of names or attributes."""
         nbytes = len(operation.source.encode()) if operation.kind == _SYMLINK else 0
         if not (self._is_possible(operation) and self._user.may_defer(nbytes)):
             return None
@@ -51,7 +51,7 @@ class Deferring:
     def update(
         self, operation: _Kind, writes: Sequence[FileWrite], locks: DelegatedLocks | None
     ) -> PinnedFile[FileStat] | None:
-        """Changes the content of a small file, under `locks` if they are given."""
+        """Defers a change to the content of a small file, under `locks` if they are given."""
         for write in writes:
             if write.data is None or isinstance(write.data, StagedData):
                 return None
@@ -68,7 +68,7 @@ class Deferring:
         return self._update(operation, writes, locks, old, known.etag) if old else None
 
     def _is_possible(self, operation: _Kind) -> bool:
-        """What has no bound on its metadata is sent at once, since the cluster may refuse it."""
+        """Returns whether a change can be deferred. The cluster may refuse metadata as too big."""
         update = operation.attributes
         if update.xattrs or update.removed_xattrs or update.set_metadata or update.set_tags:
             return False
@@ -90,7 +90,7 @@ class Deferring:
         written = len(content.data) + len(operation.inline)
         ends = [it.offset + it.length for it in operation.ranges]
         end = max(operation.size_min, operation.new_size, operation.offset + written, *ends)
-        # All of it counts, because the old content may stay as a version.
+        # The whole file counts against the quota, because the old content may stay as a version.
         if not self._user.may_defer(max(len(old) + written, end)):
             return None
         if (entry := self._defer(operation, content, locks)) is None:
@@ -136,7 +136,7 @@ class Deferring:
         return self._reads.cached(defer, operation.lineage.position if has_lineage else None)
 
     def _wait_for_turn(self, inode: int) -> SubtreeLease | None:
-        """Returns the delegation, once its journal has room and no direct change is in the way."""
+        """Waits for journal room and synchronous changes. Returns the delegation if usable."""
         lease, sending = self._holder.lease, self._holder.sending
         if lease is None:
             return None
@@ -156,7 +156,7 @@ class Deferring:
 
 
 def _set_times(operation: _Kind, chosen: editing.Chosen) -> None:
-    """The cluster would otherwise take the time of the commit."""
+    """Fixes a deferred change's times now, or the cluster would use the time of the commit."""
     update = operation.attributes
     if (chosen.inode or operation.kind == _UPDATE) and not update.HasField("mtime_ns"):
         update.mtime_ns = chosen.ctime_ns

@@ -19,21 +19,23 @@ from holdfast_proto import handover_pb2 as handover
 from holdfast_proto import namespace_pb2 as ns
 
 _Table = dict[int, list[ns.FileLock]]
-"""By inode. It has no empty list."""
+"""The locks of each inode that has any."""
 _END = 2**64 - 1
 _IN_MEMORY_MAX = 256
-"""Further locks are stored at once, because a recall leaves only a few seconds to store these."""
+"""The most locks kept only in memory, because a recall leaves just a few seconds to store them."""
 
 
 class DelegatedLocks(LockSession):
-    """Whoever else asks for a lock recalls the delegation, and the locks are stored before that is
-    returned. If it lapses first, they are lost. The cluster has a session only while it is needed.
+    """A lock session that grants locks in memory while the mount holds a delegation.
+
+    Another client's request for a lock recalls the delegation, and the locks are stored first. If
+    it lapses before that, they are lost. The cluster has a session only while one is needed.
 
     Args:
-        write: As for `LockSession`, like `volume`, `path`, `lease_s` and `saved`.
-        namespace: Of the volume.
-        holder: Of the delegation.
-        cached_stat: Returns a file's state if the cache has it under a lease.
+        write, volume, path, lease_s, saved: As for `LockSession`.
+        namespace: The volume's namespace.
+        holder: The holder of the delegation.
+        cached_stat: Returns a file's state if the cache has it under a subtree lease.
     """
 
     def __init__(
@@ -51,17 +53,16 @@ class DelegatedLocks(LockSession):
         self._mutex = RLock()
         self._held: _Table = {}
         self._stored: _Table = {}
-        """As the cluster has them."""
+        """The locks as the cluster has them, whereas `_held` has the current ones."""
         self._files: dict[int, AnyFile] = {}
-        """Those whose locks have changed in memory since they were stored."""
+        """The files whose locks have changed in memory since they were stored."""
         self._lease: SubtreeLease | None = None
-        """The delegation under which the two tables came to differ."""
+        """The delegation under which `_held` came to differ from `_stored`."""
         self._is_lost = self._was_used = False
         super().__init__(write, volume, path, lease_s, saved)
 
     @property
     def is_closed(self) -> bool:
-        """Whether `close` was called."""
         return self._closed.is_set()
 
     def session_id(self) -> bytes:
@@ -82,7 +83,7 @@ class DelegatedLocks(LockSession):
             self._store({*self._held, *self._stored})
 
     def _start(self) -> None:
-        """Leaves the session to the first lock that must be stored."""
+        """Does nothing, because the session is opened when the first lock must be stored."""
 
     def _save(self) -> handover.LockSession | None:
         with self._mutex:
@@ -174,7 +175,7 @@ class DelegatedLocks(LockSession):
             self._stored[inode] = held
 
     def _store(self, inodes: Iterable[int]) -> None:
-        """Makes the cluster have the locks of these files. Raises Expired if all are lost."""
+        """Stores the locks of these files in the cluster. Raises Expired if the locks are lost."""
         changed = [it for it in inodes if self._held.get(it) != self._stored.get(it)]
         if changed and not (self._is_lost or self.is_closed):
             try:
@@ -193,7 +194,7 @@ class DelegatedLocks(LockSession):
 
     def _send(self, inodes: list[int]) -> None:
         files = {it: self._files.get(it, FileRef(self._path, it)) for it in inodes}
-        if missing := self._send_to(files):  # Only other names of these are left.
+        if missing := self._send_to(files):  # Their paths are gone, so retry by inode number.
             by_number = {it: files[it]._replace(by_number=True) for it in missing}
             if self._send_to(by_number):
                 raise NotFound("a locked file cannot be found")

@@ -1,4 +1,4 @@
-"""Applies changes to the cache, with the handlers that the cluster applies them with."""
+"""Applies changes to the cache, using the same handlers as the metadata nodes."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ _Kind = ns.WriteOperation
 DEFERRED_BYTES_MAX = 4 << 20
 """Changes of a larger file are not deferred, because the cache would have to hold all of it."""
 _FILLED_BYTES_MAX = 128 << 10
-"""Storing zeros up to here costs less than sending a change at once. SQLite's index has gaps."""
+"""Gaps up to this offset are filled with zeros to allow deferring. SQLite's index has gaps."""
 ON_INODES = (_Kind.UPDATE, _Kind.SET_ATTRIBUTES, _Kind.LOCK)
-"""The other changes are of names."""
+"""The kinds of change that affect one inode. All other kinds change names."""
 
 
 class Chosen(NamedTuple):
-    """What the cluster would choose for a change, or has chosen."""
+    """The time, inode number and ETag of a change, which the cluster normally assigns."""
 
     ctime_ns: int
     inode: int
-    """Of what it creates."""
+    """The number of the inode that the change creates."""
     etag: str = ""
 
 
@@ -54,30 +54,24 @@ class MemoryContent:
         """The new content, once the update is applied."""
 
     def cut(self, size: int) -> None:
-        """See `Content`."""
         del self.buffer[size:]
 
     def write_inline(self, offset: int, data: bytes) -> None:
-        """See `Content`."""
         if offset + len(data) > DEFERRED_BYTES_MAX:
             raise UncachedError
         self._fill(offset)
         self.buffer[offset : offset + len(data)] = data
 
     def open_data(self, operation: ops.Update) -> int:
-        """See `Content`."""
         return len(self.data)
 
     def write(self, start: int, end: int, data_offset: int) -> None:
-        """See `Content`."""
         self.write_inline(start, self.data[data_offset : data_offset + end - start])
 
     def punch(self, start: int, end: int) -> None:
-        """See `Content`."""
         raise UncachedError
 
     def finish(self, size: int) -> int:
-        """See `Content`."""
         self._fill(size)
         self.updated = bytes(self.buffer)
         return size
@@ -91,9 +85,9 @@ class MemoryContent:
 
 
 def defer(cache: Cache, message: _Kind, chosen: Chosen, content: MemoryContent | None) -> Node:
-    """Returns what a change leaves, or what it deletes.
+    """Applies a deferred change to the cache, and returns the resulting or deleted inode.
 
-    It raises before it changes anything: as the cluster would, or if the cache lacks something.
+    If the change is invalid or the cache lacks a row, it raises before it changes anything.
     """
     cache.rows.refuses_outdated = True
     try:
@@ -114,14 +108,14 @@ def _apply(
     node = handler(editor, operation) if content is None else handler(editor, operation, content)
     editor.save()
     if message.kind == _Kind.SYMLINK:
-        cache.plain_links.add(node.number)  # A limit binds only keys that reach further.
+        cache.plain_links.add(node.number)  # A link's limit never restricts its own creator.
     elif node.number not in cache.rows.inodes:
         cache.contents.pop(node.number)
     return node
 
 
 def follow(cache: Cache, message: _Kind, result: ns.NamedInode) -> None:
-    """Notes a change that the cluster has made. If this raises, the cache must be emptied."""
+    """Applies a committed change to the cache. If this raises, the cache must be emptied."""
     number, inode = result.number, result.inode
     if message.kind not in ON_INODES:
         _apply(cache, message, Chosen(inode.ctime_ns, number))
@@ -130,15 +124,15 @@ def follow(cache: Cache, message: _Kind, result: ns.NamedInode) -> None:
     row = ns.Inode()
     row.CopyFrom(inode)
     row.inline = row.extents = b""
-    row.ClearField("link_limit")  # Only a read says whether it binds this key.
-    if row.kind == DIRECTORY:  # Its entries may have changed since.
+    row.ClearField("link_limit")  # Only a read shows whether the limit applies to this key.
+    if row.kind == DIRECTORY:  # Keep the cached counts, which may include later changes.
         known = cache.tree.inode(number)
         row.size, row.subdirectories = known.size, known.subdirectories
     cache.rows.add_inode(number, row)
 
 
 def _check_within(prefix: str, message: _Kind) -> None:
-    """Without its directory's inode, a change may create or remove implicit directories."""
+    """Raises UncachedError unless a change is in the subtree and cannot affect implicit parents."""
     places = [(message.path, message.kind in ON_INODES or message.parent)]
     if message.kind in (_Kind.LINK, _Kind.RENAME):
         places.append((message.source, message.kind == _Kind.LINK or message.source_parent))

@@ -1,4 +1,4 @@
-"""The changes that the holder of a delegation has made in memory, on their way to the cluster."""
+"""The journal of changes that were made in memory under a delegation, and await their commit."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ from holdfast_proto import namespace_pb2 as ns
 _LOG = logging.getLogger("holdfast")
 _Kind = ns.WriteOperation
 _GATHER_S, _GATHERED_MAX = 0.5, 200
-"""How long a change waits for others to share its batch, and for how many."""
+"""A batch is sent when its oldest change has this age, or when it has this many changes."""
 _LAG_S_MAX = 0.8
-"""While a change has waited for this long, new ones wait too. That bounds what a crash loses."""
+"""New changes block while the oldest one is older than this, which bounds what a crash loses."""
 _BACKOFF = Backoff(0.05, 1.0)
 _TAKING_ATTRIBUTES = (
     *(_Kind.CREATE, _Kind.PUT, _Kind.MKDIR, _Kind.SYMLINK),
@@ -44,34 +44,34 @@ _TAKING_ATTRIBUTES = (
 
 @dataclass(slots=True)
 class Deferred:
-    """One change."""
+    """One uncommitted change."""
 
     operation: _Kind
     inode: int
     data: bytes = b""
-    """What must be stored in slices first."""
+    """The file data that must be stored in slices before the commit."""
     growth_bytes: int = 0
-    """The most that it can add to the volume's usage."""
+    """The most that the change can add to the volume's usage."""
     made_at_s: float = field(default_factory=now_s)
 
 
 @dataclass(frozen=True, slots=True)
 class JournalEvents:
-    """What a journal calls, on its own thread and without its lock."""
+    """The callbacks of a journal, which it calls on its own thread and without its lock."""
 
     lapsed: Callable[[], Sequence[ns.ChangeRecord] | None]
     """Resumes the delegation. Returns what others have changed meanwhile, or None if unknown."""
     failed: Callable[[], None]
-    """Must end the deferring."""
+    """Called before changes are dropped. It must prevent further changes from being deferred."""
     lost: Callable[[Sequence[Deferred], HoldfastError], None]
     updated: Callable[[ns.OperationResult], None]
 
 
 class Journal:
-    """Commits changes in their order, in batches. `changed` guards it, and the caller holds that.
+    """Commits deferred changes in order and in batches. Callers must hold the lock `changed`.
 
-    The cluster applies each step once, and only after the one before. So a batch can be sent again
-    whatever became of it, and what the cluster has is always a prefix of the journal.
+    The cluster applies each step once, and only after the one before. A batch can therefore always
+    be sent again, and what the cluster has is always a prefix of the journal.
     """
 
     def __init__(
@@ -95,7 +95,7 @@ class Journal:
         self._is_running = False
         self.last = self.committed = self._data_bytes = 0
         self.refusal: HoldfastError | None = None
-        """While there is no room for the next change: why."""
+        """The quota or capacity error that currently blocks the journal, if any."""
 
     def __len__(self) -> int:
         return len(self._pending)
@@ -105,7 +105,7 @@ class Journal:
         return sum(each.growth_bytes for each in self._pending)
 
     def concerns(self, file: FileRef, *, is_tree: bool) -> bool:
-        """Returns whether a change is of this file or above it, or with `is_tree` also below."""
+        """Returns whether a change affects a file, an ancestor or, with `is_tree`, a descendant."""
         path = file.path.removesuffix("/")
         touched = {it for each in self._pending for it in _paths(each)}
         if is_tree and any(path in _lineage(it) for it in touched):
@@ -124,7 +124,7 @@ class Journal:
         )
 
     def add(self, change: Deferred, content: bytes | None) -> int:
-        """Returns the change's step. `content` is all that an update leaves in its file."""
+        """Adds a change, and returns its step. `content` is the whole file after an update."""
         newest = self._pending[-1] if self._pending and self.last > self._sealed else None
         if newest is not None and newest.inode == change.inode:
             before = len(newest.data)
@@ -146,9 +146,9 @@ class Journal:
         return self.last
 
     def _merge_move(self, delete: _Kind) -> bool:
-        """Gives a new file its final name at once, if a link and a delete have just moved it.
+        """Folds a create, a link and a delete of the first name into one create, if possible.
 
-        That is how git stores each object.
+        Git stores each object with this sequence.
         """
         if delete.kind != _Kind.DELETE or self.last - 1 <= max(self._sealed, self._wanted):
             return False
@@ -163,7 +163,7 @@ class Journal:
         return True
 
     def wait(self, step: int, timeout_s: float | None = None) -> None:
-        """Returns once the changes up to a step are durable or lost. Raises if neither happens."""
+        """Waits until the changes up to `step` are durable or lost. Raises if they are stuck."""
         if step <= self.committed:
             return
         self._wanted = max(self._wanted, step)
@@ -251,9 +251,9 @@ class Journal:
             self._changed.wait_for(lambda: False, next(pauses))
 
     def _resume(self, error: HoldfastError, pauses: Iterator[float]) -> None:
-        """Goes on after a lapse, up to the first change that meets one by others."""
+        """Resumes after the delegation lapsed. Drops all changes from the first conflict on."""
         self._advance(int(error.details["steps"]))
-        while True:  # The delegation may hold again, so nothing is sent before this has an answer.
+        while True:  # Send nothing before conflicts are known: the cluster may accept steps again.
             try:
                 others = self._events.lapsed()
                 break
@@ -280,15 +280,15 @@ class Journal:
 
 
 def _is_transient(error: HoldfastError) -> bool:
-    """Slices expire if an outage falls between their upload and their commit."""
+    """Returns whether to retry. That includes slices that expired during an outage."""
     has_expired = isinstance(error, Expired) and error.reason is not Reason.LEASE_LOST
     return error.retryable or has_expired or isinstance(error, OutcomeUnknown)
 
 
 def _merge(earlier: Deferred, later: _Kind, content: bytes | None) -> bool:
-    """Makes `earlier` stand for both changes of one inode, if it can."""
+    """Merges a later change of the same inode into `earlier`. Returns False if it cannot."""
     operation = earlier.operation
-    # With versioning, content that is cut off stays as a version.
+    # A truncation is not merged, because with versioning the old content stays as a version.
     is_extended = operation.kind == _Kind.PUT and not later.HasField("kept_bytes")
     if content is not None and (operation.kind == _Kind.CREATE or is_extended):
         operation.kind, operation.if_absent = _Kind.PUT, True
@@ -306,7 +306,7 @@ def _merge(earlier: Deferred, later: _Kind, content: bytes | None) -> bool:
 
 
 def _count_independent(pending: Sequence[Deferred], others: Sequence[ns.ChangeRecord]) -> int:
-    """Returns how many of the first changes concern no inode, name or tree that `others` do."""
+    """Returns how many leading changes share no inode, name or subtree with `others`."""
     if any(each.kind == "rollback" for each in others):
         return 0
     inodes = {each.inode for each in others}

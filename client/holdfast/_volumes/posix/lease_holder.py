@@ -1,4 +1,4 @@
-"""Decides when a mount holds a lease, and keeps its cache from one lease to the next."""
+"""Decides when a mount holds a subtree lease, and keeps its cache from one lease to the next."""
 
 from __future__ import annotations
 
@@ -32,47 +32,47 @@ from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_proto import namespace_pb2 as ns
 
 _CALLS_MIN, _CALLS_WINDOW_S = 4, 1.0
-"""A read lease is worth its two Raft round trips from this many calls in this time."""
+"""A lease for reading costs two Raft round trips, so it is requested only at this call rate."""
 _BACKOFF = Backoff(0.7, 10.0)
-"""After a refusal or a recall. The first pause outlasts the cluster's."""
+"""The pause after a refusal or a recall. The first one is longer than the cluster's own pause."""
 _UNCONTENDED_S = 3.0
-"""A lease that has lasted this long resets the backoff."""
+"""A subtree lease that has lasted this long resets the backoff."""
 _UNSUPPORTED_S = 30.0
 _WAIT_S = 0.5
-"""For how long an acquisition waits for running changes, and new calls for the acquisition."""
+"""How long acquiring a lease waits for running changes, and how long calls wait for that."""
 _CHANGE_PAGES_MAX = 100
 _OF_CONTENT = (ns.WriteOperation.CREATE, ns.WriteOperation.PUT, ns.WriteOperation.UPDATE)
 
 
 class CacheUser(Protocol):
-    """The mount, whose own caches and whose kernel's rest on the same lease."""
+    """The callbacks of the mount, whose own and kernel caches depend on the same subtree lease."""
 
     def lease_begins(self) -> None:
-        """Is called before a lease is used. Nobody else changes the subtree while it lasts."""
+        """Called before a subtree lease is used. Nobody else changes the subtree while it lasts."""
 
     def lease_ends(self) -> None:
-        """Must return only when nothing is cached that needs the lease."""
+        """Called before a subtree lease is released. It must drop all that depends on the lease."""
 
     def may_defer(self, nbytes: int) -> bool:
         """Returns whether the quotas surely have room for a change that adds up to `nbytes`."""
 
     def changes_lost(self, paths: list[str], incomplete: set[int], error: HoldfastError) -> None:
-        """Gets the paths of deferred changes that will never be committed, and the inodes that
-        lack content because of that."""
+        """Called with the paths of deferred changes that will never be committed, and with the
+        inodes that lack content as a result."""
 
 
 class HeldLocks(Protocol):
-    """The file locks that rest on a delegation."""
+    """The file locks that are kept in memory under a delegation."""
 
     def session_id(self) -> bytes:
-        """Returns their session in the cluster, which may be empty."""
+        """Returns the id of the lock session in the cluster, or empty bytes if there is none."""
 
     def store_all(self) -> None:
-        """Must make the cluster have them all."""
+        """Stores all locks in the cluster."""
 
 
 class SubtreeLeaseHolder:
-    """Thread-safe. `changed` guards the cache, the lease and its journal."""
+    """Owns a mount's subtree lease, journal and cache, which `changed` guards. Thread-safe."""
 
     def __init__(
         self, reader: Reader, writer: Writer, cache: Cache, origin: int, user: CacheUser
@@ -81,28 +81,28 @@ class SubtreeLeaseHolder:
         self.changed = Condition()
         self.cache = cache
         self.quiet_since_s = inf
-        """While there is a lease: the monotonic time since which nobody else has made a change."""
+        """The monotonic time since which nobody else has made a change. Valid under a lease."""
         self.locks: HeldLocks | None = None
         self.lease: SubtreeLease | None = None
         self._previous: SubtreeLease | None = None
-        """The cache is as that lease has left it."""
+        """The last released subtree lease. The cache has the state from its end."""
         self.sending: Counter[int] = Counter()
-        """The changes that are being sent without the journal, by inode, or for names under 0."""
+        """The count of synchronous changes in flight, by inode. Changes of names count under 0."""
         self.fills_outdated_at = 0
-        """The tick at which such a change last ended that an overlapping read may have missed."""
+        """Cache fills that began before this logical time may have missed a synchronous change."""
         self.ticks = self.direct_calls = 0
         self.loss: HoldfastError | None = None
-        """Why deferred changes were last lost."""
+        """The error with which deferred changes were last lost."""
         self._is_acquiring = self.is_closed = False
         self._not_before_s = {False: 0.0, True: 0.0}
-        """By whether a delegation is wanted."""
+        """The earliest time to request a delegation (True) or a lease for reading (False)."""
         self._was_changing = False
-        """Whether the next lease is likely to need an upgrade, so that a delegation saves that."""
+        """Whether the last lease deferred changes, so that the next starts as a delegation."""
         self._setbacks = self._calls = 0
         self._calls_since_s = 0.0
 
     def tick(self) -> int:
-        """Returns a number that is larger than all earlier ones."""
+        """Advances the logical clock, and returns its value."""
         self.ticks += 1
         return self.ticks
 
@@ -112,7 +112,7 @@ class SubtreeLeaseHolder:
         return lease.position if lease else 0
 
     def spoil(self) -> None:
-        """Stops the use of the cache, and of the lease, because the cache may be wrong."""
+        """Discards the cache and ends the subtree lease, because the cache may be wrong."""
         with self.changed:
             self.cache, self.quiet_since_s = self.cache.emptied(self.tick()), inf
             if self.lease is not None:
@@ -134,10 +134,10 @@ class SubtreeLeaseHolder:
         is_leased: bool = True,
         is_apart: Callable[[Journal], bool] = lambda _: False,
     ) -> Iterator[None]:
-        """Covers a call to the cluster, which first waits for the journal.
+        """Wraps a call to the cluster, and first waits for the journal to be committed.
 
         Args:
-            step: The last one to wait for, if not all.
+            step: The last journal step to wait for; by default all.
             is_leased: False for a change that the cache will not learn of. It recalls the lease.
             is_apart: Says whether the call may overtake a journal that waits for free space.
         """
@@ -158,9 +158,9 @@ class SubtreeLeaseHolder:
     # ------------------------------------------------------------------------ acquiring
 
     def valid(self, *, is_delegation: bool = False, is_urgent: bool = False) -> SubtreeLease | None:
-        """Returns the lease if it can be used now. It asks for one if that is urgent or worthwhile.
+        """Returns a usable subtree lease or None. Requests one if that is urgent or worthwhile.
 
-        A delegation has inode numbers left. Raises if the cluster does not respond.
+        A returned delegation has unused inode numbers. Raises if the cluster does not respond.
         """
         if (lease := self._usable(is_delegation)) is not None:
             return lease
@@ -184,7 +184,7 @@ class SubtreeLeaseHolder:
         if lease is None or not lease.left_s():
             return None
         if self.cache.is_full and not self.empty():
-            return None  # The call then waits for the journal.
+            return None  # An uncached call waits for the journal, so the cache can be emptied.
         return lease if not is_delegation or lease.inode_next < lease.inode_end else None
 
     def _is_due(self, is_delegation: bool, is_urgent: bool) -> bool:
@@ -209,7 +209,7 @@ class SubtreeLeaseHolder:
             self._released,
         )
         with self.changed:
-            # A change that is sent without the lease's id would recall it.
+            # Wait for changes in flight: they lack the new lease's id, and would recall it.
             is_quiet = held is not None or self.changed.wait_for(lambda: not self.sending, _WAIT_S)
         pause_s, is_granted = _BACKOFF.pause_s(0 if is_delegation else self._setbacks), False
         self._was_changing, session = False, self.locks.session_id() if self.locks else b""
@@ -262,7 +262,7 @@ class SubtreeLeaseHolder:
                 self._not_before_s[False] = now_s() + _BACKOFF.pause_s(self._setbacks)
 
     def _changes(self, position: int, pages_max: int) -> list[ns.ChangeRecord] | None:
-        """Returns the changes behind a position that concern the subtree, or None if unknown."""
+        """Returns the changes after a position that affect the subtree, or None if unknown."""
         prefix, found = self.cache.prefix, []
         query = ns.ReadOperation(kind=ns.ReadOperation.CHANGES, volume=self._writer.volume.id)
         for _ in range(pages_max):

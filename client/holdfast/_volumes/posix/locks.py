@@ -24,19 +24,19 @@ class FileLock(NamedTuple):
 
     mode: Literal["shared", "exclusive"]
     owner: int = 0
-    """A number within the session. Locks of one owner replace each other instead of conflicting."""
+    """Identifies the owner within the session. One owner's locks replace each other."""
     start: int = 0
     end: int = 2**64 - 1
     is_flock: bool = False
     """As on Linux, `flock` and `fcntl` locks do not conflict with each other."""
     pid: int = 0
-    """Reported to others of the same session whom the lock is in the way of."""
+    """The process id, which conflicting requests of the same session get to see."""
 
 
 class LockSession:
-    """Holds one client's locks in a volume, and renews their lease until it is closed.
+    """Holds one client's locks in a volume, and keeps their session alive until it is closed.
 
-    If the lease runs out and another client needs one of the locks, all of them are lost. Every
+    If the session expires and another client needs one of the locks, all of them are lost. Every
     call, and every update that names the session, then raises Expired whose `details["reason"]` is
     "locks_lost". A shared lock needs the action `read`, and an exclusive one `write` too.
     """
@@ -63,7 +63,7 @@ class LockSession:
     def lock(
         self, file: AnyFile, lock: FileLock, *, test_only: bool = False
     ) -> tuple[FileLock | None, FileStat | None]:
-        """Takes a lock without waiting. Returns the lock in its way or None, and the file's state.
+        """Tries to take a lock. Returns the conflicting lock or None, and the file's state.
 
         The state is None for a deleted file. After OutcomeUnknown, the same call can be repeated.
         """
@@ -82,7 +82,7 @@ class LockSession:
         self._unlock(inode, _stored(lock))
 
     def close(self) -> None:
-        """Releases all locks. If the cluster does not respond, their lease ends instead."""
+        """Releases all locks. If the cluster does not respond, they expire with the session."""
         if not self._closed.is_set():
             self._closed.set()
             with suppress(HoldfastError):
@@ -102,14 +102,14 @@ class LockSession:
         Thread(target=self._renew, name="holdfast-locks", daemon=True).start()
 
     def _save(self) -> handover.LockSession | None:
-        """Returns None if the locks are known to be lost."""
+        """Returns the state for a handover, or None if the locks are known to be lost."""
         if self._closed.is_set():
             return None
         return handover.LockSession(id=self._id, lease_ms=self._lease_ms)
 
     def _restore(self, saved: handover.LockSession) -> None:
         if saved.id:
-            self._lease_ms = saved.lease_ms  # The next renewal must come within the running lease.
+            self._lease_ms = saved.lease_ms  # Renew in time for the duration that was granted.
             self._keep(saved.id)
 
     def _lock(
@@ -151,7 +151,7 @@ class LockSession:
                     return
 
     def _end_if_idle(self) -> bool:
-        """Returns whether the session has ended in the cluster, until it is needed again."""
+        """Ends the session in the cluster if it is not needed, and returns whether it did."""
         return False
 
     def __enter__(self) -> Self:
@@ -162,7 +162,7 @@ class LockSession:
 
 
 def _stored(lock: FileLock) -> ns.FileLock:
-    """Returns the message that releases a lock."""
+    """Converts a lock to a message without a mode, which in that form releases the lock."""
     return ns.FileLock(
         start=lock.start, end=lock.end, owner=lock.owner, pid=lock.pid, is_flock=lock.is_flock
     )

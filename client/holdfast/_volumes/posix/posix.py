@@ -52,12 +52,12 @@ class Posix:
         self._namespace = writer.namespace
         self._id = writer.volume.id
         self.origin = secrets.randbits(63) + 1
-        """Marks this object's changes in the change log."""
+        """A random id that marks this instance's changes in the change log."""
 
     # ------------------------------------------------------------------------ reading
 
     def stat(self, file: AnyFile | AnyName) -> FileStat:
-        """Returns the file of a path, or else the directory."""
+        """Returns the state of the file at a path, or else of the directory with that name."""
         return stat_of(self._namespace.read(self._query(ns.ReadOperation.STAT, file)).entry)
 
     def open(self, file: AnyFile | AnyName) -> PinnedFile[FileStat]:
@@ -177,7 +177,7 @@ class Posix:
         return self._apply(operation)
 
     def stage(self, path: str, data: Any) -> StagedData:
-        """Stores data for a later `update`. `path` only has to be one that the key may write."""
+        """Stores data for a later `update`. `path` can be any path that the key may write."""
         operation = self._operation(_Kind.UPDATE, FileRef(path))
         lease = self._writer.stage(operation, data)
         return StagedData(list(operation.pieces), lease)
@@ -242,7 +242,7 @@ class Posix:
     # ------------------------------------------------------------------------ locks
 
     def lock_session(self, path: str = "", lease_s: float = 15.0) -> LockSession:
-        """Starts a session for locks. `path` only has to be one that the key may read."""
+        """Starts a session for locks. `path` can be any path that the key may read."""
         encode_literal(path)
         return LockSession(self._write_lock, self._id, path, lease_s)
 

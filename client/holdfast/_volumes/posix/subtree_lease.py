@@ -1,4 +1,4 @@
-"""One read lease or delegation, from its grant to its release."""
+"""One subtree lease, for reading or as a delegation, from its grant to its release."""
 
 from __future__ import annotations
 
@@ -19,26 +19,26 @@ from holdfast_proto import namespace_pb2 as ns
 _LOG = logging.getLogger("holdfast")
 _Kind = ns.WriteOperation
 _VALID_S = 0.9 * SUBTREE_LEASE_MS / 1000
-"""From the sending of a renewal. The rest allows for clocks that run at different rates."""
+"""How long the lease is trusted after a renewal was sent. The margin covers clock drift."""
 _POLL_S = 0.8
-"""How long a renewal waits for a recall. Two of them fit well into the lease."""
+"""How long a renewal long-polls for a recall. Two polls fit well within the lease's duration."""
 _PAUSE_S = 0.05
 _IDLE_S = 1.1
-"""An unused lease is released, so that an idle mount costs nothing and delays nobody.
-By then, the kernel no longer uses a mount's names without asking."""
+"""A subtree lease is released after this idle time, so that an idle mount costs nothing and delays
+nobody. By then, the names that the kernel has cached for the mount have expired."""
 
 
 class SubtreeLease:
-    """`changed` guards its state.
+    """A mount's right to cache a subtree, or to defer its changes to it.
 
     Args:
-        writer: Of the volume.
+        writer: The volume's writer.
         prefix: The subtree.
-        changed: The lock of the cache.
-        events: Returns what its journal calls.
-        journal_bytes_max: Beyond it, new changes wait.
+        changed: The lock of the cache, which also guards this object.
+        events: Returns the callbacks for the lease's journal.
+        journal_bytes_max: The amount of deferred data beyond which new changes wait.
         before_release: Must return only when nothing answers from a cache any more.
-        after_release: Is called last.
+        after_release: Is called after the release, even if that fails.
     """
 
     def __init__(
@@ -60,33 +60,33 @@ class SubtreeLease:
         self.inode_next = self.inode_end = self.hidden_changes = 0
         self.reset_position = 0
         self.is_unlimited = False
-        """Whether no quota applied at its grant or last renewal."""
+        """Whether no quota applied to the volume at the grant or the last renewal."""
         self.locked: frozenset[int] | None = None
-        """Unless locks must not stay in memory: the files that others have locked."""
+        """The inodes that others have locked, or None if locks may not be kept in memory."""
         self.position = 0
-        """Of the change log. Nobody else has changed the subtree between the grant and this."""
+        """The position in the change log up to which nobody else has changed the subtree."""
         self.began_at_s = self.used_at_s = now_s()
         self._valid_until_s = 0.0
         self._is_released = Event()
         self._is_releasing = self._is_returned = False
 
     def left_s(self) -> float:
-        """Returns for how long the cache can be trusted, or 0. This counts as a use."""
+        """Returns the seconds for which the cache can be trusted, or 0. Resets the idle time."""
         self.used_at_s = now = now_s()
         return 0.0 if self.is_ending or now > self._valid_until_s else self._valid_until_s - now
 
     @property
     def is_held(self) -> bool:
-        """Whether others are still kept out, even if it is ending. This does not count as a use."""
+        """Whether the lease still excludes others, even if it is ending. Keeps the idle time."""
         return not self._is_returned and now_s() < self._valid_until_s
 
     def is_still_held(self) -> bool:
-        """Asks the cluster whether it has been held without a break since its grant."""
+        """Asks the cluster whether the lease has been held without a break since its grant."""
         state = self._namespace.read(self._query()).lease.state
         return state != ns.SubtreeLease.LOST and not self._has_lapsed
 
     def acquire(self, *, is_delegation: bool, own_session: bytes) -> bool:
-        """Returns whether it was granted. A delegation upgrades it, and brings inode numbers."""
+        """Acquires or upgrades the lease, and returns whether that was granted."""
         began_s = now_s()
         is_upgrade = bool(self._valid_until_s)
         result = self._send(
@@ -115,11 +115,11 @@ class SubtreeLease:
         self._send(_Kind.RESUME_LEASE)
 
     def keep(self) -> None:
-        """Renews it from now on, and releases it once it is recalled, idle or ended."""
+        """Starts a thread that renews the lease, and releases it when recalled, idle or ended."""
         Thread(target=self._keep, name="holdfast-lease", daemon=True).start()
 
     def end(self) -> None:
-        """Stops its use at once. It is released soon."""
+        """Stops the use of the lease at once. Its thread releases it soon afterwards."""
         with self._changed:
             self.is_ending = True
             self._changed.notify_all()
@@ -143,14 +143,14 @@ class SubtreeLease:
                 self._valid_until_s = began_s + _VALID_S
                 self.position = max(self.position, result.position)
                 self.is_unlimited = result.lease.is_unlimited
-                left_s = began_s + _PAUSE_S - now_s()  # in case the member has not waited
+                left_s = began_s + _PAUSE_S - now_s()  # Avoids a busy loop without long polls.
                 self._changed.wait_for(lambda: self.is_ending, left_s)
             elif not self.is_ending:
                 self.is_ending = self.was_recalled = True
 
     def release(self, timeout_s: float | None = None) -> None:
-        """Commits the journal, and returns the lease. Without a timeout, it waits for as long as
-        the journal tries."""
+        """Commits the journal, and releases the lease. Without a timeout, it waits for as long as
+        the journal retries."""
         with self._changed:
             self.end()
             is_first, self._is_releasing = not self._is_releasing, True
@@ -174,7 +174,7 @@ class SubtreeLease:
             self._is_released.set()
 
     def _drain(self, end_s: float) -> bool:
-        """Extends a recalled delegation meanwhile, unless only others can make room for it."""
+        """Waits for the journal to empty, and extends the lease unless space has run out."""
         journal = self.journal
         while now_s() < end_s:
             with self._changed:

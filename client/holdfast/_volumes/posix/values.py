@@ -24,11 +24,11 @@ class FileStat(NamedTuple):
     """What `stat` says of a file. Times are nanoseconds since the Unix epoch."""
 
     path: str
-    """That of a directory ends with "/"."""
+    """The path. That of a directory ends with "/"."""
     inode: int
-    """Never reused within a volume. The root's is 1."""
+    """The inode number, which is never reused within a volume. The root's is 1."""
     mode: int
-    """With the bits of the file's type."""
+    """The permission bits and the bits of the file's type."""
     links: int
     uid: int
     gid: int
@@ -44,15 +44,14 @@ class FileStat(NamedTuple):
     hole_bytes: int = 0
     """How much of `size` is not stored."""
     is_implicit: bool = False
-    """Whether it is a directory that disappears when its last object is deleted."""
+    """Whether this is a directory that disappears when its last object is deleted."""
     previous_etag: str = ""
-    """After an update: of the content that it was applied to, unless another has followed it."""
+    """In the result of an update, the ETag before it. Empty if another update has followed."""
     link_limits: tuple[tuple[str, ...], ...] = ()
-    """Of a link that a narrower key made or moved: the prefixes that it read, and that it wrote."""
+    """For a link that a narrower key made or moved, that key's readable and writable prefixes."""
 
     @property
     def is_dir(self) -> bool:
-        """Whether it is a directory."""
         return stat.S_ISDIR(self.mode)
 
     def checked_target(self, root: str) -> str:
@@ -63,11 +62,11 @@ class FileStat(NamedTuple):
         steps = [step for step in self.target.split("/") if step not in ("", ".")]
         ups = steps.count("..")
         destination = link_destination(self.path, self.target)
-        # The kernel follows other links before a "..", and starts at any of a link's names.
+        # A ".." after a name may pass through another link, and a hard link has other locations.
         is_plain = ".." not in steps[ups:] and self.links == 1
         is_within_root = ups <= self.path.count("/") - root.count("/")
         if destination and is_plain and is_within_root:
-            # A target without a name of its own can only be a directory.
+            # A target that consists only of ".." and "." is a directory.
             destination += "/" * (ups == len(steps))
             if all(map(destination.startswith, self.link_limits)):
                 return self.target
@@ -78,12 +77,12 @@ class FileStat(NamedTuple):
 
 
 def stat_of(named: ns.NamedInode) -> FileStat:
-    """Converts an entry of a response."""
+    """Converts a `NamedInode` of a response to a `FileStat`."""
     return stat_at(named.path, named.number, named.inode)
 
 
 def stat_at(path: str, number: int, inode: ns.Inode, previous_etag: str = "") -> FileStat:
-    """Converts an inode that was found at a path."""
+    """Returns the `FileStat` of the inode `number`, which was found at `path`."""
     kind, target = inode.kind, inode.target
     is_directory = kind == ns.INODE_KIND_DIRECTORY
     return FileStat(
@@ -118,10 +117,10 @@ class FileRef(NamedTuple):
 
     path: str
     inode: int = 0
-    """0 accepts whatever has the path."""
+    """The expected inode number. 0 accepts whatever is at the path."""
     by_number: bool = False
-    """Finds a regular file by its number alone, as when only hard links of unknown names are left.
-    It is refused for a key with prefixes, and the change log still shows `path`."""
+    """Whether to find a regular file by its number alone, as when its remaining names are unknown.
+    A key with prefixes may not do this, and the change log still shows `path`."""
 
 
 class NameRef(NamedTuple):
@@ -140,12 +139,12 @@ class EntryRef(NamedTuple):
     """
 
     path: str
-    """Where it was last seen. That of a directory's `inode` ends with "/"."""
+    """The path at which the entry was last seen. For a directory's `inode`, it ends with "/"."""
     directories: tuple[int, ...]
-    """The inodes of the last directories of that path, from the top down."""
+    """The inode numbers of the innermost directories of `path`, from the top down."""
     position: int
-    """Of the change log. After a later rollback or restore, a call raises NotFound whose
-    `details["reset"]` is the position of that, because a deleted inode may have returned."""
+    """A position in the change log. After a later rollback or restore, a deleted inode may be back,
+    so a call raises NotFound with the position of that event in `details["reset"]`."""
     inode: int = 0
     by_number: bool = False
     """As in `FileRef`."""
@@ -199,7 +198,7 @@ class StagedData:
         self.size = sum(piece.length for piece in pieces)
 
     def close(self) -> None:
-        """Lets garbage collection have the data, unless an update has made it part of a file."""
+        """Releases the data for garbage collection, unless an update has made it part of a file."""
         self._lease.release()
 
     def __enter__(self) -> Self:
@@ -213,9 +212,9 @@ class FileWrite(NamedTuple):
     """One range of an update."""
 
     offset: int | None
-    """None appends, at the size that the file has when the update is applied."""
+    """Where to write. None appends, at the size that the file has when the update is applied."""
     data: Any
     """A buffer, a `StagedData`, or None for a hole, which never extends the file."""
     length: int | None = None
-    """By default all of the data from `data_offset` on."""
+    """The number of bytes to write; by default all of the data from `data_offset` on."""
     data_offset: int = 0

@@ -25,15 +25,15 @@ class _SliceLeasesAtHome(SliceLeases):
 
 
 def home_of(lease: SliceLease) -> Home | None:
-    """Returns where a lease's slices are, if their volume has been found at another site."""
+    """Returns the home site of a slice lease's volume, or None if it was always this site."""
     return lease.renewer.home if isinstance(lease.renewer, _SliceLeasesAtHome) else None
 
 
 class Home:
-    """Stands for one epoch of one volume. It has batches of its own, so that a site which does not
-    respond holds up no other volume.
+    """The home site of one volume, for one epoch. It has its own batches, so that a site that does
+    not respond holds up no other volume.
 
-    Open files and running uploads keep the home that they began with, through their lease.
+    Open files and running uploads keep the home that they began with, through their slice lease.
     """
 
     def __init__(self, local: LocalSite, location: pb.Location) -> None:
@@ -52,7 +52,7 @@ class Home:
         return self._local.call(methods.FORWARD, call)
 
     def start(self, transfer: pb.SiteCall) -> Callable[[], int]:
-        """Starts a transfer. The result waits for its end, and returns the bytes that crossed."""
+        """Starts a transfer. Returns a function that waits for it, and returns the bytes moved."""
         transfer.job = os.urandom(16)
         self.forward(transfer)
 

@@ -34,7 +34,7 @@ _Change = (
 
 
 class LocalSite:
-    """The batches, leases and calls of one cluster object at its own site. Thread-safe."""
+    """The batches, slice leases and calls of one `Cluster` at its own site. Thread-safe."""
 
     def __init__(self, session: Session) -> None:
         self.session = session
@@ -43,7 +43,7 @@ class LocalSite:
         self.reads = Batcher(self._send_reads, wait_s)
         self.slice_leases = SliceLeases(self.writes.run)
         self._can_wait = False
-        """Whether the member that served the last read knows `wait_ms`."""
+        """Whether the metadata node that served the last read supports long polls (`wait_ms`)."""
         self._single_calls = Slots(64)
 
     def _send_writes(self, operations: list[ns.WriteOperation]) -> ns.BatchResults:
@@ -57,7 +57,6 @@ class LocalSite:
         return self.read_here(ns.ReadBatch(operations=operations))
 
     def read_here(self, batch: ns.ReadBatch) -> ns.BatchResults:
-        """Sends a batch of reads to this site."""
         batch.knows_fitted = True
         reply = self.call(methods.READ_FILES, batch)
         self._can_wait = reply.can_wait
@@ -87,7 +86,7 @@ class LocalSite:
 
     @contextmanager
     def changing(self, request: _Change) -> Iterator[None]:
-        """Numbers a request. If it gets no response in this context, its outcome is unknown."""
+        """Gives a request a sequence number. Raises OutcomeUnknown if it may have been applied."""
         try:
             with self.session.metadata.numbered(request):
                 yield

@@ -1,4 +1,4 @@
-"""Sends each call on a volume to its home, and again when the home says "moved" or "wait"."""
+"""Routes each call on a volume to its home site, and retries after "moved" or "wait"."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ VOLUME_CALLS = {
     methods.CLONE_VOLUME.path: "",
     methods.MERGE_VOLUME.path: "",
 }
-"""By method: the kind of call that it is forwarded as, if any."""
+"""Maps each method to the field of `SiteCall` that forwards it, or to "" if there is none."""
 _LOCATION_S = 1.0
-"""A home that is lost cannot say that it has moved, so the local site is asked this often."""
+"""How often the local site is asked for a volume's home: a lost home cannot report a move."""
 _CHANGE_WAIT_S = 3 * READ_LEASE_MS / 1000
-"""Longer than a change waits for a lease to end, or for the final round of a move."""
+"""How long a change is retried. This outlasts a read lease and the final round of a move."""
 _MERGE_WAIT_S = 60.0
-"""What a change waits in addition for a merge. One that stalls ends within seconds."""
+"""The extra time for which a change waits for a merge. A stalled merge ends within seconds."""
 _BACKOFF = Backoff(0.02, 0.25, growth=1.5)
 
 
@@ -51,7 +51,7 @@ class _Patience:
         self._pauses = _BACKOFF.pauses()
 
     def pause(self, error: HoldfastError) -> None:
-        """Raises Unavailable with the message of `error` when the time is up."""
+        """Sleeps before a retry, or raises Unavailable if the time is up."""
         is_merge = error.details.get("waits_for") == "merge"
         if monotonic() > self._end_s + is_merge * _MERGE_WAIT_S:
             raise Unavailable(error.message, reason=Reason.NOT_APPLIED) from None
@@ -59,14 +59,14 @@ class _Patience:
 
 
 class Router:
-    """A volume has no `Home` here until it turns out to be elsewhere. Thread-safe."""
+    """Routes calls. A volume gets a `Home` only once it is found at another site. Thread-safe."""
 
     def __init__(self, local: LocalSite) -> None:
         self._local = local
         self._lock = Lock()
         self._homes: dict[int, Home] = {}
         self._owners: dict[int, int] = {}
-        """By the id of a volume or snapshot: that of the volume."""
+        """Maps the id of a volume or snapshot to the id of the volume."""
 
     def home_of(self, number: int) -> Home | None:
         """Returns the last known home of a volume or snapshot, or None if it was always here."""
@@ -88,7 +88,7 @@ class Router:
         return self._run(operations, self._send_writes, _CHANGE_WAIT_S)
 
     def allocate(self, lease: SliceLease, operations: Sequence[ns.WriteOperation]) -> list[Outcome]:
-        """Allocates slices for `lease`. Its first ones decide at which site all its chunks go."""
+        """Allocates slices for `lease`. The first allocation fixes the site of all its chunks."""
         is_bound = bool(lease.slices)
 
         def send(home: Home | None, some: Sequence[ns.WriteOperation]) -> list[Outcome]:
@@ -105,7 +105,7 @@ class Router:
         return self._run(operations, send, _CHANGE_WAIT_S)
 
     def bring_home(self, leases: Sequence[SliceLease]) -> bool:
-        """Moves the leases of open files to this site, if it has become their volume's home.
+        """Moves the slice leases of open files here, if this site has become their volume's home.
 
         Returns whether it has moved them.
         """
@@ -120,7 +120,7 @@ class Router:
     def check_copy(self, source: ns.VolumeRecord, target: ns.VolumeRecord) -> None:
         """Raises PermissionDenied if a copy that the client carries out would escape a policy."""
         if source.name != target.name:
-            with suppress(VersionSkew):  # Metadata nodes of an earlier release cannot tell.
+            with suppress(VersionSkew):  # Metadata nodes of an earlier release lack this check.
                 check = pb.CopyCheck(source=source.name, target=target.name)
                 self._local.call(methods.CHECK_COPY, check)
 
@@ -170,7 +170,7 @@ class Router:
         return outcomes
 
     def _adopt(self, number: int, operations: Sequence[Any]) -> Home:
-        """Has the home copy the data that was written to the previous one."""
+        """Makes the new home site copy the data that was written to the previous home."""
         home = self._locate(self._owners.get(number, number), number)
         pieces = pb.Pieces(pieces=[piece for each in operations for piece in each.pieces])
         home.start(pb.SiteCall(adopt=pieces))()
@@ -179,7 +179,7 @@ class Router:
     # ------------------------------------------------------------------------ volumes
 
     def call_on_volume(self, method: Method[Reply], request: Any) -> Reply:
-        """Makes one of the `VOLUME_CALLS`, at first at this site."""
+        """Makes one of the `VOLUME_CALLS`. It tries this site first, and then follows redirects."""
         kind, home, patience = VOLUME_CALLS[method.path], None, None
         while True:
             try:
@@ -212,7 +212,7 @@ class Router:
     def _follow(
         self, error: HoldfastError, number: int, home: Home | None, patience: _Patience
     ) -> Home | None:
-        """Returns where to send again. It pauses unless that is a different site."""
+        """Returns the home at which to retry, after a pause if the home has not changed."""
         found = home
         if home is not None:
             found = self._locate(home.location.volume, number)
@@ -225,7 +225,7 @@ class Router:
     def _fresh_home(self, number: int) -> Home | None:
         home = self.home_of(number)
         if home and not home.location.is_local and monotonic() - home.located_at_s > _LOCATION_S:
-            if current_loop() is not None:  # The loop's other calls need not ask as well.
+            if current_loop() is not None:  # Keep the loop's other calls from asking too.
                 home.located_at_s = monotonic()
             return self._locate(home.location.volume, number)
         return home
