@@ -27,6 +27,7 @@ from holdfast.exports._repository import Repository
 from holdfast.exports._upload import PIECE_BYTES_MAX, REQUESTS_MAX
 from holdfast_kvstore.objects.export_marks import LINK_LIMITS_LEVEL, UNFINISHED_IMPORT
 from holdfast_kvstore.objects.names import check_volume_name, shortened
+from holdfast_kvstore.objects.s3_attributes import ACL
 from holdfast_kvstore.security.audit import strictness
 from holdfast_proto import namespace_pb2 as ns
 
@@ -36,7 +37,6 @@ _ITEM_BYTES = 32 << 10
 """The overhead that each entry or piece adds to the size of a batch."""
 _S3_ETAG = re.compile(r"[0-9a-f]{32}(-\d+)?")
 """The ETags that an import keeps. Others are counters, which the new volume could issue again."""
-_PUBLIC_ACL = "s3.acl"
 
 
 def list_states(url: str, report: Callable[[str], None] = lambda _: None) -> list[State]:
@@ -363,7 +363,7 @@ def _apply_settings(volume: Volume, state: State) -> None:
     )
     properties = settings["properties"] | {UNFINISHED_IMPORT: None}
     if volume.name != state.volume:  # Like a clone, a volume of another name is private.
-        properties.pop(_PUBLIC_ACL, None)
+        properties.pop(ACL, None)
     # Lifecycle rules are imported disabled, because they could delete the restored files at once.
     rules = [LifecycleRule(**rule | {"disabled": True}) for rule in settings["lifecycle"]]
     volume.objects.configure(

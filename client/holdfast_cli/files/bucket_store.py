@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import mimetypes
 import re
 import time
@@ -20,6 +19,7 @@ from holdfast.errors import (
     NotFound,
 )
 from holdfast_cli.files.store import CHUNK_BYTES, HEADERS, FileError, IsExcluded, Item, OnError
+from holdfast_kvstore.objects.s3_attributes import HEADER_NAME, decode_header, encode_header
 
 _SOURCE_TIME = "holdfastmtime"
 """Metadata with the time of an object's source, because an object's own time cannot be set.
@@ -28,12 +28,10 @@ Azure allows no "-" in the name, and some proxies drop headers that have a "_".
 """
 _REQUESTS_PER_BATCH = 4
 _LISTINGS_AHEAD = 8
-_TOKEN = re.compile(r"[!#-'*+.0-9^-z|~A-Z-]+")
 _RESERVED = re.compile(
     r"(?i)content-?(type|disposition|encoding|language)|cache-?control|storage-?class"
 )
 """obstore would send metadata of these names as the headers."""
-_ENCODED = re.compile(r"=\?UTF-8\?B\?([A-Za-z0-9+/=]+)\?=")
 _In = TypeVar("_In")
 _Out = TypeVar("_Out")
 
@@ -119,7 +117,7 @@ class BucketStore:
             mtime_ns=item.mtime_ns if is_as_listed else found.mtime_ns,
             headers={name: value for name, value in attributes.items() if name in HEADERS},
             metadata={
-                name: _decoded(value)
+                name: decode_header(value)
                 for name, value in attributes.items()
                 if name not in HEADERS and name != _SOURCE_TIME
             },
@@ -218,28 +216,18 @@ def _each(call: Callable[[_In], _Out], inputs: Sequence[_In]) -> list[_Out | Fil
 
 
 def _attributes(item: Item) -> dict[str, str]:
-    attributes = {name: _encoded(value) for name, value in (item.headers or {}).items()}
+    attributes = {name: encode_header(value) for name, value in (item.headers or {}).items()}
     if "Content-Type" not in attributes:
         suffix = "." + item.path.rpartition(".")[2].lower() if "." in item.path else ""
         attributes["Content-Type"] = mimetypes.types_map.get(suffix, "application/octet-stream")
     for name, value in (item.metadata or {}).items():
-        if not _TOKEN.fullmatch(name) or _RESERVED.fullmatch(name) or name.lower() in attributes:
+        if (
+            not HEADER_NAME.fullmatch(name)
+            or _RESERVED.fullmatch(name)
+            or name.lower() in attributes
+        ):
             raise InvalidArgument(f"a bucket cannot keep its metadata with the name {name!r}")
-        attributes[name.lower()] = _encoded(value)
+        attributes[name.lower()] = encode_header(value)
     if item.mtime_ns is not None:
         attributes[_SOURCE_TIME] = str(item.mtime_ns)
     return attributes
-
-
-def _encoded(text: str) -> str:
-    """As in S3, what is not printable ASCII is encoded as RFC 2047 says."""
-    if text.isascii() and text.isprintable():
-        return text
-    return f"=?UTF-8?B?{base64.b64encode(text.encode()).decode()}?="
-
-
-def _decoded(text: str) -> str:
-    if found := _ENCODED.fullmatch(text):
-        with suppress(ValueError):
-            return base64.b64decode(found[1]).decode()
-    return text

@@ -27,8 +27,9 @@ from holdfast_cli.files.store import (
     url_of,
 )
 from holdfast_kvstore.objects.names import encode_path
+from holdfast_kvstore.objects.s3_attributes import xattr_of
 
-_XATTRS = {name: f"s3.{name.lower()}" for name in HEADERS}
+_XATTRS = {name: xattr_of(name) for name in HEADERS}
 """The extended attributes in which the S3 gateway keeps the headers."""
 
 

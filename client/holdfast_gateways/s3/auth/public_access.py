@@ -13,13 +13,12 @@ from holdfast import ObjectInfo
 from holdfast.errors import NotFound
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.protocol.errors import S3Error, not_implemented
+from holdfast_kvstore.objects.s3_attributes import ACL
 from holdfast_kvstore.runtime.http import Response
 
 PRIVATE = ("private", "bucket-owner-full-control", "bucket-owner-read")
 PUBLIC = {"public-read": ("READ",), "public-read-write": ("READ", "WRITE")}
 """What each grants to everyone."""
-ACL = "s3.acl"
-"""The property of a public bucket, and the extended attribute of a public object."""
 _ON_OBJECTS = ("GetObject", "HeadObject")
 _ON_BUCKETS = {
     "HeadBucket": "READ",

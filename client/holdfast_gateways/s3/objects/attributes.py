@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import mimetypes
 import posixpath
 import re
@@ -13,6 +12,7 @@ from holdfast_gateways.runtime.dates import http_date
 from holdfast_gateways.s3.objects import tags
 from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_kvstore.objects.limits import METADATA_BYTES_MAX
+from holdfast_kvstore.objects.s3_attributes import HEADER_NAME, encode_header, xattr_of
 
 STORED_HEADERS = (
     "content-type",
@@ -26,9 +26,8 @@ STORED_HEADERS = (
 METADATA_PREFIX = "x-amz-meta-"
 HEADERS = (METADATA_PREFIX, "x-amz-acl", "x-amz-storage-class", "x-amz-tagging")
 """Those that an operation which creates an object supports, beside `STORED_HEADERS`."""
-_XATTRS = {name: f"s3.{name}" for name in STORED_HEADERS}
+_XATTRS = {name: xattr_of(name) for name in STORED_HEADERS}
 _DEFAULT_TYPE = "binary/octet-stream"
-_NAME = re.compile(r"[!#-'*+.0-9^-z|~A-Z-]+")
 _CONTROL = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
 
 
@@ -64,8 +63,8 @@ def to_headers(info: ObjectInfo) -> dict[str, str]:
         suffix = posixpath.splitext(info.key)[1].lower()
         headers["Content-Type"] = mimetypes.types_map.get(suffix, _DEFAULT_TYPE)
     for name, text in info.metadata.items():
-        if _NAME.fullmatch(name):
-            headers[METADATA_PREFIX + name.lower()] = _as_header(text)
+        if HEADER_NAME.fullmatch(name):
+            headers[METADATA_PREFIX + name.lower()] = encode_header(text)
         else:
             headers["x-amz-missing-meta"] = str(int(headers.get("x-amz-missing-meta", 0)) + 1)
     if info.tags:
@@ -111,10 +110,3 @@ def _as_text(value: str) -> str:
         return value.encode("latin-1").decode()
     except UnicodeError:
         return value
-
-
-def _as_header(text: str) -> str:
-    """As in S3, what is not printable ASCII is encoded as RFC 2047 says."""
-    if text.isascii() and text.isprintable():
-        return text
-    return f"=?UTF-8?B?{base64.b64encode(text.encode()).decode()}?="

@@ -8,6 +8,7 @@ from holdfast_gateways.s3.objects.reading import stat
 from holdfast_gateways.s3.protocol.errors import S3Error, not_implemented
 from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
 from holdfast_gateways.s3.routing import operation
+from holdfast_kvstore.objects.s3_attributes import ACL
 from holdfast_kvstore.runtime.http import Response
 
 _GRANTEE = (
@@ -19,7 +20,7 @@ _EVERYONE = "http://acs.amazonaws.com/groups/global/AllUsers"
 @operation("GetBucketAcl", "GET /bucket acl")
 async def get_bucket_acl(call: Call) -> Response:
     """Returns the grants of the canned ACL."""
-    return _grants(call, await call.get_property(public_access.ACL))
+    return _grants(call, await call.get_property(ACL))
 
 
 @operation("GetObjectAcl", "GET /bucket/key acl", ["versionId"])
@@ -32,7 +33,7 @@ async def get_object_acl(call: Call) -> Response:
 async def put_bucket_acl(call: Call) -> Response:
     """Sets a canned ACL."""
     await _require_canned(call)
-    await call.set_property(public_access.ACL, public_access.requested(call))
+    await call.set_property(ACL, public_access.requested(call))
     return Response()
 
 
@@ -40,7 +41,7 @@ async def put_bucket_acl(call: Call) -> Response:
 async def put_object_acl(call: Call) -> Response:
     """Sets a canned ACL."""
     await _require_canned(call)
-    xattrs = {public_access.ACL: public_access.xattrs_for(call).get(public_access.ACL)}
+    xattrs = {ACL: public_access.xattrs_for(call).get(ACL)}
     version = call.query.get("versionId")
     await call.on_volume(lambda it: it.objects.set_attributes(call.key, version, xattrs=xattrs))
     return Response()
@@ -56,7 +57,7 @@ async def get_bucket_policy(call: Call) -> Response:
 @operation("GetBucketPolicyStatus", "GET /bucket policyStatus")
 async def get_bucket_policy_status(call: Call) -> Response:
     """Only its ACL can make a bucket public."""
-    acl = await call.get_property(public_access.ACL)
+    acl = await call.get_property(ACL)
     return document("PolicyStatus", fields(IsPublic=acl in public_access.PUBLIC))
 
 

@@ -15,6 +15,7 @@ from holdfast_gateways.s3.protocol.errors import S3Error, invalid_argument, not_
 from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
 from holdfast_gateways.s3.routing import operation
 from holdfast_kvstore.objects.names import VOLUME_HEADER
+from holdfast_kvstore.objects.s3_attributes import ACL
 from holdfast_kvstore.runtime.http import Response
 
 _NEW_NAME = re.compile(
@@ -77,7 +78,7 @@ async def create_bucket(call: Call) -> Response:
         lambda it: it.volumes.keep(call.bucket, it.cluster.volume(call.bucket, create=True))
     )
     if "x-amz-acl" in call.headers:
-        await call.set_property(public_access.ACL, acl)
+        await call.set_property(ACL, acl)
     if given:
         await call.set_property(tags.BUCKET_PROPERTY, tags.to_set(given))
     return Response(200, {"Location": f"/{call.bucket}"})
