@@ -112,7 +112,24 @@ class Streams:
             table_interval_ms: How long records gather before they go to the table: 10 s.
             table_hold_ms: How much longer records are kept while the table lacks them: 7 days.
         """
-        settings = {it: value for it, value in locals().items() if it in _SETTING_NAMES}
+        settings = {
+            "partitions": partitions,
+            "retention_ms": retention_ms,
+            "retention_bytes": retention_bytes,
+            "max_batch_bytes": max_batch_bytes,
+            "cleanup_policy": cleanup_policy,
+            "delete_retention_ms": delete_retention_ms,
+            "min_compaction_lag_ms": min_compaction_lag_ms,
+            "max_compaction_lag_ms": max_compaction_lag_ms,
+            "min_cleanable_dirty_ratio": min_cleanable_dirty_ratio,
+            "timestamp_type": timestamp_type,
+            "timestamp_before_max_ms": timestamp_before_max_ms,
+            "timestamp_after_max_ms": timestamp_after_max_ms,
+            "offsets_retention_ms": offsets_retention_ms,
+            "table": table,
+            "table_interval_ms": table_interval_ms,
+            "table_hold_ms": table_hold_ms,
+        }
         request = _request(name, properties, settings, audit)
         request.exist_ok = bool(exist_ok)
         set_redundancy(request, redundancy, force)
