@@ -13,6 +13,7 @@ from typing import NamedTuple
 from holdfast._meta import metadata_methods as methods
 from holdfast._streams.appending import check_partition
 from holdfast._streams.values import Fetched, error_of
+from holdfast._volumes.batcher import checked
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Layout, Range, Reader
 from holdfast._volumes.data.transfer import Transfer
@@ -167,9 +168,7 @@ def offset_for_time(
         reply, lease = _ask(namespace, pb.FetchRequest(items=[asked]), 0)
         (item,), (data,) = reply.items, _read(namespace, reply.items, lease)
         asked.offset = max(asked.offset, item.start_offset)
-        fetched = _cut(asked, item, data, _BYTES_MAX, has_data=False)
-        if isinstance(fetched, HoldfastError):
-            raise fetched
+        fetched = checked(_cut(asked, item, data, _BYTES_MAX, has_data=False))
         search = partial(first_since, fetched.data, asked.offset, timestamp_ms)
         if found := off_loop(search):  # The search decompresses batches, which takes CPU time.
             return found

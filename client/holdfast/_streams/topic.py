@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from holdfast._streams.consumer import PARTITION_BYTES, Consumer, records_from, start_after_loss
 from holdfast._streams.streams import Streams
 from holdfast._streams.values import Position, TopicInfo
+from holdfast._volumes.batcher import checked, split_by_size
 from holdfast.errors import HoldfastError
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.runtime.randomness import RANDOM
@@ -132,9 +133,9 @@ class Topic:
                 by_partition[unkeyed].append(index)
         limit = min(_BATCH_BYTES, self._info.max_batch_bytes // 2)
         batches = [
-            (partition, part)
+            (partition, indices[part])
             for partition, indices in by_partition.items()
-            for part in _split(records, indices, limit)
+            for part in split_by_size([_encoded_size(records[i]) for i in indices], limit)
         ]
         items = [
             (
@@ -146,9 +147,7 @@ class Topic:
         ]
         positions: dict[int, Position] = {}
         for (partition, part), result in zip(batches, self._streams.append(items), strict=True):
-            if isinstance(result, HoldfastError):
-                raise result
-            for offset, index in enumerate(part, result.offset):
+            for offset, index in enumerate(part, checked(result).offset):
                 positions[index] = Position(partition, offset)
         return [positions[index] for index in range(len(records))]
 
@@ -202,15 +201,7 @@ class Topic:
         return f"<Topic {self.name}: {self.partitions} partitions>"
 
 
-def _split(records: Sequence[Record], indices: list[int], limit: int) -> Iterator[list[int]]:
-    """Cuts a partition's records into batches of about `limit` bytes."""
-    first = nbytes = 0
-    for at, index in enumerate(indices):
-        record = records[index]
-        size = 32 + len(record.key or b"") + len(record.value or b"")
-        size += sum(10 + len(name.encode()) + len(value or b"") for name, value in record.headers)
-        if nbytes + size > limit and at > first:
-            yield indices[first:at]
-            first, nbytes = at, 0
-        nbytes += size
-    yield indices[first:]
+def _encoded_size(record: Record) -> int:
+    """Returns about how many bytes a record takes in a batch."""
+    headers = sum(10 + len(name.encode()) + len(value or b"") for name, value in record.headers)
+    return 32 + len(record.key or b"") + len(record.value or b"") + headers

@@ -155,15 +155,14 @@ class VectorIndex:
             matches = (
                 None if filter in (None, {}) else FilterParser(info.non_filterable).parse(filter)
             )
-            if checked is None:
-                texts = values.checked_query_texts(text, info, version.searchable_keys)
-                hits = text_search(version, texts, int(top_k), matches)
-            elif text is not None:
-                texts = values.checked_query_texts(text, info, version.searchable_keys)
-                hits = hybrid_search(version, checked, texts, int(top_k), matches)
-            else:
+            if checked is not None and text is None:
                 addresses, distances = Search(version, checked, int(top_k), matches).run()
                 return version.vectors(addresses, with_data, with_metadata, distances)
+            texts = values.checked_query_texts(text, info, version.searchable_keys)
+            if checked is None:
+                hits = text_search(version, texts, int(top_k), matches)
+            else:
+                hits = hybrid_search(version, checked, texts, int(top_k), matches)
             found = version.vectors([hit.address for hit in hits], with_data, with_metadata)
             return [
                 replace(it, distance=hit.distance, score=hit.score, text_scores=hit.text_scores)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Unpack
 
-from holdfast._volumes.batcher import Outcome
+from holdfast._volumes.batcher import Outcome, checked, split_by_size
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Layout, Reader, release_all
 from holdfast._volumes.data.writing import Writer
@@ -173,16 +173,7 @@ def _size_of(data: Any) -> int:
 
 def _groups(sizes: Sequence[int]) -> Iterator[slice]:
     """Splits files into groups of limited count and size, to bound the memory for copies."""
-    first = nbytes = 0
-    for index, size in enumerate(sizes):
-        if index > first and (
-            nbytes + size > _GROUP_BYTES or index - first == BATCH_OPERATIONS_MAX
-        ):
-            yield slice(first, index)
-            first, nbytes = index, 0
-        nbytes += size
-    if sizes:
-        yield slice(first, None)
+    return split_by_size(sizes, _GROUP_BYTES, BATCH_OPERATIONS_MAX)
 
 
 def _entries(outcomes: list[Outcome]) -> list[Entry | HoldfastError]:
@@ -190,7 +181,4 @@ def _entries(outcomes: list[Outcome]) -> list[Entry | HoldfastError]:
 
 
 def _finished(outcomes: list[Any], return_exceptions: bool) -> list[Any]:
-    for outcome in () if return_exceptions else outcomes:
-        if isinstance(outcome, HoldfastError):
-            raise outcome
-    return outcomes
+    return outcomes if return_exceptions else list(map(checked, outcomes))

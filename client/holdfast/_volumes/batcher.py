@@ -18,6 +18,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 Operation = TypeVar("Operation", ns.WriteOperation, ns.ReadOperation)
 Outcome = ns.OperationResult | HoldfastError
+_Value = TypeVar("_Value")
 _BATCH_BYTES_MAX = 512 << 10
 _IN_FLIGHT_MAX = 2
 """A low limit makes operations queue up, so that each batch carries many of them."""
@@ -65,7 +66,9 @@ class Batcher(Generic[Operation]):
     def run(self, operations: Sequence[Operation]) -> list[Outcome]:
         """Runs the operations in order. Once one gets no response, the rest fail with it."""
         outcomes: list[Outcome] = []
-        for call in self._calls(operations):
+        sizes = [operation.ByteSize() for operation in operations]
+        for part in split_by_size(sizes, _BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX):
+            call = _Call(operations[part], sum(sizes[part]))
             self._complete(call)
             outcomes += call.outcomes
             if (
@@ -80,18 +83,6 @@ class Batcher(Generic[Operation]):
                 failure = from_wire(*to_wire(call.failure))  # each thread gets its own traceback
                 return outcomes + [failure] * (len(operations) - len(outcomes))
         return outcomes
-
-    def _calls(self, operations: Sequence[Operation]) -> Iterator[_Call[Operation]]:
-        first = nbytes = 0
-        for index, operation in enumerate(operations):
-            size = operation.ByteSize()
-            is_full = nbytes + size > _BATCH_BYTES_MAX or index - first == BATCH_OPERATIONS_MAX
-            if is_full and index > first:
-                yield _Call(operations[first:index], nbytes)
-                first, nbytes = index, 0
-            nbytes += size
-        if operations:
-            yield _Call(operations[first:], nbytes)
 
     def _complete(self, call: _Call[Operation]) -> None:
         loop, deadline_s = current_loop(), monotonic() + self._wait_s
@@ -178,6 +169,20 @@ def _pass_turn(queue: _Queue[Operation]) -> None:
         queue.calls[0].wake()
 
 
+def split_by_size(
+    sizes: Sequence[int], bytes_max: int, count_max: int | None = None
+) -> Iterator[slice]:
+    """Splits items into consecutive groups within the limits. An oversized item is alone."""
+    first = nbytes = 0
+    for index, size in enumerate(sizes):
+        if index > first and (nbytes + size > bytes_max or index - first == count_max):
+            yield slice(first, index)
+            first, nbytes = index, 0
+        nbytes += size
+    if sizes:
+        yield slice(first, None)
+
+
 def outcome_of(result: ns.OperationResult) -> Outcome:
     """Returns a result, or the error that it holds."""
     if result.HasField("error"):
@@ -191,7 +196,7 @@ def route_of(outcome: Outcome) -> Reason | None:
     return reason if reason in ROUTES else None
 
 
-def checked(outcome: Outcome) -> ns.OperationResult:
+def checked(outcome: _Value | HoldfastError) -> _Value:
     """Returns a result, or raises an error."""
     if isinstance(outcome, HoldfastError):
         raise outcome

@@ -15,11 +15,11 @@ from holdfast._meta import metadata_methods as methods
 from holdfast._volumes import patches
 from holdfast._volumes.data.reading import Reader
 from holdfast._volumes.namespace import Namespace
+from holdfast._volumes.operations import only
 from holdfast._volumes.values import Entry, entry_of
 from holdfast.errors import (
     ConditionFailed,
     Expired,
-    HoldfastError,
     InvalidArgument,
     MergeConflict,
     Unavailable,
@@ -100,16 +100,10 @@ class Diff(Iterator[Difference]):
         """
         before, after = change.before, change.after
         if change.path.endswith("/"):
-            moved = (
-                patches.quoted(before.path) + b" to "
-                if before and before.path != change.path and after
-                else b""
-            )
-            return b"# %b directory %b%b\n" % (
-                change.kind.encode(),
-                moved,
-                patches.quoted(change.path),
-            )
+            name = patches.quoted(change.path)
+            if before and after and before.path != change.path:
+                name = patches.quoted(before.path) + b" to " + name
+            return b"# %b directory %b\n" % (change.kind.encode(), name)
         if before and after and before.kind != after.kind:
             halves = replace(change, after=None), replace(change, before=None)
             return b"".join(self.patch(half, bytes_max=bytes_max) for half in halves)
@@ -118,10 +112,8 @@ class Diff(Iterator[Difference]):
             try:
                 body = self._hunks(change, bytes_max)
             except Expired:
-                note, body = (
-                    "the earlier content is no longer stored",
-                    patches.omitted(before, after),
-                )
+                note = "the earlier content is no longer stored"
+                body = patches.omitted(before, after)
             except _TooLargeError:
                 note, body = "too large to show", patches.omitted(before, after)
         if not note and (hidden := [it for it in change.fields if it not in ("content", "mtime")]):
@@ -207,10 +199,7 @@ def _content(reader: Reader, entry: Entry | None, *, of_base: bool) -> bytes:
         return b"" if entry is None else entry.target.encode()
     query = ns.ReadOperation(kind=ns.ReadOperation.OPEN, volume=reader.volume_id, path=entry.path)
     query.of_base = of_base
-    (layout,) = reader.open_each([query])
-    if isinstance(layout, HoldfastError):
-        raise layout
-    with layout:
+    with only(reader.open_each([query])) as layout:
         if layout.entry.inode.etag != entry.etag:
             raise ConditionFailed(f"{shortened(entry.path)} has changed since it was compared")
         return reader.read_bytes(layout, 0, layout.size)

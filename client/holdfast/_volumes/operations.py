@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypedDict, TypeVar
 
+from holdfast._volumes.batcher import checked
 from holdfast.errors import HoldfastError, InvalidArgument
 from holdfast_kvstore.checks import check_integer, check_text
 from holdfast_kvstore.objects.limits import ETAG_CHARACTERS_MAX, FILE_BYTES_MAX, XATTR_BYTES_MAX
@@ -170,6 +171,4 @@ def converted(
 
 def only(outcomes: Sequence[_Value | HoldfastError]) -> _Value:
     """Returns the value of a batch of one, or raises its error."""
-    if isinstance(outcome := outcomes[0], HoldfastError):
-        raise outcome
-    return outcome
+    return checked(outcomes[0])

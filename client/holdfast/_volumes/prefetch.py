@@ -96,11 +96,8 @@ class Prefetch:
                 self._start(home, chunks, size)
             while self._jobs:
                 self._finish_oldest(size)
-        self._files, self._nbytes, self._page_bytes = (
-            self._files + len(files),
-            self._nbytes + size,
-            0,
-        )
+        self._files += len(files)
+        self._nbytes += size
         self._report(0)
 
     def _start(self, home: Home, chunks: pb.Chunks, page_size: int) -> None:

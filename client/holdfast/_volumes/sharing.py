@@ -13,7 +13,6 @@ from holdfast._volumes.namespace import Namespace
 from holdfast.errors import FailedPrecondition, HoldfastError, Unavailable
 from holdfast_kvstore.checks import checked_ms
 from holdfast_kvstore.cluster.sites import FENCE_MS_MAX
-from holdfast_kvstore.metadata.calls import Method
 from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_proto import sites_pb2 as pb
 
@@ -116,7 +115,7 @@ class Sharing:
         if fence_after is not None:
             request.fence_ms = checked_ms("fence_after", fence_after, FENCE_MS_MAX)
         is_new = site not in self.status().sites
-        self._change(methods.SHARE_VOLUME, request)
+        self._namespace.change(methods.SHARE_VOLUME, request)
 
         def has_answered(status: SharingStatus) -> bool:
             copy = status.copy_at(site)
@@ -125,7 +124,7 @@ class Sharing:
         status = self._wait(has_answered, self._wait_s, site)
         if (copy := status.copy_at(site)) and copy.is_refused:
             if is_new:
-                self._change(methods.UNSHARE_VOLUME, self._request(site, False))
+                self._namespace.change(methods.UNSHARE_VOLUME, self._request(site, False))
             raise FailedPrecondition(f"site {site!r} refuses volume {self._name!r}: {copy.problem}")
         return status
 
@@ -137,7 +136,7 @@ class Sharing:
             force: Do not wait for the site, and vouch that its replica is not promoted. At a site
                 other than the home, with its own name: drop the copy of a volume that is lost.
         """
-        self._change(methods.UNSHARE_VOLUME, self._request(site, force))
+        self._namespace.change(methods.UNSHARE_VOLUME, self._request(site, force))
         if not force:
             self._wait(lambda status: status.copy_at(site) is None, self._wait_s, site)
 
@@ -157,7 +156,7 @@ class Sharing:
             timeout: Seconds for copying the volume.
             progress: Is called periodically with the status.
         """
-        home = self._change(methods.MOVE_HOME, self._request(site, False)).site
+        home = self._namespace.change(methods.MOVE_HOME, self._request(site, False)).site
         well_at_s = monotonic()
 
         def has_left(status: SharingStatus) -> bool:
@@ -177,7 +176,7 @@ class Sharing:
             status = self._wait(has_left, timeout, site)
         except BaseException:
             with suppress(HoldfastError):
-                self._change(methods.MOVE_HOME, self._request(home, False))
+                self._namespace.change(methods.MOVE_HOME, self._request(home, False))
             raise
         if status.home != site:
             raise FailedPrecondition(f"the move of volume {self._name!r} was cancelled")
@@ -199,17 +198,12 @@ class Sharing:
         request = pb.SharingRequest(
             name=self._name, force=bool(force), home_is_lost=bool(home_is_lost)
         )
-        wait_s = self._change(methods.PROMOTE_REPLICA, request).wait_ms / 1000
+        wait_s = self._namespace.change(methods.PROMOTE_REPLICA, request).wait_ms / 1000
         return self._wait(lambda status: not status.problem, wait_s + self._wait_s, "")
 
     def _request(self, site: str, force: bool) -> pb.SharingRequest:
         check_volume_name("site", site)
         return pb.SharingRequest(name=self._name, site=site, force=bool(force))
-
-    def _change(
-        self, method: Method[pb.SharingStatus], request: pb.SharingRequest
-    ) -> pb.SharingStatus:
-        return self._namespace.change(method, request)
 
     def _wait(
         self, is_done: Callable[[SharingStatus], bool], limit_s: float, site: str

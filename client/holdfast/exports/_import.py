@@ -8,6 +8,7 @@ from concurrent.futures import Executor, ThreadPoolExecutor
 from itertools import islice
 
 from holdfast._cluster import Cluster
+from holdfast._volumes.batcher import checked
 from holdfast._volumes.data.writing import Stream
 from holdfast._volumes.objects.values import LifecycleRule
 from holdfast._volumes.operations import configured
@@ -283,14 +284,11 @@ class _Restore:
             self._add(operation, b"".join(contents))
             return
         self._flush()
-        stream = Stream(self._volume._writer, operation, entry["size"])
-        try:
+        with Stream(self._volume._writer, operation, entry["size"]) as stream:
             for content in contents:
                 stream.write(content)
             self._check_unfinished()
             stream.commit()
-        finally:
-            stream.discard()
 
     def _write_sparse(self, entry: Entry, contents: Iterator[bytes]) -> None:
         operation = self._operation(_Kind.PUT, entry["path"])
@@ -348,8 +346,7 @@ class _Restore:
         for group in grouped(pending, 256):
             self._check_unfinished()
             for outcome in self._volume._writer.commit_all(group):
-                if isinstance(outcome, HoldfastError):
-                    raise outcome
+                checked(outcome)
 
 
 def _apply_settings(volume: Volume, state: State) -> None:

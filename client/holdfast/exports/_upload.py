@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Executor, Future
 
+from holdfast._volumes.batcher import checked
 from holdfast._volumes.data.pinned import PinnedFile
 from holdfast._volumes.data.reading import Layout, release_all
 from holdfast._volumes.volume import Volume
@@ -101,9 +102,7 @@ class Upload:
                 for (file, start, _, pieces), data in zip(group, contents, strict=True):
                     if isinstance(data, Corrupt):
                         raise Corrupt(f"cannot export {shortened(file.entry.path)}: {data.message}")
-                    if isinstance(data, HoldfastError):
-                        raise data
-                    pieces.append(self._add(start, data))
+                    pieces.append(self._add(start, checked(data)))
                 self._progress(sum(end - start for _, start, end, _ in group))
         finally:
             release_all(files)
@@ -145,10 +144,8 @@ class Upload:
 
 def _is_absence(error: HoldfastError) -> bool:
     """Returns whether an error says that a path does not exist, in a snapshot that does."""
-    return isinstance(error, NotFound) and error.reason not in (
-        Reason.VOLUME_GONE,
-        Reason.NO_VOLUME,
-    )
+    is_volume_missing = error.reason in (Reason.VOLUME_GONE, Reason.NO_VOLUME)
+    return isinstance(error, NotFound) and not is_volume_missing
 
 
 def _cut(file: PinnedFile[None]) -> Iterator[tuple[int, int]]:

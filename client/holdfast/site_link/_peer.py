@@ -80,10 +80,7 @@ class Connection:
             why = (error.details() or "")[:300]
             if is_unknown_issuer(why):  # Reword it, or clients would blame their own certificate.
                 why = "its gateway has another identity: it is starting, or the site was rebuilt"
-            raise Unavailable(
-                f"{where} is unreachable: {why}",
-                reason=Reason.LINK_FAILED,
-            ) from None
+            raise Unavailable(f"{where} is unreachable: {why}", reason=Reason.LINK_FAILED) from None
         except ValueError:  # The channel was closed.
             raise Unavailable(f"the link to {where} is being closed") from None
 
@@ -204,10 +201,8 @@ class Peer:
                 self._closed.wait(_RETRY_S)
                 continue
             deadline_s, self.serves_ranges = _next_deadline_s(began_s), reply.serves_ranges
-            self._leases, self._heard_at_s = (
-                (frozenset(reply.held), began_s + _READ_LEASE_S),
-                now_s(),
-            )
+            self._leases = (frozenset(reply.held), began_s + _READ_LEASE_S)
+            self._heard_at_s = now_s()
             self._note("", began_s)
             if reply.HasField("directory"):
                 directory, fetched_at_s = reply.directory, now_s()
@@ -248,11 +243,8 @@ class Peer:
         count, since_s = self._failures = count + 1 if problem else 0, since_s if count else began_s
         with self._lock:
             self._status.may_be_up = count < _LOST_POLLS or now_s() - since_s < _LOST_S
-            was_up, self._status.is_up, self._status.problem = (
-                self._status.is_up,
-                not problem,
-                problem,
-            )
+            was_up = self._status.is_up
+            self._status.is_up, self._status.problem = not problem, problem
         if was_up == bool(problem) and not self._closed.is_set():
             _LOG.info(
                 "link is down" if problem else "link is up", site=self.info.name, error=problem

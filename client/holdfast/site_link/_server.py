@@ -154,16 +154,12 @@ class SiteLink:
         self._trusted = b"".join(trusted + [invite.certificate for invite in own.invites])
         old, peers = dict(self._peers), {}
         for info in state.peers:
-            known = old.get(info.name)
-            is_same = known and (known.info.address, known.info.certificate) == (
-                info.address,
-                info.certificate,
-            )
-            peer = peers[info.name] = (
-                old.pop(info.name)
-                if is_same
-                else Peer(info, own, self._local, self._snapshots.note_directory)
-            )
+            known = old[info.name].info if info.name in old else None
+            if known and (known.address, known.certificate) == (info.address, info.certificate):
+                peer = old.pop(info.name)
+            else:
+                peer = Peer(info, own, self._local, self._snapshots.note_directory)
+            peers[info.name] = peer
             peer.local_version, peer.has_refused = state.version, info.name in state.refused_peers
         self._peers = peers
         for peer in old.values():

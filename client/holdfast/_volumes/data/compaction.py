@@ -118,12 +118,9 @@ def _rewrite_all(reader: Reader, writer: Writer, file: Layout, spans: list[_Span
     small = [(start, end) for start, end in spans if end - start <= _BATCHED_BYTES_MAX]
     count = STREAM_BUFFER_BYTES // _BATCHED_BYTES_MAX
     for group in (small[at : at + count] for at in range(0, len(small), count)):
-        items = []
-        for span, data in zip(group, reader.read_each([(file, *it) for it in group]), strict=True):
-            if isinstance(data, HoldfastError):
-                raise data
-            items.append((_compaction(writer, file, *span), data))
-        for outcome in writer.commit_all(items):
+        contents = map(checked, reader.read_each([(file, *span) for span in group]))
+        operations = [_compaction(writer, file, *span) for span in group]
+        for outcome in writer.commit_all(list(zip(operations, contents, strict=True))):
             checked(outcome)
     for start, end in spans:
         if end - start > _BATCHED_BYTES_MAX:
@@ -131,13 +128,10 @@ def _rewrite_all(reader: Reader, writer: Writer, file: Layout, spans: list[_Span
 
 
 def _rewrite(reader: Reader, writer: Writer, file: Layout, start: int, end: int) -> None:
-    stream = Stream(writer, _compaction(writer, file, start, end))
-    try:
+    with Stream(writer, _compaction(writer, file, start, end)) as stream:
         for at in range(start, end, STREAM_BUFFER_BYTES):
             stream.write(reader.read_bytes(file, at, min(end, at + STREAM_BUFFER_BYTES)))
         stream.commit()
-    finally:
-        stream.discard()
 
 
 def _compaction(writer: Writer, file: Layout, start: int, end: int) -> ns.WriteOperation:

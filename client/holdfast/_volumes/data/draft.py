@@ -74,17 +74,14 @@ class Draft:
         if unmoved == self.size == self._streamed_bytes:
             return self._stream.commit()
         check_size(self.size)
-        ordered = self._new_stream()
-        try:
+        with self._new_stream() as ordered:
             for start in range(0, self.size, STREAM_BUFFER_BYTES):
                 ordered.write(self.read(start, min(self.size, start + STREAM_BUFFER_BYTES)))
             return ordered.commit()
-        finally:
-            ordered.discard()
 
     def discard(self) -> None:
         """Leaves what was not committed to garbage collection."""
-        self._stream.discard()
+        self._stream.close()
 
     def _new_stream(self) -> Stream:
         put = ns.WriteOperation()

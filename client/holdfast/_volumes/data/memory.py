@@ -7,13 +7,14 @@ from typing import Any
 
 from holdfast._gpu.gpu import ArrayRegion
 from holdfast._memory.region import Region
+from holdfast._volumes.closing import Closing
 from holdfast._volumes.data.device_view import DeviceView, is_on_gpu
 from holdfast.errors import InvalidArgument, Unsupported
 
 _CLOSE_S = 5.0
 
 
-class Memory:
+class Memory(Closing):
     """A `Region`, a buffer, an array or a tensor, for the duration of one call."""
 
     def __init__(self, source: Any) -> None:
@@ -55,9 +56,3 @@ class Memory:
         if self._region is not None and self._region is not self._source:
             self._region.close()
         self.view.release()
-
-    def __enter__(self) -> Memory:
-        return self
-
-    def __exit__(self, *exc_info: object) -> None:
-        self.close()

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import hashlib
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, TypeVar
 
+from holdfast._volumes.closing import Closing
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Layout, Range, Reader
 from holdfast._volumes.operations import clamped_range
@@ -13,7 +14,7 @@ from holdfast.errors import InvalidArgument
 Info = TypeVar("Info")
 
 
-class PinnedFile(Generic[Info]):
+class PinnedFile(Closing, Generic[Info]):
     """An open version of a file, which stays readable until it is closed. Thread-safe.
 
     A read raises Expired if this process could not renew its slice lease, and the data is gone.
@@ -64,9 +65,3 @@ class PinnedFile(Generic[Info]):
     def close(self) -> None:
         """Releases the slice lease, so that unreferenced data can be garbage-collected."""
         self._layout.release()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *exc_info: object) -> None:
-        self.close()

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from holdfast._volumes.batcher import Outcome
+from holdfast._volumes.batcher import Outcome, checked
 from holdfast._volumes.data.device_view import DeviceView
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.transfer import Transfer
@@ -97,20 +97,15 @@ class Reader:
 
     def open(self, path: str, *, to_write: bool = False) -> Layout:
         """Returns the layout of one file, or raises its error. See `open_all`."""
-        found = self.open_all([path], to_write=to_write)[0]
-        if isinstance(found, HoldfastError):
-            raise found
-        return found
+        return checked(self.open_all([path], to_write=to_write)[0])
 
     def open_range(self, path: str, start: int, end: int) -> Layout:
         """As `open`, but the layout may lack extents before `start` and behind `end`."""
         operation = ns.ReadOperation(kind=ns.ReadOperation.OPEN, volume=self._volume.id, path=path)
         operation.range.start, operation.range.end = start, end
         began_s = now_s()
-        found = self._layout(operation, self._namespace.read_all([operation])[0], began_s, False)
-        if isinstance(found, HoldfastError):
-            raise found
-        return found
+        (outcome,) = self._namespace.read_all([operation])
+        return checked(self._layout(operation, outcome, began_s, to_write=False))
 
     def open_each(self, operations: Sequence[ns.ReadOperation]) -> list[Layout | HoldfastError]:
         """Runs the operations, and returns the layout or the error of each."""

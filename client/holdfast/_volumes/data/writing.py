@@ -8,6 +8,7 @@ from itertools import chain, islice
 from typing import Any
 
 from holdfast._volumes.batcher import Outcome, checked
+from holdfast._volumes.closing import Closing
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Layout
 from holdfast._volumes.data.slicing import Slicing
@@ -178,18 +179,15 @@ class Writer:
         return secrets
 
     def _commit_stream(self, operation: ns.WriteOperation, source: Any) -> ns.OperationResult:
-        stream = Stream(self, operation)
-        try:
+        with Stream(self, operation) as stream:
             while data := source.read(STREAM_BUFFER_BYTES):
                 stream.write(data)
             if data is None:
                 raise InvalidArgument("the file object is non-blocking, and has no data yet")
             return stream.commit()
-        finally:
-            stream.discard()
 
 
-class Stream:
+class Stream(Closing):
     """Data of unknown length for one operation, written in bounded memory.
 
     Each slice is allocated for as many chunks as were written before it, so a large file has few.
@@ -234,7 +232,7 @@ class Stream:
         return nbytes
 
     def contents(self) -> tuple[Layout, bytearray]:
-        """Returns the layout of the sent data, valid until `discard`, and the unsent rest."""
+        """Returns the layout of the sent data, valid until `close`, and the unsent rest."""
         self._transfer.finish()
         extents: list[FileExtent] = []
         for piece in self._operation.pieces:
@@ -261,7 +259,7 @@ class Stream:
         self._transfer.finish()
         return self._writer.namespace.write(self._operation)
 
-    def discard(self) -> None:
+    def close(self) -> None:
         """Stops the transfer, and leaves what was not committed to garbage collection."""
         self._transfer.cancel()
         self._lease.release()

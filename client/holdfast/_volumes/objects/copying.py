@@ -53,8 +53,7 @@ def copy_from(writer: Writer, operation: ns.WriteOperation, source: CopySource) 
         return writer.namespace.write(operation).entry
     except Unsupported:
         writer.namespace.router.check_copy(origin.volume, writer.volume)
-    stream = Stream(writer, put)
-    try:
+    with Stream(writer, put) as stream:
         with source.objects.open(source.key, source.version) as file:
             if source.etag not in ("", file.info.etag):
                 message = f"the source {shortened(source.key)} has changed"
@@ -66,5 +65,3 @@ def copy_from(writer: Writer, operation: ns.WriteOperation, source: CopySource) 
             for at in range(operation.offset, end, STREAM_BUFFER_BYTES):
                 stream.write(file.read(at, min(STREAM_BUFFER_BYTES, end - at)))
         return stream.commit().entry
-    finally:
-        stream.discard()

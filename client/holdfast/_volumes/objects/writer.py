@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, Self, TypeVar, Unpack
+from typing import Any, Generic, TypeVar, Unpack
 
+from holdfast._volumes.closing import Closing
 from holdfast._volumes.data.writing import Stream, Writer
 from holdfast._volumes.objects.values import checked_key
 from holdfast._volumes.operations import Attributes, checked_offset, configured
@@ -14,7 +15,7 @@ from holdfast_proto import namespace_pb2 as ns
 Stored = TypeVar("Stored")
 
 
-class ObjectWriter(Generic[Stored]):
+class ObjectWriter(Closing, Generic[Stored]):
     """Streams the data of one object or part, which exists only after `commit`. Not thread-safe.
 
     with volume.objects.writer("model.bin") as writer:
@@ -49,13 +50,7 @@ class ObjectWriter(Generic[Stored]):
 
     def close(self) -> None:
         """Leaves what was not committed to garbage collection."""
-        self._stream.discard()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *exc_info: object) -> None:
-        self.close()
+        self._stream.close()
 
 
 def object_operation(

@@ -6,8 +6,9 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from threading import Event, Thread
-from typing import Literal, NamedTuple, Self
+from typing import Literal, NamedTuple
 
+from holdfast._volumes.closing import Closing
 from holdfast._volumes.posix.values import AnyFile, FileRef, FileStat, address, stat_of
 from holdfast.errors import HoldfastError, OutcomeUnknown
 from holdfast_proto import handover_pb2 as handover
@@ -33,7 +34,7 @@ class FileLock(NamedTuple):
     """The process id, which conflicting requests of the same session get to see."""
 
 
-class LockSession:
+class LockSession(Closing):
     """Holds one client's locks in a volume, and keeps their session alive until it is closed.
 
     If the session expires and another client needs one of the locks, all of them are lost. Every
@@ -153,12 +154,6 @@ class LockSession:
     def _end_if_idle(self) -> bool:
         """Ends the session in the cluster if it is not needed, and returns whether it did."""
         return False
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *exc_info: object) -> None:
-        self.close()
 
 
 def _stored(lock: FileLock) -> ns.FileLock:

@@ -163,10 +163,8 @@ class SubtreeLease:
                 self._is_returned = True
                 result = self._send(_Kind.RELEASE_LEASE)
                 if result.lease.state != result.lease.LOST and not self._has_lapsed:
-                    self.position, self.hidden_changes = (
-                        result.position,
-                        result.lease.hidden_changes,
-                    )
+                    self.position = result.position
+                    self.hidden_changes = result.lease.hidden_changes
         except HoldfastError as error:
             _LOG.info("failed to release the lease of a mount: %s", error)
         finally:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import stat
 from collections.abc import Mapping
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple
 
+from holdfast._volumes.closing import Closing
 from holdfast._volumes.slice_leases import SliceLease
 from holdfast.errors import PermissionDenied
 from holdfast_kvstore.objects.access import link_destination
@@ -186,7 +187,7 @@ def address_source(operation: ns.WriteOperation, ref: AnyFile | AnyName) -> None
         lineage.source_directories.extend(ref.directories)
 
 
-class StagedData:
+class StagedData(Closing):
     """Data that is stored, and not yet part of a file. `Posix.stage` returns it.
 
     One update can use it. Close it afterwards, whether or not the update has succeeded.
@@ -200,12 +201,6 @@ class StagedData:
     def close(self) -> None:
         """Releases the data for garbage collection, unless an update has made it part of a file."""
         self._lease.release()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *exc_info: object) -> None:
-        self.close()
 
 
 class FileWrite(NamedTuple):
