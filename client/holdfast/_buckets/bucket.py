@@ -145,7 +145,7 @@ class Bucket:
         except InvalidArgument as error:
             if KEY_RULE not in error.message:
                 raise
-            return BucketObject(f"{directory}/", 0, 0, "")  # A placeholder for the unreadable key.
+            return BucketObject(f"{directory}/", 0, 0, "")  # It represents the unreadable key.
         return self._object(page[0]) if page else None
 
     def list_directory(self, directory: str) -> Listing:

@@ -82,7 +82,7 @@ class Streams:
         table_interval_ms: int | None = None,
         table_hold_ms: int | None = None,
     ) -> TopicInfo:
-        """Creates a topic. Raises AlreadyExists.
+        """Creates a topic. Raises AlreadyExists. `TopicInfo` describes the settings after `audit`.
 
         Args:
             name: 1 to 249 letters, digits, ".", "_" and "-".
@@ -95,22 +95,6 @@ class Streams:
             redundancy: As for a volume.
             force: Whether to create it even if the cluster has too few hosts for the redundancy.
             audit: What the audit log records: "off", "writes" or "all"; by default the tenant's.
-            cleanup_policy: "delete", the default, applies retention. "compact" instead keeps the
-                newest record of each key, and "compact,delete" does both.
-            delete_retention_ms: How long compaction keeps a record without a value: 1 day.
-            min_compaction_lag_ms: How long after its append a record is left alone: 0.
-            max_compaction_lag_ms: When compaction starts whatever the dirty ratio: never.
-            min_cleanable_dirty_ratio: The share of new bytes at which compaction starts: 0.5.
-            timestamp_type: "CreateTime", the default, or "LogAppendTime", with which the time of
-                the append replaces the timestamps of records.
-            timestamp_before_max_ms: How far in the past a record's timestamp may lie: no limit.
-            timestamp_after_max_ms: How far in the future it may lie: no limit.
-            offsets_retention_ms: How long a group's offsets are kept after its last commit, and
-                after its last member has left: no limit.
-            table: An Iceberg table, as "VOLUME.NAMESPACE.TABLE", that gets each record once. It is
-                written with the rights of this client's key. "" means none.
-            table_interval_ms: How long records gather before they go to the table: 10 s.
-            table_hold_ms: How much longer records are kept while the table lacks them: 7 days.
         """
         settings = {
             "partitions": partitions,

@@ -46,7 +46,26 @@ class TableProgress:
 
 @dataclass(frozen=True, slots=True)
 class TopicInfo:
-    """The settings and usage of a topic."""
+    """The settings and usage of a topic. `Streams.create` describes the basic settings.
+
+    Attributes:
+        cleanup_policy: "delete", the default, applies retention. "compact" instead keeps the
+            newest record of each key, and "compact,delete" does both.
+        delete_retention_ms: How long compaction keeps a record without a value: 1 day.
+        min_compaction_lag_ms: How long after its append a record is left alone: 0.
+        max_compaction_lag_ms: When compaction starts whatever the dirty ratio: never.
+        min_cleanable_dirty_ratio: The share of new bytes at which compaction starts: 0.5.
+        timestamp_type: "CreateTime", the default, or "LogAppendTime", with which the time of
+            the append replaces the timestamps of records.
+        timestamp_before_max_ms: How far in the past a record's timestamp may lie: no limit.
+        timestamp_after_max_ms: How far in the future it may lie: no limit.
+        offsets_retention_ms: How long a group's offsets are kept after its last commit, and
+            after its last member has left: no limit.
+        table: An Iceberg table, as "VOLUME.NAMESPACE.TABLE", that gets each record once. It is
+            written with the rights of this client's key. "" means none.
+        table_interval_ms: How long records gather before they go to the table: 10 s.
+        table_hold_ms: How much longer records are kept while the table lacks them: 7 days.
+    """
 
     name: str
     id: int
@@ -66,7 +85,6 @@ class TopicInfo:
     audit: str = "off"
     """The topic's audit level: "off", "writes" or "all"."""
     cleanup_policy: str = "delete"
-    """`Streams.create` describes this setting and the following ones."""
     delete_retention_ms: int = 86_400_000
     min_compaction_lag_ms: int = 0
     max_compaction_lag_ms: int = UNLIMITED_MS

@@ -1,13 +1,15 @@
 """The context manager methods of classes that have `close`."""
 
+from abc import abstractmethod
 from typing import Self
 
 
 class Closing:
     """A base class whose `with` block calls `close`. It is no ABC, so `isinstance` stays fast."""
 
+    @abstractmethod
     def close(self) -> None:
-        raise NotImplementedError
+        """Releases what the object holds."""
 
     def __enter__(self) -> Self:
         return self
