@@ -49,7 +49,7 @@ class VectorIndex:
 
     @property
     def metric(self) -> str:
-        """ "cosine" or "euclidean"."""
+        """The distance metric: "cosine" or "euclidean"."""
         return self._store.info.metric
 
     def count(self) -> int:
@@ -155,15 +155,14 @@ class VectorIndex:
             matches = (
                 None if filter in (None, {}) else FilterParser(info.non_filterable).parse(filter)
             )
-            if checked is None:
-                texts = values.checked_query_texts(text, info, version.searchable_keys)
-                hits = text_search(version, texts, int(top_k), matches)
-            elif text is not None:
-                texts = values.checked_query_texts(text, info, version.searchable_keys)
-                hits = hybrid_search(version, checked, texts, int(top_k), matches)
-            else:
+            if checked is not None and text is None:
                 addresses, distances = Search(version, checked, int(top_k), matches).run()
                 return version.vectors(addresses, with_data, with_metadata, distances)
+            texts = values.checked_query_texts(text, info, version.searchable_keys)
+            if checked is None:
+                hits = text_search(version, texts, int(top_k), matches)
+            else:
+                hits = hybrid_search(version, checked, texts, int(top_k), matches)
             found = version.vectors([hit.address for hit in hits], with_data, with_metadata)
             return [
                 replace(it, distance=hit.distance, score=hit.score, text_scores=hit.text_scores)
@@ -213,7 +212,7 @@ class VectorIndex:
         return self._store.read(lambda version: _with_current_settings(version).searchable_keys)
 
     def list(self, *, with_data: bool = False, with_metadata: bool = True) -> Iterator[Vector]:
-        """Yields all vectors, by key. One that exists throughout is yielded exactly once."""
+        """Yields all vectors, sorted by key. A vector that exists throughout appears once."""
         after = ""
         while page := self.list_page(after, with_data=with_data, with_metadata=with_metadata):
             yield from page
@@ -256,6 +255,6 @@ class VectorIndex:
 
 
 def _with_current_settings(version: Version) -> Version:
-    """Raises Expired if the settings have changed. Other calls notice that with the next commit."""
+    """Returns `version`, or raises Expired if the index's settings have changed."""
     version.mount.check_files([])
     return version

@@ -18,9 +18,10 @@ from holdfast_proto import namespace_pb2 as ns
 
 Operation = TypeVar("Operation", ns.WriteOperation, ns.ReadOperation)
 Outcome = ns.OperationResult | HoldfastError
+_Value = TypeVar("_Value")
 _BATCH_BYTES_MAX = 512 << 10
 _IN_FLIGHT_MAX = 2
-"""With few batches in flight, operations gather, and each batch carries many of them."""
+"""A low limit makes operations queue up, so that each batch carries many of them."""
 
 
 @dataclass(slots=True, eq=False)
@@ -46,10 +47,10 @@ class _Queue(Generic[Operation]):
 
 
 class Batcher(Generic[Operation]):
-    """Has no thread of its own: the first of the waiting callers sends for all of them.
+    """Batches concurrent operations without a thread: the first waiting caller sends for all.
 
-    Threads share one queue, and each event loop has its own. A loop may be blocked or stopped, so
-    nobody else must depend on it.
+    Threads share one queue. Each event loop has its own, because a blocked or stopped loop must not
+    hold up other callers.
 
     Args:
         send: Sends one batch, and returns the results of its first operations.
@@ -65,7 +66,9 @@ class Batcher(Generic[Operation]):
     def run(self, operations: Sequence[Operation]) -> list[Outcome]:
         """Runs the operations in order. Once one gets no response, the rest fail with it."""
         outcomes: list[Outcome] = []
-        for call in self._calls(operations):
+        sizes = [operation.ByteSize() for operation in operations]
+        for part in split_by_size(sizes, _BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX):
+            call = _Call(operations[part], sum(sizes[part]))
             self._complete(call)
             outcomes += call.outcomes
             if (
@@ -73,25 +76,13 @@ class Batcher(Generic[Operation]):
                 and call.failure is None
                 and any(map(route_of, call.outcomes))
             ):
-                # The rest must not overtake what has to be sent again.
+                # Later operations must not overtake one that has to be sent again.
                 held_back = not_now("an earlier operation must be sent again")
                 return outcomes + [held_back] * (len(operations) - len(outcomes))
             if call.failure is not None:
                 failure = from_wire(*to_wire(call.failure))  # each thread gets its own traceback
                 return outcomes + [failure] * (len(operations) - len(outcomes))
         return outcomes
-
-    def _calls(self, operations: Sequence[Operation]) -> Iterator[_Call[Operation]]:
-        first = nbytes = 0
-        for index, operation in enumerate(operations):
-            size = operation.ByteSize()
-            is_full = nbytes + size > _BATCH_BYTES_MAX or index - first == BATCH_OPERATIONS_MAX
-            if is_full and index > first:
-                yield _Call(operations[first:index], nbytes)
-                first, nbytes = index, 0
-            nbytes += size
-        if operations:
-            yield _Call(operations[first:], nbytes)
 
     def _complete(self, call: _Call[Operation]) -> None:
         loop, deadline_s = current_loop(), monotonic() + self._wait_s
@@ -119,13 +110,13 @@ class Batcher(Generic[Operation]):
     def _wait_for_turn(
         self, queue: _Queue[Operation], call: _Call[Operation], deadline_s: float
     ) -> list[_Call[Operation]]:
-        """Returns calls to send, among them `call`, or none once `call` has ended."""
+        """Waits, and returns the batch that this caller must send, or [] if `call` has ended."""
         while True:
             with self._lock:
                 if call.is_done:
                     return []
                 if not call.is_queued:
-                    wait_s = self._wait_s  # Its sender has a deadline.
+                    wait_s = self._wait_s  # Another caller is sending it, with a deadline.
                 elif queue.in_flight < _IN_FLIGHT_MAX and queue.calls[0] is call:
                     return _take(queue)
                 elif (wait_s := deadline_s - monotonic()) <= 0:
@@ -178,6 +169,20 @@ def _pass_turn(queue: _Queue[Operation]) -> None:
         queue.calls[0].wake()
 
 
+def split_by_size(
+    sizes: Sequence[int], bytes_max: int, count_max: int | None = None
+) -> Iterator[slice]:
+    """Splits items into consecutive groups within the limits. An oversized item is alone."""
+    first = nbytes = 0
+    for index, size in enumerate(sizes):
+        if index > first and (nbytes + size > bytes_max or index - first == count_max):
+            yield slice(first, index)
+            first, nbytes = index, 0
+        nbytes += size
+    if sizes:
+        yield slice(first, None)
+
+
 def outcome_of(result: ns.OperationResult) -> Outcome:
     """Returns a result, or the error that it holds."""
     if result.HasField("error"):
@@ -191,7 +196,7 @@ def route_of(outcome: Outcome) -> Reason | None:
     return reason if reason in ROUTES else None
 
 
-def checked(outcome: Outcome) -> ns.OperationResult:
+def checked(outcome: _Value | HoldfastError) -> _Value:
     """Returns a result, or raises an error."""
     if isinstance(outcome, HoldfastError):
         raise outcome

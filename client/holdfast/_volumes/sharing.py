@@ -1,4 +1,4 @@
-"""With which sites a volume is shared, where its replicas are, and which site is its home."""
+"""Manages a shared volume: its sites, its replicas and its home."""
 
 from __future__ import annotations
 
@@ -13,13 +13,12 @@ from holdfast._volumes.namespace import Namespace
 from holdfast.errors import FailedPrecondition, HoldfastError, Unavailable
 from holdfast_kvstore.checks import checked_ms
 from holdfast_kvstore.cluster.sites import FENCE_MS_MAX
-from holdfast_kvstore.metadata.calls import Method
 from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_proto import sites_pb2 as pb
 
 _LOOK_S = 0.1
 _STUCK_S = 15.0
-"""A move is cancelled when it has had a problem for this long."""
+"""A move of the home is cancelled when it has had a problem for this long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,15 +27,15 @@ class SiteCopy:
 
     site: str
     role: str
-    """ "cache", "replica", "standby" (a replica that fences the home), or "leaving"."""
+    """One of "cache", "replica", "standby" (a replica that fences the home) and "leaving"."""
     is_current: bool
     """Whether the site has carried out the latest change of the sharing."""
     has_replica: bool
     """Whether the replica's first copy is complete."""
     position: int
-    """Of the newest change that the replica has."""
+    """The change log position of the newest change that the replica has."""
     lag_changes: int
-    """Changes that the replica lacks. A replica itself counts those that it has heard of."""
+    """The number of changes that the replica lacks. A replica counts only those it knows of."""
     lag_s: float
     """The age of the oldest change that the replica lacks. Only the home reports it."""
     as_of_ms: int
@@ -53,15 +52,15 @@ class SharingStatus:
     """A shared volume, as one site sees it."""
 
     site: str
-    """The site that reports."""
+    """The site that made this report."""
     home: str
     sites: tuple[str, ...]
     """The other sites that the volume is shared with."""
     fence_after_s: float
-    """For how long the home serves without word from the standby; 0 without a standby."""
+    """How long the home serves without contact with the standby, or 0 without a standby."""
     moving_to: str
     copies: tuple[SiteCopy, ...]
-    """The home reports on every other site, and another site on itself."""
+    """The other sites' copies if the home reports, or else only the reporting site's copy."""
     problem: str
     """Why the home does not serve the volume at present."""
     is_cut_off: bool = False
@@ -73,11 +72,11 @@ class SharingStatus:
 
 
 class Sharing:
-    """`Cluster.sharing` returns it. Changes need the tenant's own key, and are made at the home.
+    """Manages how a volume is shared. Changes need the tenant's API key, and are made at the home.
 
         cluster.sharing("datasets").share("us", replica=True)
 
-    A change takes effect although the other site is unreachable, and then raises Unavailable.
+    If the other site is unreachable, a change still takes effect, but raises Unavailable.
     """
 
     def __init__(self, namespace: Namespace, name: str) -> None:
@@ -105,10 +104,10 @@ class Sharing:
             site: A site with which the tenant is linked.
             replica: Whether that site keeps a full replica; by default, as it does now.
             fence_after: Makes the replica the standby, which can be promoted even if the home is
-                only cut off, because the home stops serving after this many seconds without word
-                from it. With 0 it is a plain replica, which is what a new one is by default.
-            force: Stop waiting for word from an unreachable site: a replica after the home was
-                down, or a standby that gives up that role. You vouch that it is not promoted.
+                only cut off, because the home stops serving after this many seconds without contact
+                with it. With 0 it is a plain replica, which is what a new one is by default.
+            force: Stop waiting for a response from an unreachable site: a replica after the home
+                was down, or a standby that gives up that role. You vouch that it is not promoted.
         """
         request = self._request(site, force)
         if replica is not None:
@@ -116,7 +115,7 @@ class Sharing:
         if fence_after is not None:
             request.fence_ms = checked_ms("fence_after", fence_after, FENCE_MS_MAX)
         is_new = site not in self.status().sites
-        self._change(methods.SHARE_VOLUME, request)
+        self._namespace.change(methods.SHARE_VOLUME, request)
 
         def has_answered(status: SharingStatus) -> bool:
             copy = status.copy_at(site)
@@ -125,7 +124,7 @@ class Sharing:
         status = self._wait(has_answered, self._wait_s, site)
         if (copy := status.copy_at(site)) and copy.is_refused:
             if is_new:
-                self._change(methods.UNSHARE_VOLUME, self._request(site, False))
+                self._namespace.change(methods.UNSHARE_VOLUME, self._request(site, False))
             raise FailedPrecondition(f"site {site!r} refuses volume {self._name!r}: {copy.problem}")
         return status
 
@@ -137,7 +136,7 @@ class Sharing:
             force: Do not wait for the site, and vouch that its replica is not promoted. At a site
                 other than the home, with its own name: drop the copy of a volume that is lost.
         """
-        self._change(methods.UNSHARE_VOLUME, self._request(site, force))
+        self._namespace.change(methods.UNSHARE_VOLUME, self._request(site, force))
         if not force:
             self._wait(lambda status: status.copy_at(site) is None, self._wait_s, site)
 
@@ -148,16 +147,16 @@ class Sharing:
         timeout: float = 86_400.0,
         progress: Callable[[SharingStatus], None] | None = None,
     ) -> SharingStatus:
-        """Hands the volume over while it is in use. This site keeps a replica.
+        """Moves the volume's home to `site` while it is in use. This site keeps a replica.
 
         A move that fails or is interrupted is cancelled, and leaves a replica at `site`.
 
         Args:
-            site: A site that the volume is shared with. The present home cancels a move.
+            site: A site that the volume is shared with. Naming the current home cancels a move.
             timeout: Seconds for copying the volume.
-            progress: Is called with the status now and then.
+            progress: Is called periodically with the status.
         """
-        home = self._change(methods.MOVE_HOME, self._request(site, False)).site
+        home = self._namespace.change(methods.MOVE_HOME, self._request(site, False)).site
         well_at_s = monotonic()
 
         def has_left(status: SharingStatus) -> bool:
@@ -177,7 +176,7 @@ class Sharing:
             status = self._wait(has_left, timeout, site)
         except BaseException:
             with suppress(HoldfastError):
-                self._change(methods.MOVE_HOME, self._request(home, False))
+                self._namespace.change(methods.MOVE_HOME, self._request(home, False))
             raise
         if status.home != site:
             raise FailedPrecondition(f"the move of volume {self._name!r} was cancelled")
@@ -199,17 +198,12 @@ class Sharing:
         request = pb.SharingRequest(
             name=self._name, force=bool(force), home_is_lost=bool(home_is_lost)
         )
-        wait_s = self._change(methods.PROMOTE_REPLICA, request).wait_ms / 1000
+        wait_s = self._namespace.change(methods.PROMOTE_REPLICA, request).wait_ms / 1000
         return self._wait(lambda status: not status.problem, wait_s + self._wait_s, "")
 
     def _request(self, site: str, force: bool) -> pb.SharingRequest:
         check_volume_name("site", site)
         return pb.SharingRequest(name=self._name, site=site, force=bool(force))
-
-    def _change(
-        self, method: Method[pb.SharingStatus], request: pb.SharingRequest
-    ) -> pb.SharingStatus:
-        return self._namespace.change(method, request)
 
     def _wait(
         self, is_done: Callable[[SharingStatus], bool], limit_s: float, site: str

@@ -23,13 +23,13 @@ class Draft:
         self._stream = self._new_stream()
         self._streamed_bytes = 0
         self._extents: list[FileExtent] = []
-        """Their `slice_offset` is an offset in the stream."""
+        """The written file extents. Each `slice_offset` is an offset in the stream."""
         self._run_start = self._run_end = 0
         """The range of the latest consecutive writes, which has no extent yet."""
         self.size = 0
 
     def write(self, offset: int, data: Any) -> int:
-        """Returns the length of the data."""
+        """Writes data at an offset, and returns its length."""
         if offset != self._run_end:
             self._end_run()
             self._run_start = self._run_end = offset
@@ -74,17 +74,14 @@ class Draft:
         if unmoved == self.size == self._streamed_bytes:
             return self._stream.commit()
         check_size(self.size)
-        ordered = self._new_stream()
-        try:
+        with self._new_stream() as ordered:
             for start in range(0, self.size, STREAM_BUFFER_BYTES):
                 ordered.write(self.read(start, min(self.size, start + STREAM_BUFFER_BYTES)))
             return ordered.commit()
-        finally:
-            ordered.discard()
 
     def discard(self) -> None:
         """Leaves what was not committed to garbage collection."""
-        self._stream.discard()
+        self._stream.close()
 
     def _new_stream(self) -> Stream:
         put = ns.WriteOperation()

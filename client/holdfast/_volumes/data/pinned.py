@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import hashlib
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, TypeVar
 
+from holdfast._volumes.closing import Closing
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Layout, Range, Reader
 from holdfast._volumes.operations import clamped_range
@@ -13,10 +14,10 @@ from holdfast.errors import InvalidArgument
 Info = TypeVar("Info")
 
 
-class PinnedFile(Generic[Info]):
-    """Stays readable until it is closed, whatever happens to the file. Thread-safe.
+class PinnedFile(Closing, Generic[Info]):
+    """An open version of a file, which stays readable until it is closed. Thread-safe.
 
-    A read raises Expired if this process could not renew its lease, and the data is gone.
+    A read raises Expired if this process could not renew its slice lease, and the data is gone.
     """
 
     def __init__(self, reader: Reader, layout: Layout, info: Info) -> None:
@@ -62,11 +63,5 @@ class PinnedFile(Generic[Info]):
         return hashlib.sha256(sizes + inode.inline + inode.extents).hexdigest()
 
     def close(self) -> None:
-        """Lets garbage collection have the data, if nothing else refers to it."""
+        """Releases the slice lease, so that unreferenced data can be garbage-collected."""
         self._layout.release()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *exc_info: object) -> None:
-        self.close()
