@@ -96,7 +96,7 @@ class CircuitBreaker:
             if not certain and self._failures < FAILURES_TO_OPEN:
                 return
             if self._failing and not self._trying:
-                return  # it was under way when the outage began, and is no news of it
+                return  # The call began before the outage, so it must not extend the pause.
             began, self._failing = not self._failing, True
             self._trying = False
             self._trials = 0 if began else self._trials + 1

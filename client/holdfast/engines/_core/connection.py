@@ -27,18 +27,18 @@ from holdfast.errors import (
 from holdfast_kvstore.runtime.backoff import Backoff
 
 _REFUSED = (InvalidArgument, PermissionDenied, SpaceMismatch, Unauthenticated)
-"""Answers that will not change by waiting: said as errors, and still tried again now and then."""
+"""Errors that waiting does not fix. They are logged as errors, and still retried periodically."""
 _BACKOFF = Backoff(PAUSE_S_MIN, PAUSE_S_MAX, jitter=0.5)
-"""Thousands of engines that failed together must not try again together."""
+"""The jitter keeps thousands of engines that failed together from retrying together."""
 _END_S = 1.0
 _SIMILAR_MAX = 16
-"""Spaces of the same kind that a new one is compared with."""
+"""The most spaces of the same kind whose fingerprints are compared with that of a new one."""
 
 
 class Connection:
-    """The spaces of one engine process. Nothing here waits for the cluster but a thread of its own.
+    """An engine's connection. It opens spaces on its own thread, so that the engine never waits.
 
-    A cluster that is not there yet costs misses; its spaces open when it comes.
+    While the cluster is unreachable, calls are misses. The spaces open once it responds.
     """
 
     def __init__(
@@ -66,10 +66,9 @@ class Connection:
     def open(
         self, label: str, fingerprint: Fingerprint, block_bytes: int, parts: int = 1
     ) -> SpaceHandle:
-        """A handle of the space of `fingerprint`, which is made if there is none. Never waits.
+        """Returns a handle at once, and opens or creates its space in the background.
 
-        label: part of the space's name that a person reads. block_bytes: of every block.
-        parts: see `SpaceHandle.parts`.
+        `label` is the readable part of the space's name. For `parts`, see `SpaceHandle.parts`.
         """
         name = fingerprint.space_name(self.settings.space, label)
         handle = SpaceHandle(name, fingerprint, block_bytes, self, parts)
@@ -92,8 +91,8 @@ class Connection:
         unused.close()
 
     def will_use(self, regions: Iterable[Region]) -> None:
-        """Names memory that lasts, which RDMA devices register in the background once a handle is
-        open. Regions that were closed meanwhile are forgotten."""
+        """Registers long-lived regions with the RDMA devices in the background, once a space is
+        open. It also forgets the regions that have been closed."""
         self._regions = [it for it in (*self._regions, *regions) if not it.closed]
         with self._lock:
             handle = next((it for it in self._handles if it.ready), None)
@@ -101,8 +100,8 @@ class Connection:
             handle.preregister(self._regions)
 
     def existing_spaces(self) -> set[str]:
-        """Waits until the cluster names the tenant's spaces, or this is closed. The result is empty
-        if the key is valid but may not list them, and opening a space will report any cause."""
+        """Returns the names of the tenant's spaces, retrying until `close`. The result is empty if
+        the key is valid but may not list spaces; opening a space then reports any real problem."""
         pauses, is_reported = _BACKOFF.pauses(), False
         while not self._closing.is_set():
             try:
@@ -121,8 +120,8 @@ class Connection:
         return set()
 
     def space_names(self) -> list[str]:
-        """Names of the tenant's spaces. Waits for the cluster, so never on an engine's own
-        thread; raises HoldfastError."""
+        """Returns the names of the tenant's spaces, or raises HoldfastError. It blocks, so it must
+        not run on an engine's thread."""
         try:
             names = self._cluster.spaces()
         except HoldfastError as error:
@@ -132,19 +131,19 @@ class Connection:
         return names
 
     def drop(self, handle: SpaceHandle) -> None:
-        """Deletes the space of `handle` with all blocks, for every engine that uses it; an empty
-        one takes its place. Waits for the cluster; raises HoldfastError."""
+        """Deletes the space of `handle` for every engine that uses it; it is later recreated empty.
+        This call blocks, and raises HoldfastError."""
         self._cluster.delete_space(handle.name)
 
     def reopen(self) -> None:
-        """A handle found its space gone: opens it again in the background."""
+        """Wakes the background thread to reopen the spaces whose handles were detached."""
         self._wake.set()
 
     def close(self) -> None:
-        """Ends every call under way and the connection; closing twice does nothing.
+        """Cancels the calls in flight and closes the connection. Closing twice has no effect.
 
-        Waits a moment only. An attempt to reach a cluster that does not answer goes on for as
-        long as it may, on a thread that nobody waits for, and no call is under way then.
+        It waits for at most a second. An attempt to connect to an unresponsive cluster continues on
+        a daemon thread until it times out, but no call is in flight in that case.
         """
         closed_before = self._closing.is_set()
         self._closing.set()
@@ -168,12 +167,12 @@ class Connection:
         while not self._closing.is_set():
             self._wake.clear()
             if self._closing.is_set():
-                return  # asked after `clear`: it may have swallowed the word of it
+                return  # `clear` may have erased the wake-up from `close`.
             with self._lock:
                 unopened = [handle for handle in self._handles if not handle.ready]
             failed = [handle for handle in unopened if not self._opened(handle)]
             if failed:
-                self._wake.wait(next(pauses))  # a handle that is new is not kept waiting
+                self._wake.wait(next(pauses))  # A new handle ends the pause early.
             else:
                 pauses = _BACKOFF.pauses()
                 self._wake.wait()
@@ -199,12 +198,12 @@ class Connection:
         self.breaker.members(None if error is None else str(error), serving=serving)
 
     def _explain_similar_spaces(self, handle: SpaceHandle) -> None:
-        """Says which blocks of the same kind of model cannot be used here, and why."""
+        """Logs which fingerprint fields keep this space from sharing blocks with similar spaces."""
         kind = handle.name.rpartition("-")[0]
         try:
             infos = self._cluster.describe_spaces()
         except HoldfastError:
-            return  # it was a courtesy
+            return  # The explanation is optional.
         others = [info for info in infos if info.name.startswith(kind) and info.name != handle.name]
         newest = sorted(others, key=lambda info: info.created_at_ms)[-_SIMILAR_MAX:]
         fields = differing_fields(handle.fingerprint, [info.fingerprint for info in newest])
@@ -232,7 +231,7 @@ class Connection:
         return False
 
     def _read_key_again(self) -> None:
-        """A key that was replaced lies where the old one lay. What the old one opened is shut."""
+        """Reconnects with the key read again from its source, and detaches all open spaces."""
         try:
             fresh = _cluster_of(self.settings, self._gpu)
         except HoldfastError as error:

@@ -8,7 +8,7 @@ from threading import Lock
 
 
 class Counters:
-    """Sums since the start, and what was added since the last report."""
+    """Keeps each counter's total since the start, and its increment since the last report."""
 
     def __init__(self) -> None:
         self._lock = Lock()
@@ -16,7 +16,7 @@ class Counters:
         self._increments: Counter[str] = Counter()
 
     def add(self, name: str, amount: float = 1) -> None:
-        """Adds `amount` to `name`; a reason stands behind a slash ("misses/deadline")."""
+        """Adds `amount` to a counter. A name may end with a reason, as in "misses/deadline"."""
         if not amount:
             return
         with self._lock:
@@ -24,22 +24,22 @@ class Counters:
             self._increments[name] += amount  # type: ignore[assignment]
 
     def bad(self, what: str, blocks: int, why: str) -> None:
-        """Blocks of an operation ("lookup", "load", "save") that came to nothing."""
+        """Counts the failed blocks of a "lookup", "load" or "save", in total and by reason."""
         self.add(f"{what}_blocks_bad", blocks)
         self.add(f"{what}_bad/{why}", blocks)
 
     def total(self, name: str) -> float:
-        """The sum since the start."""
+        """Returns a counter's total since the start."""
         with self._lock:
             return self._total[name]
 
     def totals(self) -> Mapping[str, float]:
-        """Every sum since the start."""
+        """Returns all counters' totals since the start."""
         with self._lock:
             return dict(self._total)
 
     def take_increments(self) -> dict[str, float]:
-        """What was added since the last call of this."""
+        """Returns what was added to each counter since the previous call."""
         with self._lock:
             increments, self._increments = dict(self._increments), Counter()
         return {name: float(amount) for name, amount in increments.items()}

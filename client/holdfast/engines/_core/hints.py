@@ -23,16 +23,16 @@ class _MalformedError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Hints:
-    """What a request asks for its blocks."""
+    """The cache actions that a request's KV hints ask for."""
 
     leases: Mapping[str, float] = field(default_factory=dict)
-    """Seconds to retain them for, by lease id; 0 releases the lease."""
+    """How many seconds to retain the request's blocks, by KV lease id. 0 releases the lease."""
     prefetch: bool = False
-    """Whether to read them from flash even if this engine does not load them."""
+    """Whether to read the request's blocks from flash even if this engine does not load them."""
 
 
 class HintReader:
-    """Reads the envelope that vLLM and SGLang share, as an engine's object or as parsed JSON."""
+    """Parses `kv_hints` in the format of vLLM and SGLang, given as an object or as parsed JSON."""
 
     def __init__(
         self,

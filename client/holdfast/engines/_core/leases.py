@@ -1,4 +1,4 @@
-"""Retains and releases the blocks of leases in the background."""
+"""Retains and releases the blocks of KV leases in the background."""
 
 from __future__ import annotations
 
@@ -17,23 +17,23 @@ from holdfast_kvstore.runtime.lru import LruCache
 Group = TypeVar("Group", bound=Hashable)
 Key = TypeVar("Key", bound=Hashable)
 KEYS_MAX = 1 << 19
-"""Keys that all remembered leases have together. A forgotten lease still expires on the nodes."""
+"""The most keys remembered for all KV leases. A forgotten lease still expires on the nodes."""
 _LEASE_KEYS_MIN = 16
-"""A shorter lease counts as this many keys, for the memory of its id."""
+"""The minimum number of keys that a lease is charged, to account for the memory of its id."""
 ORDERS_MAX = 1_024
 _ROUND_KEYS = 512
 
 
 class KvLeases(Generic[Group, Key]):
-    """One thread carries out the orders one at a time, because concurrent calls may overtake each
-    other. No method waits for it, and orders beyond `ORDERS_MAX` are dropped."""
+    """Runs retain and release requests in order on one thread, because concurrent calls could
+    overtake each other. No method blocks, and requests beyond `ORDERS_MAX` are dropped."""
 
     def __init__(
         self,
         connection: Connection,
         locate: Callable[[Group, Sequence[Key]], Iterable[tuple[SpaceHandle, Keys]]],
     ) -> None:
-        """locate: returns the spaces that hold a group's blocks, and their keys in each."""
+        """`locate` returns the spaces that hold a group's blocks, and their keys in each."""
         self._connection = connection
         self._locate = locate
         self._retained: LruCache[str, dict[Group, list[Key]]] = LruCache(KEYS_MAX)
@@ -53,7 +53,7 @@ class KvLeases(Generic[Group, Key]):
         self._order(partial(self._retain, lease, seconds, blocks))
 
     def close(self) -> None:
-        """Drops the orders that wait. What is retained stays so until it expires."""
+        """Drops the queued requests. Retained blocks stay retained until their lease expires."""
         self._closed = True
         self._thread.shutdown(wait=False, cancel_futures=True)
 
@@ -77,7 +77,7 @@ class KvLeases(Generic[Group, Key]):
         for group, keys in former.items():
             present = set(blocks.get(group, ()))
             ended.setdefault(group, []).extend(key for key in keys if key not in present)
-        # Releasing first makes room in the tenant's share.
+        # Release first, to free some of the tenant's limit on retained memory.
         self._call(ended, lambda handle, keys: handle.release(keys, lease))
         if seconds:
             self._retain(lease, seconds, blocks)
@@ -94,8 +94,8 @@ class KvLeases(Generic[Group, Key]):
         blocks: Mapping[Group, Sequence[Key]],
         start: Callable[[SpaceHandle, Keys], PendingCall],
     ) -> None:
-        """Advances through all spaces together, so that a tenant that reaches its limit has
-        retained a usable prefix instead of one whole shard."""
+        """Calls `start` on all spaces in rounds, so that a tenant that reaches its limit has
+        retained a usable prefix instead of one whole KV shard."""
         rounds = -(-max(map(len, blocks.values()), default=0) // _ROUND_KEYS)
         for turn in range(rounds):
             calls = [

@@ -18,24 +18,24 @@ from holdfast.errors import HoldfastError
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Outcome:
-    """What became of a call; the call never raises."""
+    """The result of a `PendingCall`, which reports errors as failed keys instead of raising."""
 
     good: npt.NDArray[np.bool_]
-    """bool[keys]: found, loaded or kept."""
+    """For each key, whether it was found, loaded or stored."""
     reasons: Mapping[str, int]
-    """Why the others were not, with counts."""
+    """The reasons why keys failed, with counts."""
     seconds: float
-    """How long it took."""
+    """The duration of the call."""
 
     @property
     def prefix(self) -> int:
-        """Good keys before the first that is not."""
+        """The number of good keys before the first failed one."""
         return len(self.good) if self.good.all() else int(np.argmin(self.good))
 
 
 class PendingCall:
-    """Keys of one space asked for, read or written. `outcome` once it is `done`; asking for that
-    moves no bytes."""
+    """A lookup, load or save in flight on one space. Poll `done`, which does no I/O, and then read
+    `outcome`."""
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class PendingCall:
         ended: Callable[[Outcome], None],
         why: str = "",
     ) -> None:
-        """pending: the call; None if it could not even be started, for the reason `why`."""
+        """`pending` is None if the call could not be started, and `why` is then the reason."""
         self._pending = pending
         self._keys = keys
         self._good = good
@@ -57,50 +57,50 @@ class PendingCall:
         self._outcome: Outcome | None = None
         self._lock = Lock()
         if pending is not None:
-            # Asking the call itself would move its bytes, and those of others, on the asking
-            # thread. With a callback the client's own thread moves them.
+            # Polling `pending` would run its I/O, and that of other calls, on the engine's thread.
+            # With a callback, the client's own thread does the I/O.
             pending.add_done_callback(lambda _pending: self._note_end())
 
     @property
     def asked(self) -> bool:
-        """Whether the call was made at all: a space may be shut, or the cluster down."""
+        """Whether the call was sent. It is not if the space is closed or the cluster is down."""
         return self._pending is not None
 
     @property
     def keys(self) -> int:
-        """Keys of the call."""
+        """The number of keys in the call."""
         return self._keys
 
     def done(self) -> bool:
-        """Whether it has ended; nothing touches its memory from then on."""
+        """Returns whether the call has ended, after which nothing touches its memory."""
         return self._pending is None or self._seconds is not None
 
     def when_done(self, callback: Callable[[], object]) -> None:
-        """Calls `callback` once it has ended, on whichever thread hears of it; at once if it has.
-        It must be short."""
+        """Calls `callback` when the call ends, or at once if it has ended. The callback may run on
+        any thread, and must be short."""
         if self._pending is None or self._seconds is not None:
             callback()
             return
 
         def heard(_pending: object) -> None:
-            self._note_end()  # our own callback may be a moment later, on another thread
+            self._note_end()  # The callback from `__init__` may run later, on another thread.
             callback()
 
         self._pending.add_done_callback(heard)
 
     def cancel(self) -> None:
-        """Ends it now; nothing touches its memory once this returns."""
+        """Cancels the call. Nothing touches its memory after this returns."""
         if self._pending is not None and self._outcome is None:
             self._cancelled = True
             self._pending.cancel()
             self._note_end()
 
     def outcome(self) -> Outcome:
-        """What became of it; waits for its end, which its deadline bounds."""
+        """Waits for the call, at most until its deadline, and returns its outcome."""
         if self._outcome is None:
             found = self._read()
             with self._lock:
-                # Another thread may have read it meanwhile: it counts once.
+                # Only the first thread that reads the outcome reports it to `ended`.
                 is_first = self._outcome is None
                 if is_first:
                     self._outcome = found
@@ -125,7 +125,7 @@ class PendingCall:
     def _reasons(self, good: npt.NDArray[np.bool_], found: KeyResults) -> Mapping[str, int]:
         if not self._cancelled or good.all():
             return found.reasons
-        # A write that was cut off is unknown; that says nothing about the cluster's health.
+        # A cancelled put has the status "unknown", which must not count as a cluster failure.
         return {"cancelled": int((~good).sum())}
 
     def _note_end(self) -> float:
@@ -135,28 +135,26 @@ class PendingCall:
 
 
 class PartCalls:
-    """The calls for the parts of the same blocks, as one. A block is good if all its parts are."""
+    """Combines the calls for all parts of the same blocks. A block is good if all its parts are."""
 
     def __init__(self, calls: Sequence[PendingCall]) -> None:
         self._calls = calls
 
     def done(self) -> bool:
-        """Whether all have ended."""
         return all(call.done() for call in self._calls)
 
     def when_done(self, callback: Callable[[], object]) -> None:
-        """As `PendingCall.when_done`."""
+        """Calls `callback` once, when the last of the calls has ended."""
         ended = itertools.count(1)
         for call in self._calls:
             call.when_done(lambda: next(ended) == len(self._calls) and callback())
 
     def cancel(self) -> None:
-        """Ends all of them now."""
         for call in self._calls:
             call.cancel()
 
     def outcome(self) -> Outcome:
-        """Waits for all of them. The reasons count parts."""
+        """Waits for all calls, and combines their outcomes. The reasons count parts, not blocks."""
         outcomes = [call.outcome() for call in self._calls]
         reasons = sum((Counter(it.reasons) for it in outcomes), Counter[str]())
         good = np.all([it.good for it in outcomes], axis=0)
@@ -164,6 +162,6 @@ class PartCalls:
 
 
 def reason_of(error: HoldfastError) -> str:
-    """The name under which an error is counted: `DeadlineExceeded` is "deadline_exceeded"."""
+    """Returns an error's name for counters, such as "deadline_exceeded" for DeadlineExceeded."""
     name = type(error).__name__
     return "".join(f"_{letter.lower()}" if letter.isupper() else letter for letter in name)[1:]

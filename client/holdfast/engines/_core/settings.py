@@ -57,9 +57,9 @@ class EngineSettings(AliasedModel):
     )
     """The PEM certificate of the CA that signed the metadata nodes' certificates; enables TLS."""
     transport: Literal["auto", "tcp", "shm", "rdma"] = "auto"
-    """See `holdfast.connect`."""
+    """How blocks are transferred, as for `holdfast.connect`."""
     rdma_device: PortsOrMap = ""
-    """See `holdfast.connect`."""
+    """The RDMA ports to use, as for `holdfast.connect`."""
     connections_per_node: int = Field(
         default=2, ge=1, le=16, validation_alias=AliasChoices("connections_per_node", "lanes")
     )
@@ -137,7 +137,7 @@ class HostCacheSettings(CheckpointSettings):
     """How long the first calls wait for a space to open before they count as misses."""
 
     def check_adapters(self, *, serves_lora: bool) -> None:
-        """Raises ConfigInvalid where adapters would change the bytes without a trace in keys."""
+        """Raises ConfigInvalid for an engine that serves LoRA, unless `lora_named` is set."""
         if serves_lora and not self.lora_named:
             raise ConfigInvalid(
                 "this engine serves LoRA, and its blocks are identified only by the adapter's "

@@ -15,16 +15,16 @@ from holdfast.engines._identity.fingerprint import Fingerprint
 from holdfast.errors import HoldfastError, NotFound, Unauthenticated
 
 CLOSE_S = 10.0
-"""How long calls are waited for that still use memory which is let go."""
+"""How long closing a region waits for the calls that still use it."""
 _FOUND = (Status.HIT,)
 _KEPT = (Status.STORED, Status.PRESENT)
 _GONE = (Status.HIT, Status.MISS)
 _NO_RESPONSE = frozenset({"timed_out", "unknown", "node_down", "deadline_exceeded", "unavailable"})
-"""Reasons which say that nobody answered."""
+"""The failure reasons which mean that no node responded."""
 
 
 class _Connection(Protocol):
-    """What a handle uses of the `Connection` that has opened it."""
+    """The parts of `Connection` that a handle uses."""
 
     settings: EngineSettings
     counters: Counters
@@ -34,7 +34,7 @@ class _Connection(Protocol):
 
 
 class SpaceHandle:
-    """Made by `Connection.open`; usable at once, and full of misses until its space is open."""
+    """A space as `Connection.open` returns it. Calls are misses until the space has been opened."""
 
     def __init__(
         self,
@@ -48,9 +48,9 @@ class SpaceHandle:
         self.fingerprint = fingerprint
         self.block_bytes = block_bytes
         self.parts = parts
-        """The number of blocks that the space has of each of the engine's blocks."""
+        """The number of stored blocks into which each of the engine's blocks is split."""
         self.refused: HoldfastError | None = None
-        """Why the cluster does not let this engine use the space."""
+        """The error with which the cluster has refused to open the space, if it has."""
         self._connection = connection
         self._counters = connection.counters
         self._space: Space | None = None
@@ -59,34 +59,34 @@ class SpaceHandle:
 
     @property
     def ready(self) -> bool:
-        """Whether its space is open."""
+        """Whether the space is open."""
         return self._space is not None
 
     def attach(self, space: Space) -> None:
-        """The space is open from now on."""
+        """Starts using the opened space, and notifies the callbacks that wait for it."""
         self._space = space
         self.refused = None
         self._call_opened()
 
     def detach(self) -> None:
-        """Its space cannot be used any more: misses until it is open again."""
+        """Stops using the space. Calls are misses until the next `attach`."""
         self._space = None
 
     def refuse(self, error: HoldfastError) -> None:
-        """The cluster says that this engine may not use the space, for now at least."""
+        """Records that the cluster has refused to open the space, and notifies the callbacks."""
         self.refused = error
         self._call_opened()
 
     def when_settled(self, callback: Callable[[], object]) -> None:
-        """Calls `callback` when the space is open or was refused; at once if it is. On
-        whichever thread hears of it: it must be short."""
+        """Calls `callback` when the space has been opened or refused, or at once if it already has.
+        The callback may run on any thread, and must be short."""
         self._opened.append(callback)
         if self.ready or self.refused is not None:
-            # Asked after it was noted, so that none is missed; called twice at worst.
+            # Checking after the append never misses a callback, but may call it twice.
             self._call_opened()
 
     def whenever_settled(self, callback: Callable[[], object]) -> None:
-        """As `when_settled`, and again whenever the space has been opened anew, or refused."""
+        """Like `when_settled`, but calls `callback` again after every reopening or refusal."""
         self._listeners.append(callback)
         if self.ready or self.refused is not None:
             callback()
@@ -97,13 +97,13 @@ class SpaceHandle:
             callback()
 
     def preregister(self, regions: Iterable[Region]) -> None:
-        """Has RDMA devices register memory in the background, if the space is open."""
+        """Registers memory with the RDMA devices in the background, if the space is open."""
         if (space := self._space) is not None:
             for region in regions:
                 space.preregister(region, wait=False)
 
     def exists(self, keys: Keys) -> PendingCall:
-        """Starts to ask which keys are stored."""
+        """Starts looking up which keys are stored."""
         deadline_s = self._connection.settings.lookup_deadline_ms / 1000
         return self._start(
             "lookup", keys, _FOUND, lambda space: space.futures.exists(keys, deadline=deadline_s)
@@ -111,16 +111,16 @@ class SpaceHandle:
 
     @property
     def load_s(self) -> float:
-        """Time of a load that states none, seconds."""
+        """The default deadline of a load, in seconds."""
         return self._connection.settings.load_deadline_ms / 1000
 
     @property
     def save_s(self) -> float:
-        """Time of a save that states none, seconds."""
+        """The default deadline of a save, in seconds."""
         return self._connection.settings.save_deadline_ms / 1000
 
     def get(self, keys: Keys, segments: Segments, deadline_s: float | None = None) -> PendingCall:
-        """Starts to read blocks into `segments`. deadline_s: None for `load_s`."""
+        """Starts reading blocks into `segments`. The default deadline is `load_s`."""
         if deadline_s is None:
             deadline_s = self.load_s
         return self._start(
@@ -137,8 +137,8 @@ class SpaceHandle:
         first_position: int = 0,
         deadline_s: float | None = None,
     ) -> PendingCall:
-        """Starts to write blocks out of `segments`, which must stay as they are until it ends.
-        deadline_s: None for `save_s`."""
+        """Starts storing blocks from `segments`, which must not change until the call ends. The
+        default deadline is `save_s`."""
         if deadline_s is None:
             deadline_s = self.save_s
         return self._start(
@@ -149,8 +149,8 @@ class SpaceHandle:
         )
 
     def attempt(self, keys: Keys, call: Callable[[Space], Pending[Any]]) -> PendingCall:
-        """Starts a call that is optional, or may be made once more in another way. It is not
-        counted, and says nothing about the cluster, unless its outcome is given to `note`."""
+        """Starts a call that is optional, or that the caller can retry in another way. It affects
+        the counters and the circuit breaker only if the caller passes its outcome to `note`."""
         space, pending, why = self._space, None, "outage"
         if space is not None and not self._connection.breaker.failing:
             try:
@@ -160,17 +160,17 @@ class SpaceHandle:
         return PendingCall(pending, len(keys), _FOUND + _KEPT, lambda _outcome: None, why)
 
     def touch(self, keys: Keys) -> PendingCall:
-        """Starts to mark blocks as used."""
+        """Starts marking blocks as used."""
         return self._advise("touch", keys, lambda it: it.futures.touch(keys, deadline=self.load_s))
 
     def prefetch(self, keys: Keys) -> PendingCall:
-        """Starts to mark blocks as used, and has the nodes read them from flash."""
+        """Starts marking blocks as used, and makes the nodes read them from flash."""
         return self._advise(
             "prefetch", keys, lambda it: it.futures.prefetch(keys, deadline=self.load_s)
         )
 
     def retain(self, keys: Keys, seconds: float, holder: str) -> PendingCall:
-        """Starts to keep blocks in the nodes' memory."""
+        """Starts retaining blocks in the nodes' memory."""
         return self._advise(
             "retain",
             keys,
@@ -178,7 +178,7 @@ class SpaceHandle:
         )
 
     def release(self, keys: Keys, holder: str) -> PendingCall:
-        """Starts to end a holder's retention."""
+        """Starts releasing the blocks that `holder` has retained."""
         return self._advise(
             "release", keys, lambda it: it.futures.release(keys, holder, deadline=self.save_s)
         )
@@ -191,7 +191,7 @@ class SpaceHandle:
         return started
 
     def delete(self, keys: Keys) -> PendingCall:
-        """Starts to remove blocks; good are those that are gone now, also where none was."""
+        """Starts deleting blocks. A key that was not stored also counts as good."""
         return self._start(
             "delete", keys, _GONE, lambda space: space.futures.delete(keys, deadline=self.save_s)
         )
@@ -219,7 +219,7 @@ class SpaceHandle:
         return PendingCall(pending, len(keys), good, partial(self._ended, what, space))
 
     def _leave(self, space: Space) -> None:
-        """`space` is gone. A late call says so when another one may be open already."""
+        """Reopens the space in the background. A late call must not detach a newer `Space`."""
         if self._space is space:
             self.detach()
         self._connection.reopen()
@@ -240,7 +240,7 @@ class SpaceHandle:
         self.note(what, outcome)
 
     def note(self, what: str, outcome: Outcome) -> None:
-        """Counts what became of a call ("load", "save", ...), and learns how the cluster is."""
+        """Reports a call's outcome to the counters (named by `what`) and the circuit breaker."""
         self._count(what, outcome)
         unanswered = sum(count for why, count in outcome.reasons.items() if why in _NO_RESPONSE)
         if "corrupt" in outcome.reasons:

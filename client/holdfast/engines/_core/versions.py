@@ -11,17 +11,17 @@ from typing import Any
 
 
 def release_of(version: str) -> tuple[int, ...]:
-    """Returns the numbers that `version` begins with; none for a build that has no number."""
+    """Returns the leading numbers of `version`, or () for a build without a number."""
     found = re.match(r"\d+(\.\d+)+", version)
     return () if found is None else tuple(map(int, found.group().split(".")))
 
 
 @dataclass(frozen=True, slots=True)
 class Versions:
-    """A range of releases. A bound covers every release that begins with its numbers."""
+    """A range of engine releases. Each bound includes every release that starts with it."""
 
     engine: str
-    """As people write it. In lower case it is the name of the engine's package."""
+    """The engine's display name. In lower case, it is the name of the engine's package."""
     oldest: tuple[int, ...]
     newest: tuple[int, ...]
 
@@ -33,14 +33,14 @@ class Versions:
         )
 
     def on_request(self, package: str, name: str, module: str) -> Callable[[str], Any]:
-        """As `on_request`, with an error or a warning that names the supported versions."""
+        """Like the function `on_request`, but reports an unsupported version of the engine."""
         find = on_request(package, name, module)
 
         def checked(asked: str) -> Any:
             if asked != name:
                 return find(asked)
             version = str(getattr(import_module(self.engine.lower()), "__version__", "dev"))
-            # A build from source may carry any number, so the number alone refuses nothing.
+            # A source build may have any version number, so an unknown one is still tried.
             if self.covers(version):
                 return find(asked)
             oldest, newest = (".".join(map(str, bound)) for bound in (self.oldest, self.newest))
@@ -62,9 +62,9 @@ SGLANG = Versions("SGLang", (0, 5, 23), (1, 0))
 
 
 def on_request(package: str, name: str, module: str) -> Callable[[str], Any]:
-    """The `__getattr__` of `package`, which has `name` from `module`.
+    """Returns a `__getattr__` for `package` that imports `name` from `module` at first use.
 
-    That imports the engine's own modules; who wants the rest of the package only does without.
+    `module` imports the engine, which the rest of the package does not need.
     """
 
     def find(asked: str) -> Any:

@@ -1,1 +1,1 @@
-"""Identifies what KV depends on, so that only compatible engines share blocks."""
+"""Identifies what a KV cache depends on, so that only compatible engines share blocks."""

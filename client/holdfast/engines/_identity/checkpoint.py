@@ -20,7 +20,7 @@ _UNTOLD = frozenset(
     {"_name_or_path", "_attn_implementation_autoset", "base_model_name_or_path", "peft_version",
      "transformers_version"}
 )  # fmt: skip
-"""Of a checkpoint's configuration: where it came from and what wrote it."""
+"""The configuration keys that only record a checkpoint's origin, which digests leave out."""
 _COMMIT = re.compile(r"[0-9a-f]{40}")
 _FROM_FOLDER = frozenset(
     {"auto", "bitsandbytes", "fastsafetensors", "flash_rl", "gguf", "hf", "holdfast",
@@ -30,9 +30,9 @@ _FROM_FOLDER = frozenset(
 """The load formats of vLLM and SGLang that are known to read the files which name the model. Any
 other one may take its weights from a peer, a cache or a store."""
 _NAMES = {"torch_dtype": "dtype"}
-"""Older names of what is told."""
+"""Maps older configuration keys to their current names."""
 _BY_LENGTH = ("dynamic", "longrope", "su")
-"""Forms of rotary embedding under which keys depend on the longest sequence."""
+"""The RoPE scaling types with which attention keys depend on the maximum sequence length."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,25 +40,25 @@ class Checkpoint:
     """A model as an engine names it."""
 
     name: str
-    """A folder, a file, or a name at the hub, whose files a cache on this machine holds."""
+    """A folder, a file, or the name of a Hugging Face model that is cached on this machine."""
     revision: str | None = None
-    """Of the hub's."""
+    """The model's revision on the Hugging Face Hub."""
     cache: str | None = None
-    """Folder of the hub's cache; None: the usual one."""
+    """The folder of the Hub's cache, or None for the default."""
     version: str | None = None
     """Identifies the files of a model in a volume, which therefore need no digest."""
     load_format: str | None = None
     """How a draft model is read, if that differs from the engine's load format."""
 
     def place(self) -> Path:
-        """Its folder or file. Raises ConfigInvalid if it is not on this machine."""
+        """Returns the model's folder or file. Raises ConfigInvalid if it is not on this machine."""
         if Path(self.name).exists():
             return Path(self.name)
         try:
-            # Installed where an engine is that knows the hub.
+            # Imported here, because only engines that use the Hub install it.
             from huggingface_hub import snapshot_download
 
-            # Only the folder is asked for: engines download some of a repository's files.
+            # Ask only for the folder, because engines download just some of a repository's files.
             found = snapshot_download(
                 self.name,
                 revision=self.revision,
@@ -67,14 +67,14 @@ class Checkpoint:
                 ignore_patterns=["*"],
             )
             return Path(found)
-        except Exception as error:  # trees of errors of its own; whatever it is: it is not here
+        except Exception as error:  # The Hub's errors have no common base class.
             raise ConfigInvalid(
                 f"the weights of {self.name} were not found on this machine ({error}): set "
                 "weights to their folder, or identify them with weights_id"
             ) from error
 
     def source(self, since_ns: int | None) -> str | tuple[Path, FileWatch]:
-        """Returns the name of the weights if it is known without a digest, and else `watch`."""
+        """Returns the weights' name if it is known without a digest, and else `watch(since_ns)`."""
         return self.watch(since_ns) if self.version is None else f"volume:{self.version}"
 
     def watch(self, since_ns: int | None) -> tuple[Path, FileWatch]:
@@ -102,14 +102,14 @@ def weights_named(
     tokens_max: int | None = None,
     since_ns: int | None = None,
 ) -> Callable[[], str]:
-    """Answers a function that names the weights. It may take long, and raise OSError, ValueError
-    and HoldfastError.
+    """Returns a function that computes the identity of the weights. That function may be slow, and
+    may raise OSError, ValueError or HoldfastError.
 
-    drafts: of speculative decoding. load_format: the engine's name of how it reads weights.
-    tokens_max: see `config_digest`. since_ns: a wall-clock time before the engine read the
-    weights; the function raises ConfigInvalid if their files changed after it.
+    `drafts` are the models for speculative decoding. `load_format` is the engine's setting of that
+    name. For `tokens_max`, see `config_digest`. If the files change after the wall-clock time
+    `since_ns`, which precedes the engine's loading, the returned function raises ConfigInvalid.
 
-    Raises ConfigInvalid if they are in no file here and the operator gave no name.
+    Raises ConfigInvalid if the weights are in no local file and `weights_id` is not set.
     """
     if settings.weights_id is not None:
         name = f"id:{settings.weights_id}"
@@ -125,7 +125,7 @@ def weights_named(
     if own is None:  # The model's digest also covers a draft that is read from the same files.
         drafts = [draft for draft in drafts if replace(draft, load_format=None) != model]
     else:
-        load_format = None  # The operator says which files have the weights.
+        load_format = None  # The setting `weights` names the files explicitly.
     first = model.source(since_ns) if own is None else (own, FileWatch(own, since_ns))
     sources = [first, *(draft.source(since_ns) for draft in drafts)]
 
@@ -154,20 +154,19 @@ def _check_load_format(load_format: str | None, advice: str) -> None:
 
 
 def checkpoint_digest(place: Path, tokens_max: int | None = None) -> str:
-    """SHA-256 over the weights in `place` and what it says of its model, hexadecimal.
+    """Returns the hexadecimal SHA-256 of the weights and the model configuration in `place`.
 
-    See `weights_digest` for its errors and how long it takes; ValueError for a configuration that
-    cannot be read.
+    It has the cost and errors of `weights_digest`, and raises ValueError for a malformed config.
     """
     both = f"{weights_digest(place)} {config_digest(place, tokens_max)}"
     return hashlib.sha256(both.encode()).hexdigest()
 
 
 def config_digest(place: Path, tokens_max: int | None = None) -> str:
-    """SHA-256 of what a checkpoint says of its model: equal weights give other keys and values
-    with other rotary embeddings, say. "none" where it says nothing.
+    """Returns the SHA-256 of a checkpoint's configuration, or "none" if it has none. Settings such
+    as RoPE change the KV cache even with equal weights.
 
-    tokens_max: longest sequence, as the operator set it; counts where keys depend on it.
+    `tokens_max`, the configured maximum sequence length, counts only if RoPE depends on it.
     """
     settings = {
         path.name: json.loads(path.read_text())
@@ -181,13 +180,13 @@ def config_digest(place: Path, tokens_max: int | None = None) -> str:
 
 
 def settings_digest(settings: Any) -> str:
-    """SHA-256 of a configuration, without what it tells of where it came from."""
+    """Returns the SHA-256 of a configuration, without the keys that only record its origin."""
     text = json.dumps(_essence(settings), sort_keys=True, default=str)
     return hashlib.sha256(text.encode()).hexdigest()
 
 
 def rotates_by_length(settings: Any) -> bool:
-    """Whether keys depend on the longest sequence, by a configuration as JSON has it."""
+    """Returns whether a parsed JSON configuration has RoPE that depends on the maximum length."""
     if isinstance(settings, Mapping):
         forms = (settings.get("type"), settings.get("rope_type"))
         return any(form in _BY_LENGTH for form in forms) or any(

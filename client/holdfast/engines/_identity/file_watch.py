@@ -13,9 +13,9 @@ from holdfast.errors import ConfigInvalid
 
 _SUFFIXES = (*WEIGHT_SUFFIXES, ".json")
 _LINKS_MAX = 40
-"""Symbolic links in one path, as in Linux."""
+"""The most symbolic links that one path may traverse, as in Linux."""
 _START_NS = 50_000_000
-"""Covers the rounding of a process's start time. No engine reads weights that early."""
+"""A margin for the rounding of a process's start time. No engine reads weights that early."""
 
 Stamp = tuple[tuple[str, int, int, int], ...]
 """Path, inode, size and change time of every file and symbolic link of a checkpoint."""
@@ -25,8 +25,8 @@ class FileWatch:
     """Compares a checkpoint's files with their state when this object was made."""
 
     def __init__(self, place: Path, since_ns: int | None = None) -> None:
-        """place: a folder or one file. since_ns: a wall-clock time before the engine opened the
-        files; changes between then and now are detected by the files' change times."""
+        """`place` is a folder or a file. `since_ns` is a wall-clock time before the engine opened
+        the files. Their change times reveal any change between then and now."""
         self._place = place
         self._since_ns = since_ns
         self._stamp = stamp_of(place)
@@ -79,8 +79,8 @@ def process_start_ns() -> int:
 
 
 def _was_renamed(folder: Path, found: os.stat_result, since_ns: int) -> bool:
-    """A new entry in a folder sets both of its times. A rename sets only its change time, and
-    changes its parent."""
+    """Returns whether `folder` was renamed after `since_ns`. A rename sets its ctime and its
+    parent's, whereas a new entry in the folder sets both its ctime and its mtime."""
     return found.st_ctime_ns != found.st_mtime_ns and folder.parent.stat().st_ctime_ns >= since_ns
 
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 FORMAT = 1
-"""Version of what this library puts into a block; a change starts new spaces."""
+"""The version of the block format. Changing it gives every engine new spaces."""
 _NAME_BYTES_MAX = 128
 _TEXT_BYTES_MAX = 1_024
 _UNFIT = re.compile(r"[^A-Za-z0-9._-]+")
@@ -71,5 +71,5 @@ def _fields(text: str) -> Mapping[str, Any] | None:
     try:
         fields = json.loads(text.partition(" ")[2])
     except ValueError:
-        return None  # longer than a space's text, or not ours
+        return None  # The JSON was truncated, or no integration created the space.
     return fields if isinstance(fields, dict) else None

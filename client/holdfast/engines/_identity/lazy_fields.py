@@ -42,7 +42,7 @@ class LazyFields:
     def _run(self) -> None:
         try:
             self._fields = self._find()
-        except Exception as error:  # whatever an engine's own parts raise: others wait for an end
+        except Exception as error:  # Whatever the engine raises, the callbacks must still run.
             known = isinstance(error, HoldfastError | OSError | ValueError)
             is_refusal = isinstance(error, ConfigInvalid | Unsupported)
             self._connection.counters.add("facts_missing")
@@ -77,11 +77,11 @@ class Opening:
         slow.when_known(self._known)
 
     def handle(self) -> SpaceHandle | None:
-        """The handle of the space; None until it is known which one that is."""
+        """Returns the space's handle, or None while the fingerprint is not known."""
         return self._handle
 
     def wait(self, timeout_s: float) -> None:
-        """Waits until the space is open, or is known not to."""
+        """Waits until the space is open or refused, or its fingerprint has failed."""
         self._settled.wait(timeout_s)
 
     def _known(self, found: Fields | None) -> None:

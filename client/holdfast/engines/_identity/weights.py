@@ -19,11 +19,11 @@ _FILES_AT_ONCE = 4
 
 
 def weights_digest(path: Path) -> str:
-    """SHA-256 over the names and contents of the weight files in `path`, hexadecimal.
+    """Returns the hexadecimal SHA-256 of the names and contents of the weight files in `path`.
 
-    path: a folder, or one file. Files that are links to blobs named by the SHA-256 of their
-    contents, as caches of model hubs hold them, are not read. Raises NotFound when there is no
-    weight file, and OSError for one that cannot be read. Takes as long as reading all of them.
+    `path` is a folder or a file. Every file is read in full, except for links to blobs that are
+    named by their SHA-256, as in a model hub's cache. Raises NotFound if there is no weight file,
+    and OSError if one cannot be read.
     """
     files = _weight_files(path)
     if not files:
@@ -45,8 +45,8 @@ def _weight_files(path: Path) -> Sequence[Path]:
 
 
 def _file_digests(files: Sequence[Path]) -> Sequence[str]:
-    """Several at once, on daemon threads: a process that ends would wait for an executor's until
-    every file is read."""
+    """Hashes the files in parallel on daemon threads. An executor's threads would delay the
+    process's exit until every file is read."""
     digests: list[Future[str]] = [Future() for _ in files]
     waiting = deque(zip(files, digests, strict=True))
     for number in range(min(len(files), _FILES_AT_ONCE)):
@@ -55,7 +55,7 @@ def _file_digests(files: Sequence[Path]) -> Sequence[str]:
     try:
         return [digest.result() for digest in digests]
     finally:
-        waiting.clear()  # after an error nobody asks for the rest
+        waiting.clear()  # After an error, skip the remaining files.
 
 
 def _digest_waiting(waiting: deque[tuple[Path, Future[str]]]) -> None:
@@ -66,7 +66,7 @@ def _digest_waiting(waiting: deque[tuple[Path, Future[str]]]) -> None:
             return
         try:
             digest.set_result(_file_digest(file))
-        except Exception as error:  # raised where the result is asked for
+        except Exception as error:  # The future raises it in the calling thread.
             digest.set_exception(error)
 
 

@@ -27,7 +27,7 @@ class HoldfastAdapter(NativeConnectorL2Adapter):
             params: The fields of `LmcacheSettings`.
             l1_memory_desc: LMCache's memory pool, which is registered for RDMA.
         """
-        init_logger("holdfast")  # LMCache sets up no logger but its own.
+        init_logger("holdfast")  # LMCache configures only the loggers that it creates.
         pool = None
         if l1_memory_desc is not None and l1_memory_desc.ptr:
             pool = Pool(l1_memory_desc.ptr, l1_memory_desc.size)
@@ -48,8 +48,8 @@ class HoldfastAdapter(NativeConnectorL2Adapter):
         return super().submit_lookup_and_lock_task(keys, group_layout_descs)
 
     def submit_store_task(self, keys: list[Any], objects: list[Any]) -> Any:
-        """Starts storing objects. Their own shapes count only until the first lookup, because a
-        `serde` has flattened them."""
+        """Starts storing objects. Their shapes are used only until a lookup supplies the real ones,
+        because a `serde` may have flattened the objects."""
         for family, one in dict(zip(map(_family, keys), objects, strict=False)).items():
             layout = one.metadata
             shapes = _describe(layout.shapes or [layout.shape], layout.dtypes or [layout.dtype])

@@ -1,4 +1,4 @@
-"""What LMCache submitted at once, and the queue from which it reads the completed batches."""
+"""The batches that LMCache submits, and the queue from which it reads their completions."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class CompletionQueue:
 
 
 class Kind(Enum):
-    """What is asked; the value is its name in counters."""
+    """The operation of a batch. Each value is the operation's name in counters."""
 
     LOOKUP = "lookup"
     LOAD = "load"
@@ -58,15 +58,15 @@ class Kind(Enum):
 
     @property
     def moves_bytes(self) -> bool:
-        """Whether it has memory."""
+        """Whether the operation transfers object data."""
         return self in (Kind.LOAD, Kind.SAVE)
 
 
 class Batch:
-    """Keys of one request, and what became of each so far. Safe between threads.
+    """The keys of one LMCache request, and the result of each so far. Thread-safe.
 
-    Every call that is made for it is `begun` before and `ended` after; planning it counts as one.
-    With the last end it is answered, once.
+    `begun` and `ended` count its outstanding calls, starting at one for the planning step. When the
+    count reaches zero, the batch reports its completion once.
     """
 
     def __init__(
@@ -78,8 +78,8 @@ class Batch:
         until: float,
         on_done: Callable[[Batch, Completion], object],
     ) -> None:
-        """names: None for one that is unfit. views: memory of each, for a load or a save. until:
-        when calls that have not been started are given up, on the monotonic clock."""
+        """`names` has None for each invalid name, and `views` has the buffers of a load or save.
+        Calls that have not started by the monotonic time `until` fail."""
         self.number = number
         self.kind = kind
         self.names = names
@@ -92,23 +92,23 @@ class Batch:
         self._open = 1
 
     def begun(self, calls: int) -> None:
-        """So many more calls have to end before it is answered."""
+        """Adds to the number of calls that must end before the batch completes."""
         with self._lock:
             self._open += calls
 
     def good(self, indices: Iterable[int]) -> None:
-        """These keys were found, loaded, kept or deleted."""
+        """Marks the keys at `indices` as found, loaded, stored or deleted."""
         with self._lock:
             for index in indices:
                 self._good[index] = True
 
     def failed(self, why: str, keys: int = 1) -> None:
-        """So many keys were not, for this reason."""
+        """Counts failed keys under the reason `why`."""
         with self._lock:
             self._why[why] += keys
 
     def ended(self, calls: int = 1) -> None:
-        """So many calls have ended, and nothing touches their memory any more."""
+        """Records that calls have ended and released their memory. The last completes the batch."""
         with self._lock:
             self._open -= calls
             last = self._open == 0

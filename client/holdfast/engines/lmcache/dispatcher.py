@@ -25,20 +25,20 @@ from holdfast.errors import HoldfastError
 from holdfast_kvstore.policies import LIMITS
 
 _CALL_BYTES = 64 << 20
-"""Payload of one call: small enough that loads soon overtake saves, large enough for one request a
-node."""
+"""The payload limit of one call. It is small enough that loads soon overtake saves, and large
+enough that each node gets one sizeable request."""
 _CALL_KEYS = LIMITS.keys_per_batch_max
 _JOIN_S = 10.0
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Call:
-    """One call to one space, for the objects of one batch that lie, or may lie, on one shelf."""
+    """One call to one space, for those objects of a batch that the space holds or may hold."""
 
     batch: Batch
     shelf: Shelf
     indices: Sequence[int]
-    """Which keys of the batch."""
+    """The positions of this call's keys in the batch."""
     first_position: int = 0
     """The position of the first object in its prefix, for a save; the others follow it."""
 
@@ -46,8 +46,8 @@ class Call:
     def cut(
         cls, batch: Batch, shelf: Shelf, indices: Sequence[int], position: int = 0
     ) -> Iterator[Call]:
-        """As few calls as the bounds on keys and payload of one call allow; the batch's
-        first keys are in the first calls."""
+        """Splits `indices`, in order, into the fewest calls within the limits on keys and
+        payload."""
         most = _CALL_KEYS // shelf.size.parts
         if batch.kind.moves_bytes:
             most = max(1, min(most, _CALL_BYTES // shelf.size.object_bytes))
@@ -58,7 +58,7 @@ class Call:
     def cut_save(
         cls, batch: Batch, shelf: Shelf, indices: Sequence[int], positions: Sequence[int]
     ) -> list[Call]:
-        """As `cut`, with consecutive positions in each call. positions: of the batch's keys."""
+        """Like `cut`, but each call has consecutive prefix `positions` (given per batch key)."""
         runs: list[list[int]] = []
         continued_by: dict[int, list[list[int]]] = defaultdict(list)
         for index in indices:
@@ -73,19 +73,19 @@ class Call:
 
     @property
     def nbytes(self) -> int:
-        """Payload, bytes."""
+        """The call's payload in bytes."""
         if not self.batch.kind.moves_bytes:
             return 0
         return len(self.indices) * self.shelf.size.object_bytes
 
     def names(self) -> list[ObjectName]:
-        """Names of its objects."""
+        """Returns the valid names of the call's objects."""
         named = [self.batch.names[index] for index in self.indices]
         return [name for name in named if name is not None]
 
     def start(self, pool: Pool | None) -> tuple[Region | None, PendingCall]:
-        """Starts it. For memory outside `pool` it also answers a region, to be closed when the
-        call has ended. Raises UnfitMemoryError and HoldfastError."""
+        """Starts the call. For memory outside `pool`, it also returns a temporary region to close
+        after the call. Raises UnfitMemoryError or HoldfastError."""
         handle, size = self.shelf.handle, self.shelf.size
         keys = [name.part(part, size.parts) for name in self.names() for part in range(size.parts)]
         if self.batch.kind is Kind.LOOKUP:
@@ -107,11 +107,11 @@ class Call:
 
 
 class Dispatcher:
-    """Batches come in with `take`; each is answered when its last call has ended.
+    """Turns the batches given to `take` into calls, and completes each after its last call.
 
-    A batch waits here while it is not known where its objects may lie, while a space is being
-    opened and, if it moves bytes, for its turn: loads go before saves, and there is a bound on what
-    is under way. What has not been started by the batch's deadline has failed.
+    A batch waits while its objects' spaces are unknown or still opening. Loads and saves also wait
+    for room under the limit on bytes in flight, and loads go first. Calls that have not started by
+    the batch's deadline fail.
     """
 
     def __init__(
@@ -121,14 +121,14 @@ class Dispatcher:
         bytes_in_flight_max: int,
         pool: Pool | None,
     ) -> None:
-        """fields: what bytes depend on, but model and size."""
+        """`fields` are the fingerprint's fields other than the model and the object size."""
         self._connection = connection
         self._pool = pool
         self._spaces = Spaces(connection, fields, self.wake)
         self._positions = Positions()
         self._bytes_max = {
             Kind.LOAD: bytes_in_flight_max,
-            # So that a load finds little ahead of it on the wire.
+            # A lower limit for saves keeps loads from queueing behind them on the network.
             Kind.SAVE: bytes_in_flight_max // 4,
         }
         self._inbox: SimpleQueue[Batch | None] = SimpleQueue()
@@ -136,7 +136,7 @@ class Dispatcher:
         self._queues: dict[Kind, deque[Call]] = {
             kind: deque() for kind in (Kind.LOOKUP, Kind.DELETE, Kind.LOAD, Kind.SAVE)
         }
-        """In the order in which they are looked at."""
+        """The waiting calls of each kind, in order of priority."""
         self._lock = Lock()
         self._bytes = 0
         self._under_way: dict[Call, tuple[Region | None, PendingCall]] = {}
@@ -146,18 +146,18 @@ class Dispatcher:
         self._thread.start()
 
     def take(self, batch: Batch) -> None:
-        """Takes a batch over; never waits."""
+        """Queues a batch without blocking."""
         self._inbox.put(batch)
         if self._finished:
             self._refuse_inbox()
 
     def wake(self) -> None:
-        """Something has changed that batches may wait for."""
+        """Makes the thread check the waiting batches again."""
         self._inbox.put(None)
 
     def close(self) -> None:
-        """Starts nothing any more and ends what is under way: all of it has failed, is answered,
-        and its memory is let go."""
+        """Stops the thread, cancels the calls in flight, and fails all unfinished batches, which
+        releases their memory."""
         self._stopping = True
         self._inbox.put(None)
         self._thread.join(_JOIN_S)
@@ -178,7 +178,7 @@ class Dispatcher:
         self._refuse_inbox()
 
     def _receive(self) -> None:
-        """Waits for news, for as long as nothing that waits reaches its deadline."""
+        """Waits for a batch, a wake-up or the earliest deadline, and then drains the inbox."""
         waiting = [batch.until for batch in self._unplanned]
         waiting += [call.batch.until for queue in self._queues.values() for call in queue]
         seconds = None
@@ -206,7 +206,7 @@ class Dispatcher:
     # ------------------------------------------------------------------------ planning
 
     def _planned(self, batch: Batch, now: float) -> bool:
-        """Whether it is known where everything lies or could lie: then its calls are queued."""
+        """Queues the batch's calls, or returns False if its objects' spaces are not known yet."""
         given_up = self._stopping or now >= batch.until
         shelves = self._by_size(batch) if batch.kind.moves_bytes else self._by_name(batch)
         if shelves is None:
@@ -222,7 +222,7 @@ class Dispatcher:
         calls = [call for shelf, at in shelves.items() for call in cut(batch, shelf, at)]
         batch.begun(len(calls))
         self._queues[batch.kind].extend(calls)
-        batch.ended()  # its planning
+        batch.ended()  # The planning step counts as one call.
         return True
 
     def _by_size(self, batch: Batch) -> dict[Shelf, list[int]]:
@@ -291,7 +291,7 @@ class Dispatcher:
         with self._lock:
             held = self._under_way.pop(call, None)
         if held is None:
-            return  # `close` was here first
+            return  # `close` has already handled this call.
         region, started = held
         try:
             outcome = started.outcome()
@@ -304,7 +304,7 @@ class Dispatcher:
             self._release(call)
             call.batch.ended()
             if call.nbytes:
-                self.wake()  # there is room for what waits
+                self.wake()  # Waiting calls may now fit under the byte limit.
 
     def _note(self, call: Call, outcome: Outcome) -> None:
         good = outcome.good.reshape(-1, call.shelf.size.parts).all(axis=1)
@@ -312,7 +312,8 @@ class Dispatcher:
         call.batch.good(call.indices[place] for place in places)
         if call.batch.kind is Kind.LOOKUP and places:
             call.touch(places)
-        if call.batch.kind is not Kind.DELETE:  # whose objects may have been nowhere
+        # A successful delete does not prove that the object was in this space.
+        if call.batch.kind is not Kind.DELETE:
             names = call.names()
             for name in {names[place].family: names[place] for place in places}.values():
                 self._spaces.learn(name, call.shelf.size.object_bytes)

@@ -7,14 +7,14 @@ from dataclasses import dataclass, replace
 from holdfast_kvstore.policies import LIMITS
 
 HASH_CHARACTERS_MIN = 32
-"""Hexadecimal characters of a chunk hash that can be trusted. Python's own hash, which LMCache
-calls `builtin`, has 16: it differs between processes, and two chunks may share one."""
+"""The fewest hexadecimal characters of a trustworthy chunk hash. Python's own hash (LMCache's
+`builtin`) has only 16, so it can collide, and it also differs between processes."""
 _PART_BYTES = 8
 _NAME_BYTES_MAX = LIMITS.key_bytes_max - _PART_BYTES
 
 
 class UnfitNameError(Exception):
-    """A name under which nothing may be stored; `reason` is what it is counted as."""
+    """An object name that is not safe to store. `reason` names the counter for it."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -23,16 +23,15 @@ class UnfitNameError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ObjectName:
-    """`model@rank@group@hash` or `model@rank@group@hash@salt`, rank to hash hexadecimal."""
+    """A parsed name, `model@rank@group@hash[@salt]`. Rank, group and hash are hexadecimal."""
 
     key: bytes
-    """All of it."""
+    """The whole name, as the object's key."""
     model: str
-    """Name of the model."""
     family: str
-    """Model, rank and group: objects that agree in these are of one size."""
+    """The prefix `model@rank@group`. All objects of one family have the same size."""
     rank: int
-    """LMCache's `kv_rank`, which packs the shard's number and the number of shards."""
+    """LMCache's `kv_rank`, which packs the KV shard's number and the number of KV shards."""
 
     @classmethod
     def parse(cls, text: str) -> ObjectName:
@@ -56,5 +55,5 @@ class ObjectName:
         return replace(self, key=self.key + suffix)
 
     def part(self, number: int, parts: int) -> bytes:
-        """Key of one of the blocks into which an object is cut."""
+        """Returns the key of block `number` of an object that is split into `parts` blocks."""
         return self.key if parts == 1 else self.key + b"#" + str(number).encode()

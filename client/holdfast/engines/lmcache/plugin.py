@@ -62,9 +62,9 @@ class HoldfastPlugin:
         """
         settings = LmcacheSettings.of(params)
         self.counters = Counters()
-        """Sums since the start: blocks, outages, objects refused, by reason."""
+        """The totals of blocks, outages and refused objects since the start."""
         self.shapes = ShardShapes()
-        """`HoldfastAdapter` fills it. LMCache does not pass shapes to a `native_plugin`."""
+        """The tensor shapes, which only `HoldfastAdapter` receives; a `native_plugin` gets none."""
         self._settings = settings
         self._completions = CompletionQueue()
         self._numbers = itertools.count(1)
@@ -154,7 +154,7 @@ class HoldfastPlugin:
         return number
 
     def _delete_some(self, number: int, keys: Sequence[str], gone: list[bool]) -> None:
-        """Removes the next of `keys`. gone: what became of those before them."""
+        """Deletes the next part of `keys`. `gone` holds the results for the earlier keys."""
         left = len(keys) - len(gone)
         some = keys[len(gone) : len(gone) + max(1, self._settings.objects_waiting_max // 4)]
         if not self._admitted(len(some)):
@@ -187,7 +187,7 @@ class HoldfastPlugin:
     def _refuse(self, batch: Batch, why: str) -> None:
         self.counters.add(f"objects_refused/{why}", len(batch.names))
         with self._lock:
-            self._waiting += len(batch.names)  # until it is answered, as any other
+            self._waiting += len(batch.names)  # `_completed` subtracts it, as for any batch.
         batch.failed(why, len(batch.names))
         batch.ended()
 
@@ -209,8 +209,8 @@ class HoldfastPlugin:
         return [self._name(key) for key in keys]
 
     def _weights_differ(self) -> bool:
-        """Engines start and reload without this server's knowledge: once the files have changed,
-        any object may be of either weights."""
+        """Returns whether the weight files have ever changed. Engines start and reload without this
+        server's knowledge, so after a change any object may come from either version."""
         if self._weights is not None and not self._weights_changed and self._weights.changed():
             self._weights_changed = True
         return self._weights_changed
@@ -230,7 +230,7 @@ class HoldfastPlugin:
 
 
 def _memory(views: Sequence[memoryview]) -> Sequence[memoryview]:
-    """Some of LMCache's objects are plain bytes; what is no memory at all is left out."""
+    """Wraps LMCache's buffers, which may be plain bytes. Returns () if one is not a buffer."""
     try:
         return [memoryview(view) for view in views]
     except TypeError:
@@ -252,7 +252,7 @@ def _fields(settings: LmcacheSettings) -> dict[str, FieldValue]:
 
 
 def _lmcache_version() -> str:
-    """Major and minor: LMCache states no version of the layout of its objects."""
+    """Returns LMCache's major.minor version, because its object layout has no version number."""
     try:
         return ".".join(metadata.version("lmcache").split(".")[:2])
     except metadata.PackageNotFoundError:

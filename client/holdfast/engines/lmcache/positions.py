@@ -12,7 +12,7 @@ _OBJECTS_MAX = 131_072
 
 
 class Positions:
-    """A lookup lists each shard's chunks from the start of the prompt, and precedes its stores."""
+    """Learns positions from lookups, which precede stores and list a prompt's chunks in order."""
 
     def __init__(self) -> None:
         self._known: LruCache[bytes, int] = LruCache(_OBJECTS_MAX)
@@ -25,8 +25,8 @@ class Positions:
             following[name.family] += 1
 
     def of(self, names: Sequence[ObjectName | None]) -> list[int]:
-        """Returns the positions of the objects of a store. One that was not looked up follows the
-        object of its shard before it."""
+        """Returns the positions of the objects of a store. An object that was not looked up follows
+        the previous object of the same KV shard."""
         following: Counter[str] = Counter()
         positions = [0] * len(names)
         for index, name in enumerate(names):

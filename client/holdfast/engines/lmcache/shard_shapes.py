@@ -1,4 +1,4 @@
-"""Finds out whether engines can share chunks: by the shapes of their shards, and their hashes."""
+"""Checks whether engines can share chunks, by the shapes of their KV shards and their hash seed."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from holdfast.engines.lmcache.spaces import FAMILIES_MAX
 from holdfast_kvstore.runtime.lru import LruCache
 
 _WORLD_SIZE_SHIFT = 24
-"""LMCache packs the number of shards into the top byte of a name's rank."""
+"""LMCache packs the number of KV shards into the top byte of a name's rank."""
 _TAG_BYTES = 8
 _VLLM_HASHES = "vllm.v1.core.kv_cache_utils"
 
@@ -28,10 +28,10 @@ class ShardShapes:
     def __init__(self) -> None:
         self._lock = Lock()
         self._tags: LruCache[str, bytes] = LruCache(FAMILIES_MAX)
-        """By family."""
+        """The key suffix with the digest of the shapes, by family."""
 
     def learn(self, model: str, rank: int, group: int, shapes: str, *, overwrite: bool) -> None:
-        """Records the shapes of a family's objects. overwrite: also if they are known already."""
+        """Records the shapes of a family's objects. Known shapes change only with `overwrite`."""
         if rank >> _WORLD_SIZE_SHIFT <= 1:
             return
         family = f"{model}@{rank:08x}@{group:x}"
@@ -53,11 +53,11 @@ class ShardShapes:
 
 
 def starts_at_random() -> bool:
-    """Whether LMCache has taken a start of its hashes that is random in each process.
+    """Returns whether LMCache seeds its chunk hashes with a value that is random in each process.
 
-    Where vLLM is installed beside LMCache's server, the hash before the first chunk is vLLM's.
-    Older versions of it draw a random one unless PYTHONHASHSEED is set, whatever the algorithm.
-    Nothing is imported: only what LMCache has loaded is looked at.
+    If vLLM is installed beside LMCache's server, the seed is vLLM's `NONE_HASH`. Older versions of
+    vLLM make it random unless PYTHONHASHSEED is set, whatever the algorithm. This function imports
+    nothing, and inspects only the modules that LMCache has loaded.
     """
     hashes = sys.modules.get(_VLLM_HASHES)
     taken = getattr(hashes, "NONE_HASH", None) is not None

@@ -16,7 +16,7 @@ from holdfast.errors import HoldfastError
 from holdfast_kvstore.runtime.lru import LruCache
 
 LISTING_AGE_S_MAX = 5.0
-"""How old the list of spaces may be when a lookup has no other way to know sizes."""
+"""The maximum age of the cached list of spaces, from which lookups learn unknown object sizes."""
 SPACES_MAX = 256
 FAMILIES_MAX = 16_384
 _SIZES_OF_A_FAMILY_MAX = 4
@@ -25,19 +25,19 @@ _MODELS_KEPT = 1_024
 
 @dataclass(frozen=True, slots=True)
 class Shelf:
-    """Where objects of one model and size lie."""
+    """The space that stores the objects of one model and size."""
 
     handle: SpaceHandle
     size: ObjectSize
 
 
 class Spaces:
-    """Knows which spaces may hold an object.
+    """Tracks which spaces may hold an object.
 
-    LMCache does not tell sizes when it looks something up. Objects of a family (model, rank, group)
-    have one size, which this process knows once it has stored or loaded one. Until then every
-    space of the model is asked; those that other servers made are found in the list of spaces: a
-    size that occurs there, with model and fields, makes a name that is there or is not.
+    LMCache's lookups carry no sizes. All objects of a family (model, rank, group) have one size,
+    which this process learns by storing or loading one. Until then, it asks every space of the
+    model. To find those of other servers, it takes each size in the tenant's space names, computes
+    the name that this model's space would have, and checks whether that space exists.
     """
 
     def __init__(
@@ -46,8 +46,8 @@ class Spaces:
         fields: Mapping[str, FieldValue],
         changed: Callable[[], object],
     ) -> None:
-        """fields: what bytes depend on, but model and size. changed: told, on any thread, that
-        a space was opened or refused or that the list of spaces is there."""
+        """`fields` are the fingerprint's fields other than the model and the size. `changed` is
+        called, on any thread, when a space was opened or refused, or a listing has ended."""
         self._connection = connection
         self._fields = fields
         self._changed = changed
@@ -56,18 +56,18 @@ class Spaces:
         self._families: LruCache[str, tuple[int, ...]] = LruCache(FAMILIES_MAX)
         self._listed: frozenset[str] = frozenset()
         self._listed_sizes: dict[str, frozenset[int]] = {}
-        """Of models asked for since the list was read."""
+        """The object sizes in the current list of spaces, cached by model."""
         self._listed_at = float("-inf")
         self._listing = False
 
     def shelf(self, model: str, object_bytes: int) -> Shelf | None:
-        """The space for objects of this size, opened in the background if it is new. None for a
-        size that cannot be stored, or if there are too many spaces."""
+        """Returns the space for objects of this size, and opens a new one in the background.
+        Returns None if the size cannot be stored, or if there are too many spaces."""
         with self._lock:
             return self._shelf(model, object_bytes)
 
     def learn(self, name: ObjectName, object_bytes: int) -> None:
-        """An object of this family has this size."""
+        """Records that an object of `name`'s family has this size."""
         with self._lock:
             known = self._families.peek(name.family) or ()
             if not known or known[0] != object_bytes:
@@ -76,7 +76,7 @@ class Spaces:
             self._families.put(name.family, known)
 
     def may_hold(self, name: ObjectName) -> list[Shelf] | None:
-        """Where an object of this name can lie. None: not known before `changed` is called."""
+        """Returns the spaces that may hold the object, or None until `changed` is called."""
         with self._lock:
             sizes = self._families.peek(name.family)
             if sizes is None:
@@ -104,8 +104,8 @@ class Spaces:
         return fingerprint.space_name(self._connection.settings.space, label)
 
     def _identity(self, model: str, object_bytes: int) -> tuple[ObjectSize, str, Fingerprint]:
-        """How an object is cut, and what names its space. Raises ValueError for a size that cannot
-        be cut."""
+        """Returns an object's split into blocks, and its space's label and fingerprint. Raises
+        ValueError for a size that cannot be split."""
         size = ObjectSize.of(object_bytes)
         fields = {**self._fields, "model": model, "object_bytes": object_bytes, "parts": size.parts}
         return size, f"{object_bytes}.{model}", Fingerprint(fields)
@@ -126,8 +126,8 @@ class Spaces:
         return shelf
 
     def _must_list(self) -> bool:
-        """Whether to wait for a newer list of spaces, which is fetched in the background when this
-        one is too old. Nobody waits for members that did not answer when last asked."""
+        """Starts refreshing the list of spaces if it is too old, and returns whether to wait for
+        the refresh. Lookups do not wait while the cluster is not responding."""
         if not self._listing and time.monotonic() - self._listed_at >= LISTING_AGE_S_MAX:
             self._listing = True
             Thread(target=self._list, name="holdfast-lmcache-list", daemon=True).start()
@@ -150,7 +150,7 @@ class Spaces:
 
 
 def sizes_in(names: Iterable[str], first: str) -> set[int]:
-    """Sizes of objects that occur in names of spaces, `first-BYTES.MODEL-DIGEST`."""
+    """Returns the object sizes in space names of the form `first-BYTES.MODEL-DIGEST`."""
     sizes = set()
     for name in names:
         digits, dot, _ = name.removeprefix(f"{first}-").partition(".")

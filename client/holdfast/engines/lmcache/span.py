@@ -18,7 +18,7 @@ from holdfast_native import Region as NativeRegion
 
 
 class Pool:
-    """LMCache's first level, as one region. It stays mapped until its adapters are closed."""
+    """LMCache's L1 memory pool as one region. LMCache keeps it mapped until its adapters close."""
 
     def __init__(self, address: int, nbytes: int) -> None:
         self.address = address
@@ -26,13 +26,13 @@ class Pool:
         self.region = Region(native, None, 1, CLOSE_S)
 
     def holds(self, address: int, nbytes: int) -> bool:
-        """Whether all of these bytes lie in it."""
+        """Returns whether the address range lies entirely in the pool."""
         return 0 <= address - self.address <= self.region.nbytes - nbytes
 
 
 @dataclass(frozen=True, slots=True)
 class ObjectSize:
-    """An object is one block, or the least number of equal blocks that are small enough."""
+    """An object's size, and the fewest equal blocks into which it must be split to be stored."""
 
     object_bytes: int
     parts: int
@@ -50,7 +50,7 @@ class ObjectSize:
 
     @property
     def part_bytes(self) -> int:
-        """Bytes of each block."""
+        """The size of each block."""
         return self.object_bytes // self.parts
 
 
@@ -59,15 +59,14 @@ class UnfitMemoryError(Exception):
 
 
 class Span:
-    """The range of addresses from the first byte of any view to the last.
+    """The address range from the first byte to the last byte of a call's views.
 
-    Where it does not lie in a pool that is known, it is a region for one call: that holds the views
-    (and through them whatever they keep alive) as long as the call may touch them. Bytes between
-    them are never touched, and need not be mapped.
+    A range outside the known pool becomes a temporary region, which keeps the views alive while the
+    call may access them. The bytes between views are never accessed, and need not be mapped.
     """
 
     def __init__(self, views: Sequence[memoryview], writable: bool) -> None:
-        """Raises UnfitMemoryError for a view that has gaps, or is read-only but `writable`."""
+        """Raises UnfitMemoryError if a view is not contiguous, or is read-only but `writable`."""
         for view in views:
             if not view.c_contiguous:
                 raise UnfitMemoryError("a buffer is not contiguous")
@@ -92,8 +91,8 @@ class Span:
         }
 
     def locate(self, pool: Pool | None, size: ObjectSize) -> tuple[Region | None, Segments]:
-        """A region of its own if it needs one, and where each object's blocks lie, object by
-        object. Raises HoldfastError."""
+        """Returns a temporary region (None inside `pool`) and the segments of all blocks, ordered
+        by object. Raises HoldfastError."""
         if pool is not None and pool.holds(self._first, self._nbytes):
             own, region, base = None, pool.region, self._first - pool.address
         else:

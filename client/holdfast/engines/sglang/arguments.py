@@ -1,4 +1,4 @@
-"""Sorts SGLang's settings by their effect on KV. A setting in no list turns offloading off."""
+"""Classifies SGLang's settings by their effect on KV. An unlisted setting disables offloading."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ FINGERPRINTED = frozenset({
     "enable_quant_communications", "enable_w4a4_mxfp4_megamoe", "kt_max_deferred_experts_per_token",
     "kt_method", "kt_weight_path", "modelopt_checkpoint_restore_path", "modelopt_quant",
     "quantize_and_serve", "rl_quant_profile",
-    # A media item's hash covers the processor's output, but not what is done with that output.
+    # These change how processed media is used, which a media item's hash does not cover.
     "enable_precise_embedding_interpolation", "trust_mm_content_hashes", "uocr_doc_page_window",
     "uocr_doc_split", "uocr_max_page_tokens",
-    # Formats of caches, and attention that is approximated.
+    # Cache formats and approximate attention.
     "c128_page_size", "dsv4_attn_backend", "enable_decoder_swa_bounded_replay",
     "enable_deepseek_v4_fp4_indexer", "enable_dsa_cache_layer_split", "enable_dsa_fp4_indexer",
     "enable_encoder_swa_bounded_replay", "enable_flashindexer", "enable_fp4_indexer",
     "enable_int8_mamba_checkpoint", "enable_scattered_sconv", "indexer_kv_cache_dtype",
-    # A drafter's KV, which is stored with the target's.
+    # These change a draft model's KV, which is stored with the target model's.
     "decrypted_draft_config_file", "enable_multi_layer_eagle", "speculative_draft_kv_cache_dtype",
     "speculative_draft_load_format", "speculative_draft_model_quantization",
     "speculative_draft_sink_size", "speculative_draft_window_size", "uno_lora_path",
@@ -84,7 +84,7 @@ def argument_fields(arguments: Mapping[str, Any], environment: Mapping[str, str]
     """
     names = FINGERPRINTED
     if "cp_kv_layout" in arguments:
-        names |= {"cp_strategy"}  # It then decides which tokens a rank holds.
+        names |= {"cp_strategy"}  # With a layout, it decides which tokens a rank holds.
     fields = {
         f"argument/{name}": json.dumps(value, sort_keys=True, default=str)
         for name, value in arguments.items()
@@ -93,7 +93,7 @@ def argument_fields(arguments: Mapping[str, Any], environment: Mapping[str, str]
     loader = arguments.get("model_loader_extra_config") or {}
     loader = json.loads(loader) if isinstance(loader, str) else loader
     if choices := {name: loader[name] for name in loader.keys() - _LOADER_TUNING}:
-        # The entries may hold credentials, and fingerprints are logged.
+        # Use a hash, because the entries may hold credentials and fingerprints are logged.
         text = json.dumps(choices, sort_keys=True, default=str)
         fields["argument/model_loader_extra_config"] = hashlib.sha256(text.encode()).hexdigest()
     return fields | {name: environment[name] for name in VARIABLES if environment.get(name)}
@@ -127,7 +127,7 @@ def unproven_settings(
 
 
 def is_known_pool(pool: Any) -> bool:
-    """Whether it is known which ranks hold the same pages of this host pool. A subclass of a known
-    class is not known: it may keep state outside its pages."""
+    """Returns whether this host pool's class is one whose sharding over ranks is known. A subclass
+    does not count, because it may keep state outside its pages."""
     kind = type(pool)
     return kind.__module__.startswith("sglang.") and kind.__name__ in _POOL_CLASSES

@@ -1,4 +1,4 @@
-"""The storage backend without SGLang: its pools, each with a space, and what it answers."""
+"""The logic of the storage backend, with one space per host pool. It does not import SGLang."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ Mask = npt.NDArray[np.bool_]
 
 
 class WeightTracker:
-    """Decides under which name an engine's pages are kept while its weights change.
+    """Tracks updates of an engine's weights, and derives the salt of its page keys from them.
 
-    There is one for each process, because a backend may be detached and attached again.
+    There is one tracker per process, because a backend may be detached and attached again.
     """
 
     def __init__(self, in_use: WeightsInUse) -> None:
@@ -49,24 +49,24 @@ class WeightTracker:
         self._flushed = True
 
     def changing(self) -> None:
-        """The engine is about to write weights."""
+        """Records that the engine is about to overwrite its weights."""
         with self._lock:
             self._digest, self._flushed = None, False
 
     def updated(self, digest: str | None, in_use: WeightsInUse) -> None:
-        """An update is complete. digest: of the weights of all ranks; None if it is not known."""
+        """Records a completed update. `digest` covers all ranks' weights, or is None if unknown."""
         with self._lock:
             self._digest, self._in_use = digest, in_use
 
     def flushed(self) -> None:
-        """The engine has emptied its caches."""
+        """Records that the engine has flushed its caches."""
         with self._lock:
             self._flushed = True
 
     def generation(self, in_use: WeightsInUse) -> str | None:
-        """Returns what keys are salted with; None if nothing may be loaded or stored.
+        """Returns the salt for page keys, or None if no page may be loaded or stored.
 
-        in_use: what the engine says now. A difference means an update that was not observed.
+        `in_use` is what the engine reports now. If it has changed, an update went unobserved.
         """
         with self._lock:
             if in_use != self._in_use:
@@ -76,17 +76,17 @@ class WeightTracker:
 
 @dataclass(frozen=True, slots=True)
 class Transfer:
-    """What a lookup wants of a pool beside the main one."""
+    """The pages that a lookup requires from an auxiliary pool."""
 
     pool: str
     policy: str
-    """SGLang's name of which pages must be there."""
+    """SGLang's hit policy, which says which pages of a prefix must be stored."""
     keys: int
-    """Pages at the end, where only those must be."""
+    """The number of final pages that the policy "trailing_pages" requires."""
 
 
 class Backend:
-    """Calls wait up to their deadline. Whatever goes wrong is a miss, and counted."""
+    """Stores and loads all pools' pages. Calls block up to their deadline; errors become misses."""
 
     def __init__(
         self,
@@ -97,9 +97,9 @@ class Backend:
         log: logging.Logger,
         tracker: WeightTracker | None = None,
     ) -> None:
-        """config: SGLang's HiCacheStorageConfig. tracker: is told of updates of the weights.
+        """`config` is SGLang's HiCacheStorageConfig, and `tracker` observes weight updates.
 
-        Raises ConfigInvalid and InvalidArgument for what can never work.
+        Raises ConfigInvalid or InvalidArgument for settings that can never work.
         """
         check_keys(config)
         settings.check_adapters(serves_lora=engine.serves_lora)
@@ -121,24 +121,23 @@ class Backend:
         self._hinted = HintedPrompts(self._leases, time.monotonic)
         self._last_envelope: object = None
         self._has_prefixes: bool | None = None
-        """Whether SGLang passes the pages before a call's own. Only a write can tell."""
+        """Whether SGLang passes each call's preceding page keys; None until the first write."""
 
     @property
     def counters(self) -> Counters:
-        """What was counted since the start."""
         return self._connection.counters
 
     def disable(self, reason: str) -> None:
-        """Turns offloading off for good. Only the first reason is logged."""
+        """Disables offloading permanently. Only the first reason is logged."""
         if not self._disabled:
             self._disabled = True
             self.counters.add("unsupported")
             self._log.warning("serving continues without the cluster: %s", reason)
 
     def add_pool(self, name: str, pool: Any, as_indices: Callable[[Numbers], Any]) -> None:
-        """Registers the memory of a host pool. One that cannot be served is said in the log.
+        """Registers the memory of a host pool, or logs why its pages cannot be stored.
 
-        as_indices: makes the kind of indices that the pool takes.
+        `as_indices` converts a NumPy array to the index type that the pool accepts.
         """
         if self._disabled:
             return
@@ -179,23 +178,23 @@ class Backend:
     # ------------------------------------------------------------------------ calls
 
     def match_prefix(self, keys: Sequence[str], transfers: Sequence[Transfer]) -> RestorablePrefix:
-        """How far the prefix `keys` can be restored."""
+        """Looks up how much of the prefix `keys` all pools can restore."""
         return self._guarded(_NOWHERE, keys, partial(self._match_prefix, transfers=transfers))
 
     def load(self, pool: str, keys: Sequence[str], slots: Numbers) -> list[bool]:
-        """Which pages were read into `slots`, int64[keys * page tokens]."""
+        """Reads pages into `slots` (int64[keys * page tokens]), and returns which were read."""
         return self._masked(pool, keys, partial(PageStore.load, slots=slots))
 
     def save(
         self, pool: str, keys: Sequence[str], slots: Numbers, first_position: int
     ) -> list[bool]:
-        """Which pages of `slots` are stored."""
+        """Stores pages from `slots`, and returns which are now stored."""
         save = partial(PageStore.save, slots=slots, first_position=first_position)
         return self._masked(pool, keys, save)
 
     def follow_hints(self, envelope: object, prefix: Sequence[str], keys: Sequence[str]) -> None:
         """Applies the `kv_hints` of a lookup of `keys`, which follow the pages `prefix`."""
-        # Where ranks disagree about a hit, SGLang repeats the lookup with only some of its keys.
+        # If ranks disagree about a hit, SGLang repeats the lookup with fewer keys. Skip that.
         if envelope is None or envelope is self._last_envelope or self._has_prefixes is False:
             return
         self._last_envelope = envelope
@@ -204,7 +203,7 @@ class Backend:
     def saved(
         self, pool: str, prefix: Sequence[str] | None, keys: Sequence[str], policy: str = _ALL_PAGES
     ) -> None:
-        """Follows each `save`. prefix: the pages before `keys`; None if SGLang did not say."""
+        """After a `save`, touches the preceding pages `prefix` (if known) and extends KV leases."""
         if prefix is not None:
             self._has_prefixes = True
             self._guarded(None, [*prefix, *keys], partial(self._saved, pool, policy, len(prefix)))
@@ -217,11 +216,11 @@ class Backend:
             )
 
     def load_flat(self, key: str, tensor: Any) -> bool:
-        """Whether a page of the main pool was read into a tensor of its size."""
+        """Reads a page of the main pool into a flat tensor, and returns whether it was found."""
         return self._guarded(False, [key], partial(self._flat, tensor, PageStore.load_into))
 
     def save_flat(self, key: str, tensor: Any) -> bool:
-        """Whether a page is stored, out of a tensor of its size."""
+        """Stores a page of the main pool from a flat tensor, and returns whether it is stored."""
         return self._guarded(False, [key], partial(self._flat, tensor, PageStore.save_out_of))
 
     def clear(self) -> bool:
@@ -230,7 +229,7 @@ class Backend:
         return all(done)
 
     def take_speeds(self) -> tuple[list[int], list[float], list[int], list[float]]:
-        """Loads' pages and GiB/s, saves' pages and GiB/s, since the last call of this."""
+        """Returns the page counts and GiB/s of loads, then of saves, since the previous call."""
         loads = [store.loads.take() for store in self._stores.values()]
         saves = [store.saves.take() for store in self._stores.values()]
         return (
@@ -241,7 +240,7 @@ class Backend:
         )
 
     def close(self) -> None:
-        """Ends calls under way and lets the pools' memory go; closing twice does nothing."""
+        """Cancels the calls in flight and unregisters the pools. Closing twice has no effect."""
         stores, self._stores = self._stores, {}
         self._leases.close()
         self._connection.close()
@@ -252,7 +251,7 @@ class Backend:
                 "disconnected from the cluster; counters: %s", dict(self.counters.totals())
             )
 
-    # ------------------------------------------------------------------------ how
+    # ------------------------------------------------------------------------ helpers
 
     def _masked(
         self, pool: str, keys: Sequence[str], call: Callable[[PageStore, Sequence[str]], Mask]
@@ -275,7 +274,7 @@ class Backend:
             if pages == 0:
                 break
             if transfer.policy == _BLOCK_GROUPS:
-                continue  # it gates nothing, and what is not told is taken as not stored
+                continue  # This policy never limits a hit. SGLang treats the pool as not stored.
             if transfer.policy not in (_ALL_PAGES, _TRAILING_PAGES):
                 self.disable(f"pool {transfer.pool} has the unknown hit policy {transfer.policy}")
                 return _NOWHERE
@@ -324,8 +323,8 @@ class Backend:
             page.close()
 
     def _guarded(self, otherwise: T, keys: Sequence[str], call: Callable[[Sequence[str]], T]) -> T:
-        """Calls `call` with the keys of the present weights. An exception would end a thread of
-        SGLang's that is never started again."""
+        """Calls `call` with the keys salted for the current weights. Returns `otherwise` on any
+        error, because an exception would kill a thread that SGLang never restarts."""
         generation = None if self._disabled else self._generation()
         if generation is None:
             return otherwise
@@ -365,13 +364,13 @@ def _salted(generation: str, key: str) -> str:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class PoolPages:
-    """What a pool beside the main one has of a prefix."""
+    """The pages of a prefix that an auxiliary pool has stored."""
 
     name: str
     stored: Mask
-    """bool[pages of the prefix]."""
+    """For each page of the prefix, whether it is stored."""
     trailing: int | None
-    """How many pages at the end of a prefix it must have; None: all of them."""
+    """How many final pages of a prefix the pool needs, or None if it needs all."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -379,9 +378,9 @@ class RestorablePrefix:
     """The prefix lengths that can be restored."""
 
     pages: int
-    """Longest prefix that every pool can restore."""
+    """The length of the longest prefix that every pool can restore."""
     by_pool: dict[str, int]
-    """Longest prefix that each pool could restore, where that is not 0."""
+    """The longest prefix that each pool could restore alone. Pools with none are left out."""
     restorable: list[int]
     """Every length of a prefix that can be restored, ascending."""
 
@@ -390,14 +389,14 @@ _NOWHERE = RestorablePrefix(0, {}, [])
 
 
 def prefix_of(stored: Mask) -> int:
-    """Pages that are stored before the first that is not."""
+    """Returns the number of stored pages before the first missing one."""
     return len(stored) if stored.all() else int(np.argmin(stored))
 
 
 def restorable_prefix(main: Mask, others: Sequence[PoolPages]) -> RestorablePrefix:
-    """Returns how far a prefix can be restored when several pools must agree.
+    """Returns the prefix lengths that the main pool and all `others` can restore.
 
-    main: bool[pages], what the main pool has stored.
+    `main` says for each page whether the main pool has stored it.
     """
     pages = prefix_of(main)
     lengths = np.arange(1, pages + 1)
@@ -413,7 +412,7 @@ def restorable_prefix(main: Mask, others: Sequence[PoolPages]) -> RestorablePref
 
 
 def _fits(pool: PoolPages, lengths: npt.NDArray[np.int64]) -> Mask:
-    """bool[lengths]: whether the pool can restore a prefix of that many pages."""
+    """Returns for each of `lengths` whether the pool can restore a prefix of that many pages."""
     if pool.trailing is None:
         within: Mask = lengths <= prefix_of(pool.stored)
         return within

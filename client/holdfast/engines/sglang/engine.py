@@ -1,4 +1,4 @@
-"""What a running SGLang says of itself beside what it tells its storage backend."""
+"""The settings of a running SGLang that it does not pass to its storage backend."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ _MODEL = ("kv_cache_dtype", "dtype", "quantization", "quantization_param_path", 
 
 @dataclass(frozen=True, slots=True)
 class Engine:
-    """Settings of the engine that change the bytes, as it runs; empty where it tells none."""
+    """The engine's effective settings that change the KV bytes. Unreported ones are empty."""
 
     model: Mapping[str, Any]
-    """Names of `--model-path` and the like, with their values in effect."""
+    """The effective values of the model's arguments, such as `model_path`, by name."""
     draft_model_path: str | None = None
-    """Of speculative decoding."""
+    """The draft model for speculative decoding, if there is one."""
     draft_revision: str | None = None
     draft_load_format: str | None = None
-    """None: the draft model is read as the target is."""
+    """The draft model's load format, or None if it is that of the target model."""
     serves_lora: bool = False
     """Whether requests may name an adapter."""
     layer_partition: str | None = None
-    """How many layers each pipeline stage has ("16,15,15,15"), where an operator says so."""
+    """The number of layers in each pipeline stage ("16,15,15,15"), if the operator has set it."""
     started_ns: int | None = None
     """A wall-clock time before the engine read its weights."""
     context_layout: str | None = None
-    """How context-parallel ranks divide the KV, where an operator says so."""
+    """How context-parallel ranks divide the KV, if the operator has set it."""
     arguments: Mapping[str, Any] = field(default_factory=dict)
     """The server arguments that were given and differ from their defaults."""
     environment: Mapping[str, str] = field(default_factory=dict, repr=False)
@@ -42,7 +42,7 @@ class Engine:
 
     @property
     def fields(self) -> Fields:
-        """For the fingerprint."""
+        """The fingerprint fields that follow from these settings."""
         content = {name: self.model.get(name) for name in _MODEL}
         fields: dict[str, FieldValue] = {
             "engine_settings": json.dumps(content, sort_keys=True, default=str)
@@ -56,7 +56,7 @@ class Engine:
 
 @dataclass(frozen=True, slots=True)
 class WeightsInUse:
-    """Which weights the engine computes with; it can change them while it runs."""
+    """The engine's name for its current weights, which can change while it runs."""
 
     model_path: str | None
     version: str | None
@@ -65,10 +65,10 @@ class WeightsInUse:
 def name_of_weights(
     engine: Engine, model_name: str | None, settings: SglangSettings
 ) -> Callable[[], str]:
-    """Answers a function that names the weights, those of a draft model included.
+    """Returns a slow function that identifies the weights, including those of a draft model.
 
-    model_name: what the storage backend is told, for an engine that does not say more. See
-    `weights_named`: the function takes long, and both raise what it says.
+    `model_name` comes from the storage configuration, and is used if the engine reports no model
+    path. See `weights_named` for the errors.
     """
     model = Checkpoint(
         engine.model.get("model_path") or model_name or "a model without a name",

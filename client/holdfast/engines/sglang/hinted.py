@@ -16,12 +16,12 @@ class _Prompt:
     pages: set[str]
     last: str
     until: float
-    """When its lease ends, in monotonic seconds."""
+    """The monotonic time at which the prompt's KV lease ends."""
 
 
 class HintedPrompts:
-    """SGLang's writes do not name their request. A write belongs to a lease if it stores pages of
-    the lease's prompt, or continues the prompt's last page, as generated tokens do."""
+    """Assigns SGLang's writes, which do not name their request, to KV leases. A write belongs to a
+    lease if it stores pages of its prompt, or continues the prompt as generated tokens do."""
 
     def __init__(self, leases: KvLeases[str, str], clock: Callable[[], float]) -> None:
         self._leases = leases
@@ -29,18 +29,18 @@ class HintedPrompts:
         self._prompts: LruCache[str, _Prompt] = LruCache(KEYS_MAX)
 
     def looked_up(self, hints: Hints, pools: Iterable[str], keys: Sequence[str]) -> None:
-        """A request with `hints` has arrived. keys: its pages, from the first one on."""
+        """Applies the hints of a new request. `keys` are all pages of its prompt, in order."""
         blocks = dict.fromkeys(pools, keys)
         for lease, seconds in hints.leases.items():
             self._prompts.pop(lease)
             if seconds:
                 prompt = _Prompt(set(keys), keys[-1], self._clock() + seconds)
-                # The least size bounds the number of prompts, all of which each write visits.
+                # A minimum cost per prompt bounds their number, as each write scans them all.
                 self._prompts.put(lease, prompt, max(len(keys), KEYS_MAX // ORDERS_MAX))
             self._leases.replace(lease, seconds, blocks)
 
     def saved(self, pool: str, parent: str | None, keys: Sequence[str]) -> None:
-        """Consecutive pages were stored. parent: the page before the first one."""
+        """Adds newly stored pages to their KV leases. `parent` is the page before `keys`."""
         for lease in self._prompts.keys():  # noqa: SIM118 - a copy, and not a dict
             prompt = self._prompts.peek(lease)
             if prompt is None or (keys[0] not in prompt.pages and parent != prompt.last):

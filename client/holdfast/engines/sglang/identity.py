@@ -1,6 +1,6 @@
-"""What the bytes of a page depend on, read from what SGLang tells a storage backend.
+"""Derives a pool's fingerprint fields from the configuration that SGLang gives a storage backend.
 
-`Any` stands for SGLang's own classes: this module does not import them.
+`Any` stands for SGLang's own classes, which this module does not import.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from holdfast.engines.sglang.page_layout import PageLayout
 from holdfast.errors import ConfigInvalid
 
 PAGE_FORM = 1
-"""Version of how pieces of a page are joined to blocks; a change starts new spaces."""
+"""The version of how a page's pieces are joined into blocks. Changing it creates new spaces."""
 _SIZES = ("head_num", "head_dim", "v_head_dim", "kv_lora_rank", "qk_rope_head_dim", "kv_cache_dim")
 _STATE = "mamba"
-"""Name of the pool whose pages are states: every rank has its own part, whatever the model is."""
+"""The name of the pool of Mamba states, which is sharded over ranks for every model."""
 
 
 def check_keys(config: Any) -> None:
-    """Raises ConfigInvalid for options under which a rank's pages are not its own whole shard."""
+    """Raises ConfigInvalid for options under which a rank's pages are not one whole KV shard."""
     if getattr(config, "kv_sharded_store", False):
         raise ConfigInvalid("Holdfast does not support --enable-kv-cache-sharding: leave it out")
     if any(getattr(config, name, None) for name in ("unified_suffixes", "unified_pool_plans")):
@@ -30,11 +30,11 @@ def check_keys(config: Any) -> None:
 
 
 def shard_fields(pool_name: str, pool: Any, config: Any) -> dict[str, Any]:
-    """Which part of the model's KV a rank's pages hold. config: HiCacheStorageConfig.
+    """Returns the fields that say which KV shard a rank holds. `config` is HiCacheStorageConfig.
 
-    By what it holds, not by who holds it: ranks with equal bytes name equal shards, and neither
-    data-parallel ranks nor addresses are in it. Layers and heads are counted in the whole model,
-    but some pools count their layers from the stage's first: so a stage is named, too.
+    The fields describe the content, so ranks with equal bytes get equal fields, whatever their
+    data-parallel rank or address. Layers and heads are numbered within the whole model. Some pools
+    number layers within their pipeline stage instead, so the stage is a field too.
     """
     fields: dict[str, Any] = {
         "layers": [
@@ -69,14 +69,14 @@ def is_replicated(pool_name: str, pool: Any, config: Any) -> bool:
 
 
 def is_writer(pool_name: str, pool: Any, config: Any) -> bool:
-    """Whether this rank stores the pool's pages: of ranks with equal bytes, one does."""
+    """Returns whether this rank stores the pool's pages. Only one rank stores replicated pages."""
     if not is_replicated(pool_name, pool, config):
         return True
     return bool(getattr(config, "is_storage_writer", config.tp_rank == 0))
 
 
 def pool_fields(pool_name: str, pool: Any, layout: PageLayout, config: Any) -> Fields:
-    """Everything but the weights."""
+    """Returns all of a pool's fingerprint fields, except for those of the weights."""
     sizes = itertools.groupby(piece.nbytes for piece in layout.pieces)
     pieces: list[list[FieldValue]] = [[size, len(list(run))] for size, run in sizes]
     return {
@@ -109,9 +109,9 @@ def _number_formats(pool: Any, config: Any) -> dict[str, str]:
 
 
 def label_of(fields: Fields) -> str:
-    """What a person reads in the space's name: "sglang.kv.l0-32.h0-4".
+    """Returns the readable part of a space's name, such as "sglang.kv.l0-32.h0-4".
 
-    Not the model's name: engines may call one model by several, and share its pages.
+    It omits the model's name, because engines may share pages under different names for one model.
     """
     layers, heads = fields["layers"], fields.get("heads")
     assert isinstance(layers, list)

@@ -1,6 +1,6 @@
-"""Where the pages of a host pool lie, learnt from the addresses that the pool itself tells.
+"""Infers the memory layout of a host pool's pages from the addresses that the pool reports.
 
-`Any` stands for SGLang's own classes and tensors: this module does not import them.
+`Any` stands for SGLang's own classes and tensors, which this module does not import.
 """
 
 from __future__ import annotations
@@ -18,26 +18,26 @@ from holdfast_kvstore.policies import LIMITS
 
 Numbers = npt.NDArray[np.int64]
 _PROBES = 33
-"""Pages whose addresses are compared with where they should be."""
+"""The number of pages that are sampled to check that pages are evenly spaced."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Span:
-    """Host memory of the pool, in one piece."""
+    """One contiguous range of a pool's host memory."""
 
     address: int
     nbytes: int
     owner: Any
-    """Keeps the memory."""
+    """The tensor that keeps the memory allocated."""
 
     @property
     def end(self) -> int:
-        """One past its last byte, an address."""
+        """The address after the last byte."""
         return self.address + self.nbytes
 
     @property
     def __array_interface__(self) -> dict[str, Any]:
-        """All of it as bytes, whatever its element type is."""
+        """Exposes the range as an array of bytes, whatever the tensor's element type is."""
         return {
             "version": 3,
             "data": (self.address, False),
@@ -48,20 +48,20 @@ class Span:
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """A stretch of every page."""
+    """A contiguous run of bytes that every page has, such as one layer's keys."""
 
     span: int
-    """Which span it lies in."""
+    """The index of the span that contains the piece."""
     offset: int
-    """Of page 0, bytes from the span's start."""
+    """The byte offset of page 0's piece from the start of the span."""
     stride: int
-    """From one page to the next, bytes."""
+    """The distance in bytes from one page's piece to the next page's."""
     nbytes: int
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class PageLayout:
-    """One page is one block: its pieces in this order, cut into equal parts if it is too large."""
+    """A page's pieces, which are stored in order as one block, or as equal parts if too large."""
 
     spans: tuple[Span, ...]
     pieces: tuple[Piece, ...]
@@ -75,9 +75,9 @@ class PageLayout:
 
     @property
     def parts(self) -> int:
-        """Stored blocks of a page: one, unless it is larger than a block may be.
+        """The number of stored blocks per page, which is 1 unless a page exceeds the largest block.
 
-        Raises Unsupported for a page that cannot be cut into equal blocks.
+        Raises Unsupported for a page that cannot be split into equal blocks.
         """
         size = self.page_bytes
         parts = equal_parts(size)
@@ -89,7 +89,7 @@ class PageLayout:
         )
 
     def pieces_of(self, part: int) -> list[Piece]:
-        """What lies in bytes [part, part + 1) * page_bytes / parts of a page."""
+        """Returns the pieces, trimmed where necessary, that make up block `part` of a page."""
         part_bytes = self.page_bytes // self.parts
         first, end = part * part_bytes, (part + 1) * part_bytes
         found, at = [], 0
@@ -102,10 +102,10 @@ class PageLayout:
         return found
 
     def page_numbers(self, slots: Numbers, keys: int) -> Numbers:
-        """int64[keys]: which page each key's slots are.
+        """Returns the page number of each key.
 
-        slots: int64[keys * page_tokens], a page's slots one behind the other. Raises Unsupported
-        if they are not whole pages of this pool.
+        `slots` is int64[keys * page_tokens], with each page's token slots in order. Raises
+        Unsupported if the slots are not whole pages of this pool.
         """
         if slots.shape != (keys * self.page_tokens,):
             raise Unsupported(
@@ -122,10 +122,10 @@ class PageLayout:
 
 
 def layout_of_pool(pool: Any, as_indices: Callable[[Numbers], Any] = lambda it: it) -> PageLayout:
-    """The layout of one of SGLang's host pools.
+    """Returns the layout of one of SGLang's host pools.
 
-    as_indices: makes the kind of indices that the pool takes. Raises Unsupported, with the reason,
-    for a pool whose pages do not stay where they are, or not in host memory.
+    `as_indices` converts a NumPy array to the index type that the pool accepts. Raises Unsupported
+    for a pool whose pages can move, or are not in host memory.
     """
     _check_kind(pool)
     spans = _spans(_tensors(pool))
@@ -149,9 +149,9 @@ def layout_of_pool(pool: Any, as_indices: Callable[[Numbers], Any] = lambda it: 
 
 
 def layout_of_flat_page(tensor: Any, page_bytes: int) -> PageLayout:
-    """The layout of a tensor that holds one page, as the pool flattens it.
+    """Returns the layout of a tensor that holds one flattened page.
 
-    Raises Unsupported for a tensor of another size, that is not contiguous or not in host memory.
+    Raises Unsupported for a tensor that has another size, is not contiguous, or is on a GPU.
     """
     nbytes = int(tensor.numel()) * int(tensor.element_size())
     if nbytes != page_bytes or not tensor.is_contiguous() or not _on_host(tensor):
@@ -179,7 +179,7 @@ def _tensors(pool: Any) -> Sequence[Any]:
 
 
 def _spans(tensors: Sequence[Any]) -> tuple[Span, ...]:
-    """One span for each storage, in the order of the tensors: several may share one."""
+    """Returns one span for each distinct storage of `tensors`, in their order."""
     found: dict[int, Span] = {}
     for tensor in tensors:
         if not _on_host(tensor):
@@ -197,7 +197,7 @@ def _on_host(tensor: Any) -> bool:
 def _reported_addresses(
     pool: Any, probed: Numbers, page_tokens: int, as_indices: Callable[[Numbers], Any]
 ) -> tuple[Numbers, Numbers]:
-    """Addresses int64[probed, pieces] and sizes int64[pieces], as the pool tells them."""
+    """Returns the pool's piece addresses, int64[probed, pieces], and sizes, int64[pieces]."""
     slots = (probed[:, None] * page_tokens + np.arange(page_tokens)).reshape(-1)
     try:
         reported = pool.get_page_buffer_meta(as_indices(slots))

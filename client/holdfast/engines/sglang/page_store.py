@@ -1,4 +1,4 @@
-"""Pages of one host pool in one space. Calls wait, up to their deadline, and never raise."""
+"""Stores one host pool's pages in one space. Calls block up to their deadline, and never raise."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from holdfast_kvstore.segments import Plane
 _HASH_CHARACTERS = 64
 _TEXT = b"text:"
 KEPT_MAX = 1_024
-"""Transfers that are kept until somebody takes them; older ones are dropped."""
+"""The most transfer speeds that are kept until SGLang reads them. Older ones are dropped."""
 _GIB = 1 << 30
 _TOUCH_EVERY_S = 5.0
 _TOUCHED_MAX = 4_096
@@ -35,8 +35,8 @@ class HostPages:
     """A host pool's memory, registered once: pages are stored from it and loaded in place."""
 
     def __init__(self, layout: PageLayout, close_s: float, *, transient: bool = False) -> None:
-        """Raises InvalidArgument for memory that cannot be registered, Unsupported for pages that
-        cannot be cut into blocks. close_s: how long `close` waits. transient: for one call."""
+        """Registers the memory, for only one call if `transient`. `close` waits up to `close_s`.
+        Raises InvalidArgument for unusable memory, and Unsupported if pages cannot be split."""
         self.layout = layout
         self.parts = layout.parts
         self.part_bytes = layout.page_bytes // self.parts
@@ -56,20 +56,20 @@ class HostPages:
         ]
 
     def segments(self, numbers: Numbers) -> list[Segments]:
-        """For each part where it lies in the pages `numbers`. Raises InvalidArgument for a page
-        outside, Closed after `close`."""
+        """Returns the segments of the pages `numbers`, part by part. Raises InvalidArgument for a
+        page outside the pool, and Closed after `close`."""
         return [Segments.paged(planes, numbers) for planes in self._planes]
 
     def close(self) -> None:
-        """Lets the memory go. Raises DeadlineExceeded while calls still use it."""
+        """Unregisters the memory. Raises DeadlineExceeded while calls still use it."""
         Region.close_all(self.regions)
 
 
 def block_names(keys: Sequence[str], parts: int) -> list[PackedKeys | list[bytes]]:
-    """For each part of a page the names of the stored blocks.
+    """Returns the block keys of the pages `keys`, part by part.
 
-    keys: page hashes, 64 hexadecimal digits each; others are taken as text, under names that no
-    hash has.
+    A key of 64 hexadecimal digits is decoded as a hash. Any other key gets the prefix "text:" to
+    distinguish it from hashes.
     """
     raw = [_raw(key) for key in keys]
     return [_packed([key + suffix for key in raw]) for suffix in part_suffixes(parts)]
@@ -100,20 +100,20 @@ class Speeds:
         self._kept: deque[tuple[int, float]] = deque(maxlen=KEPT_MAX)
 
     def note(self, pages: int, nbytes: int, seconds: float) -> None:
-        """A transfer of `pages` pages, `nbytes` in all."""
+        """Records a transfer of `pages` pages with `nbytes` bytes in total."""
         if pages and seconds > 0:
             with self._lock:
                 self._kept.append((pages, nbytes / seconds / _GIB))
 
     def take(self) -> tuple[list[int], list[float]]:
-        """Pages, and GiB/s, of every transfer since the last call of this."""
+        """Returns the page count and the GiB/s of each transfer since the previous call."""
         with self._lock:
             kept, self._kept = self._kept, deque(maxlen=KEPT_MAX)
         return [pages for pages, _ in kept], [speed for _, speed in kept]
 
 
 class PageStore:
-    """What SGLang's storage threads ask for a pool."""
+    """Looks up, loads and saves the pages of one pool for SGLang's storage threads."""
 
     def __init__(
         self,
@@ -125,8 +125,8 @@ class PageStore:
         start_wait_s: float = 0.0,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """pages: the pool's, held until `close`. writes: False if another rank stores the same
-        pages. start_wait_s: how long, from now, calls wait for the space to open."""
+        """The store owns `pages` until `close`. `writes` is False if another rank stores the same
+        pages. For the first `start_wait_s` seconds, calls wait for the space to open."""
         self.pages = pages
         self.loads = Speeds()
         self.saves = Speeds()
@@ -136,15 +136,14 @@ class PageStore:
         self._clock = clock
         self._waits_until = clock() + start_wait_s
         self._touched: LruCache[str, float] = LruCache(_TOUCHED_MAX)
-        """By the last page of a write, when the pages before it were touched."""
+        """When each write's prefix was last touched, keyed by the write's last page."""
 
     @property
     def page_bytes(self) -> int:
-        """Bytes of one page."""
         return self.pages.layout.page_bytes
 
     def exist(self, keys: Sequence[str]) -> Mask:
-        """bool[keys]: which pages are stored."""
+        """Returns a mask of the pages that are stored."""
         names = block_names(keys, self.pages.parts)
         return self._all(
             "lookup", len(keys), lambda handle: [handle.exists(part) for part in names]
@@ -158,13 +157,13 @@ class PageStore:
         return [(handle, [raw + suffix for raw in map(_raw, keys) for suffix in suffixes])]
 
     def prefetch(self, keys: Sequence[str]) -> None:
-        """Has the nodes read pages from flash. Does not wait."""
+        """Makes the nodes read pages from flash, without waiting for them."""
         for handle, names in self.locate(keys):
             handle.prefetch(names)
 
     def touch_prefix(self, prefix: Sequence[str], last: str) -> None:
-        """Marks the pages before a write as used, or they would be evicted before it. Does not
-        wait. last: the write's last page, which the next write of a long prompt continues."""
+        """Marks a write's `prefix` as used in the background, so that it is not evicted first.
+        `last` is the write's last page, by which the prompt's next write can skip the touch."""
         now = self._clock()
         touched_at = self._touched.peek(prefix[-1]) if prefix else now
         if touched_at is None or now - touched_at > _TOUCH_EVERY_S:
@@ -174,13 +173,13 @@ class PageStore:
         self._touched.put(last, touched_at)
 
     def load(self, keys: Sequence[str], slots: Numbers) -> Mask:
-        """bool[keys]: which pages were read into `slots`. The others' bytes are undefined."""
+        """Reads pages into `slots`, and returns a mask of hits. Missed slots are undefined."""
         return self._pages_moved("load", self.pages, keys, slots, 0)
 
     def save(self, keys: Sequence[str], slots: Numbers, first_position: int) -> Mask:
-        """bool[keys]: which pages are stored, of `slots`.
+        """Stores pages from `slots`, and returns a mask of those that are now stored.
 
-        first_position: place of the first page in its prefix.
+        `first_position` is the position of the first page in its prefix.
         """
         if not self._writes:
             self._connection.counters.add("save_pages_left_to_another_rank", len(keys))
@@ -188,17 +187,17 @@ class PageStore:
         return self._pages_moved("save", self.pages, keys, slots, first_position)
 
     def load_into(self, key: str, page: HostPages) -> bool:
-        """Reads a page into memory beside the pool."""
+        """Reads a page into memory outside the pool, and returns whether it was found."""
         return bool(self._pages_moved("load", page, [key], np.zeros(1, np.int64), 0)[0])
 
     def save_out_of(self, key: str, page: HostPages) -> bool:
-        """Stores a page from memory beside the pool."""
+        """Stores a page from memory outside the pool, and returns whether it is stored."""
         if not self._writes:
             return True
         return bool(self._pages_moved("save", page, [key], np.zeros(1, np.int64), 0)[0])
 
     def clear(self) -> bool:
-        """Drops everything in the space, for every engine that uses it; whether that was done."""
+        """Deletes the space for every engine that uses it, and returns whether that succeeded."""
         handle = self._opening.handle()
         if handle is None:
             return False
@@ -210,7 +209,7 @@ class PageStore:
         return True
 
     def close(self) -> None:
-        """Lets the pool's memory go, once nothing uses it any more."""
+        """Unregisters the pool's memory, after the calls that use it have ended."""
         try:
             self.pages.close()
         except HoldfastError as error:
@@ -239,7 +238,7 @@ class PageStore:
         return good
 
     def _all(self, what: str, keys: int, start: Callable[[SpaceHandle], list[PendingCall]]) -> Mask:
-        """Which keys are good in every part; all parts are under way at once."""
+        """Starts the calls for all parts at once, and returns the keys that are good in all."""
         handle = self._open_handle()
         if handle is None:
             return self._none(what, keys, "not_open")

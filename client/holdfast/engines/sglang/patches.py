@@ -1,8 +1,8 @@
 """Every patch of SGLang, and the one search of the call stack for its scheduler.
 
-SGLang tells no storage backend when its weights are updated, and pages of the new weights must not
-be stored under the old weights' keys. So the methods that update them are wrapped. If one of those
-is missing, nothing is wrapped and the backend refuses to start.
+SGLang does not notify storage backends of weight updates, but pages of new weights must not be
+stored under the old weights' keys. This module therefore wraps the methods that update weights. If
+one of them is missing, nothing is wrapped and the backend refuses to start.
 """
 
 from __future__ import annotations
@@ -77,8 +77,8 @@ class _Observer:
     def _complete(self, manager: Any, complete: Callable[[], Any]) -> Any:
         response = complete()
         if manager._session is None:
-            # The engine has computed nothing since its last flush, so another one drops only what
-            # was prefetched for the old weights meanwhile.
+            # If the engine has computed nothing since its last flush, flush again. That drops only
+            # the pages that were prefetched for the old weights meanwhile.
             if manager.scheduler.forward_ct == self._forwards_at_flush:
                 manager.flush_cache(empty_cache=False)
             if self.shares:
@@ -90,8 +90,8 @@ _observer: _Observer | None = None
 
 
 def watch_updates(settings: SglangSettings) -> WeightTracker:
-    """Returns this process's tracker. Raises ConfigInvalid if the engine ran before the first call
-    and the operator has not said what its weights are."""
+    """Returns this process's tracker. Raises ConfigInvalid if the engine was already running at the
+    first call, and neither `weights` nor `weights_id` is set."""
     global _observer
     if _observer is None:
         # Only a server has imported the scheduler, which needs a GPU's libraries.
@@ -119,15 +119,15 @@ def _wrap(owner: type, name: str, around: Callable[[Any, Callable[[], Any]], Any
 
 
 def _digest(manager: Any, succeeded: bool) -> str | None:
-    """A rank's pages depend on the weights of every rank, so all ranks exchange their digests."""
+    """Returns a digest of all ranks' weights, because each rank's pages depend on all of them."""
     if get_parallel().pp_size > 1 or is_dp_attention_enabled():
-        return None  # These ranks do not run a request together.
+        return None  # These ranks handle an update separately, so they cannot gather digests.
     own = None
     try:
         if not succeeded or "weights" in manager.offload_tags:
             raise Unsupported("the update failed, or the weights are offloaded")
         own = model_digest(manager.tp_worker.model_runner.model)
-    except Exception as error:  # torch's own errors too: the other ranks wait for this one
+    except Exception as error:  # Even after an error from torch, this rank must join the gather.
         _LOG.warning("failed to hash the updated weights, so no pages are shared: %s", error)
     digests = [own] * torch.distributed.get_world_size(manager.tp_cpu_group)
     torch.distributed.all_gather_object(digests, own, group=manager.tp_cpu_group)

@@ -25,7 +25,7 @@ _NAMES = ("model_path", "revision", "kv_cache_dtype", "dtype", "quantization", "
 
 
 def running_engine() -> Engine:
-    """What it says; nothing outside of a server, where none of it is published."""
+    """Returns the running engine's settings, which are empty outside an SGLang server."""
     draft = _value(get_spec, "speculative_draft_model_path")
     model = {name: _value(get_model, name) for name in _NAMES}
     if _value(get_model, "weight_cache_mode") == "client":
@@ -61,7 +61,7 @@ def changed_fields(record: Any) -> dict[str, Any]:
 
 
 def weights_in_use() -> WeightsInUse:
-    """Cheap enough to ask before every call."""
+    """Returns the engine's current model path and weight version. It is cheap to call."""
     return WeightsInUse(_value(get_model, "model_path"), _value(get_serving, "weight_version"))
 
 

@@ -57,20 +57,18 @@ class HoldfastStorage(HiCacheStorage):
         self._metrics_wanted = bool(storage_config.enable_storage_metrics)
 
     def consumes_kv_hints(self) -> bool:
-        """Makes SGLang pass a request's `kv_hints` with its lookup."""
+        """Returns True, which makes SGLang pass a request's `kv_hints` with its lookup."""
         return True
 
     # ------------------------------------------------------------------------ pools
 
     def register_mem_pool_host(self, mem_pool_host: Any) -> None:
-        """See HiCacheStorage."""
         super().register_mem_pool_host(mem_pool_host)
         self._add_pool(_KV, mem_pool_host)
 
     def register_mem_host_pool_v2(self, host_pool: Any, host_pool_name: Any) -> None:
-        """See HiCacheStorage."""
         super().register_mem_host_pool_v2(host_pool, host_pool_name)
-        if str(host_pool_name) != _KV:  # registered above
+        if str(host_pool_name) != _KV:  # `register_mem_pool_host` has added the KV pool.
             self._add_pool(str(host_pool_name), host_pool)
 
     def _add_pool(self, name: str, pool: Any) -> None:
@@ -84,7 +82,7 @@ class HoldfastStorage(HiCacheStorage):
     def batch_exists(
         self, keys: list[str], extra_info: HiCacheStorageExtraInfo | None = None
     ) -> int:
-        """See HiCacheStorage."""
+        """Returns the number of stored pages before the first missing one."""
         return self._look_up(keys, [], extra_info).pages
 
     def batch_get_v1(
@@ -93,7 +91,6 @@ class HoldfastStorage(HiCacheStorage):
         host_indices: torch.Tensor,
         extra_info: HiCacheStorageExtraInfo | None = None,
     ) -> list[bool]:
-        """See HiCacheStorage."""
         return self.backend.load(_KV, keys, _numbers(host_indices))
 
     def batch_set_v1(
@@ -102,7 +99,6 @@ class HoldfastStorage(HiCacheStorage):
         host_indices: torch.Tensor,
         extra_info: HiCacheStorageExtraInfo | None = None,
     ) -> list[bool]:
-        """See HiCacheStorage."""
         prefix = _prefix(extra_info)
         stored = self.backend.save(_KV, keys, _numbers(host_indices), len(prefix or ()))
         self.backend.saved(_KV, prefix, keys)
@@ -127,7 +123,7 @@ class HoldfastStorage(HiCacheStorage):
         pool_transfers: list[PoolTransfer] | None = None,
         extra_info: HiCacheStorageExtraInfo | None = None,
     ) -> PoolTransferResult:
-        """See HiCacheStorage."""
+        """Returns the longest prefix of `keys` that all pools can restore."""
         prefix = self._look_up(keys, pool_transfers or [], extra_info)
         return PoolTransferResult(prefix.pages, prefix.by_pool, prefix.restorable)
 
@@ -136,7 +132,6 @@ class HoldfastStorage(HiCacheStorage):
         transfers: list[PoolTransfer],
         extra_info: HiCacheStorageExtraInfo | None = None,
     ) -> dict[Any, list[bool]]:
-        """See HiCacheStorage."""
         return {
             each.name: self.backend.load(
                 str(each.name), each.keys or [], _numbers(each.host_indices)
@@ -149,7 +144,6 @@ class HoldfastStorage(HiCacheStorage):
         transfers: list[PoolTransfer],
         extra_info: HiCacheStorageExtraInfo | None = None,
     ) -> dict[Any, list[bool]]:
-        """See HiCacheStorage."""
         prefix, stored = _prefix(extra_info), {}
         for each in transfers:
             pool, keys, slots = str(each.name), each.keys or [], _numbers(each.host_indices)
@@ -160,7 +154,6 @@ class HoldfastStorage(HiCacheStorage):
     # ------------------------------------------------------------------------ single flat pages
 
     def exists(self, key: str) -> bool:
-        """See HiCacheStorage."""
         return self.backend.match_prefix([key], []).pages == 1
 
     def get(
@@ -197,7 +190,7 @@ class HoldfastStorage(HiCacheStorage):
         pairs = zip(keys, values or [], strict=False)
         return bool(values) and all(self.set(key, value) for key, value in pairs)
 
-    # ------------------------------------------------------------------------ the rest
+    # ------------------------------------------------------------------------ administration
 
     def clear(self) -> None:
         """Drops every stored page of this model's spaces, for every engine that uses them."""

@@ -63,7 +63,7 @@ def _timed(hook: H) -> H:
 
 
 def _shards_of_worker(_: Any) -> HoldfastShards:
-    """Runs in a worker whose connector is a MultiConnector."""
+    """Returns a worker's KV shards, by RPC, when the connector is nested in a MultiConnector."""
     connectors = [get_kv_transfer_group()]
     for connector in connectors:
         if isinstance(connector, HoldfastConnector):
@@ -156,7 +156,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             self._events = Events(self._scheduler.spaces, layout, self._counters)
 
     def _refuse(self, reason: str) -> None:
-        """Turns offloading off. Only the scheduler side says so, however many workers agree."""
+        """Disables offloading. Only the scheduler side calls this, so the reason is logged once."""
         _LOG.warning("serving goes on without Holdfast: %s", reason)
         self._counters.add("unsupported")
         self._scheduler = None
@@ -164,7 +164,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
     def _spent(self, nanoseconds: int) -> None:
         self._counters.add(self._hook, nanoseconds / 1e9)
 
-    # ------------------------------------------------------------------------ of both sides
+    # ------------------------------------------------------------------------ both sides
 
     @property
     def requires_kv_delivery(self) -> bool:
@@ -173,13 +173,13 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @property
     def supports_transfer_polling(self) -> bool:
-        """Lets a worker report a load between two steps, so that its request waits less."""
+        """True, so that a worker can report a finished load between steps, which shortens waits."""
         return True
 
     @classmethod
     def get_required_kvcache_layout(cls, vllm_config: Any) -> str | None:
-        """The layout that NixlConnector and vLLM's own offloading ask for. A layout with blocks
-        outermost cannot be split into the kernel blocks of FlashInfer and FlashMLA."""
+        """Returns the layout that NixlConnector and vLLM's own offloading also require. A layout
+        with blocks outermost cannot be split into the kernel blocks of FlashInfer and FlashMLA."""
         if current_platform.is_cpu() or vllm_config.attention_config.hisparse_config is not None:
             return None
         try:
@@ -190,8 +190,8 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @classmethod
     def kv_cache_access(cls, kv_transfer_config: Any) -> Any:
-        """From vLLM 0.35 on. This flag turns off the extensible KV cache, which changes its size
-        after it was registered."""
+        """Returns the flag that disables vLLM's extensible KV cache (0.35 and later), which would
+        change its size after it was registered."""
         from vllm.config.kv_transfer import KVCacheAccess
 
         return KVCacheAccess.LEGACY_IPC
@@ -227,8 +227,8 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         if self._scheduler is None:
             return
         self._scheduler.bind(gpu_block_pool)
-        # An engine that zeroes blocks may do so before the workers have heard of the next step.
-        # There, blocks that are being saved stay held.
+        # An engine that zeroes freed blocks may do so before the workers can cancel their saves. In
+        # such an engine, a reset does not release the blocks that are being saved.
         zeroes = self._kv_cache_config.needs_kv_cache_zeroing
         release = None if zeroes else self._scheduler.release_all
         try:
@@ -258,7 +258,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @_timed
     def may_load_async(self, request: Any) -> bool:
-        """Returns whether the request should be asked about even while the batch is full."""
+        """Returns whether vLLM should ask for the request's hits even while its batch is full."""
         return self._scheduler is not None and self._scheduler.may_load(request)
 
     @_timed
@@ -310,7 +310,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
     def request_finished(
         self, request: Any, block_ids: list[int]
     ) -> tuple[bool, dict[str, Any] | None]:
-        """As `request_finished_all_groups`, of an engine with one KV group."""
+        """The form of `request_finished_all_groups` for an engine with one KV group."""
         return self.request_finished_all_groups(request, (block_ids,))
 
     def has_pending_push_work(self) -> bool:
@@ -323,7 +323,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         return self._scheduler is not None and self._scheduler.frees_blocks_soon()
 
     def reset_cache(self) -> bool | None:
-        """Identifies blocks by the weights in memory from now on, since they may have changed."""
+        """Switches to keys from the weights in memory, because a reset may follow an update."""
         if self._scheduler is not None:
             self._scheduler.reset()
         return True
@@ -366,7 +366,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             self._shards = HoldfastShards((), str(error))
 
     def unregister_kv_caches(self) -> None:
-        """Releases the memory before sleep, from vLLM 0.33 on."""
+        """Unregisters the KV memory before the engine sleeps (vLLM 0.33 and later)."""
         if self._worker is not None:
             self._worker.unregister()
 
@@ -376,9 +376,8 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             self._worker.restore()
 
     def get_handshake_metadata(self) -> HoldfastShards | None:
-        """Returns this worker's shards. Under a MultiConnector, NixlConnector needs the single
-        handshake, so the scheduler side queries the workers instead.
-        """
+        """Returns this worker's KV shards, or None under a MultiConnector. There, NixlConnector
+        needs the only handshake, so the scheduler side queries the workers instead."""
         return None if self._nested else self._shards
 
     @_timed
@@ -403,7 +402,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @_timed
     def wait_for_save(self) -> None:
-        """Starts saves."""
+        """Starts the step's saves. Despite its name, it does not wait for them."""
         step = self._step()
         if self._worker is not None and step is not None:
             self._worker.save(step)
@@ -421,7 +420,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         )
 
     def get_finished(self, finished_req_ids: set[str]) -> tuple[set[str] | None, set[str] | None]:
-        """As `get_transfer_results`, for engines that ask in this form."""
+        """The form of `get_transfer_results` that returns (finished saves, finished loads)."""
         return None, self.get_transfer_results(finished_req_ids).finished_recving or None
 
     def get_block_ids_with_load_errors(self) -> set[int]:
@@ -443,5 +442,5 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
 
 # A MultiConnector finds the class of each connector's statistics by its name alone.
-with contextlib.suppress(ValueError):  # registered already
+with contextlib.suppress(ValueError):  # The connector is already registered.
     KVConnectorFactory.register_connector("HoldfastConnector", __name__, "HoldfastConnector")

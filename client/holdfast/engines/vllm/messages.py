@@ -1,4 +1,4 @@
-"""The messages between the connector's two sides, in the classes that vLLM carries."""
+"""The messages between the scheduler side and the workers, wrapped in vLLM's classes."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class HoldfastWorkerMetadata(KVConnectorWorkerMetadata):
 
 @dataclass
 class HoldfastShards(KVConnectorHandshakeMetadata):
-    """A worker's handshake: the shards that it holds, or the reason why it holds none."""
+    """A worker's handshake: the KV shards that it holds, or the reason why it holds none."""
 
     shards: tuple[KvShard, ...]
     reason: str

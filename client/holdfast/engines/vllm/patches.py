@@ -1,8 +1,8 @@
 """Every patch of vLLM, and every search of the call stack for one of its objects.
 
-Each stands in for a hook or an argument that vLLM lacks, and says which. A patch first checks that
-all it wraps exists. If not, it changes nothing and raises Unsupported, so the engine starts without
-the feature and logs why. vLLM's modules are imported late, because each process needs only some.
+Each replaces a hook or argument that vLLM lacks. A patch first checks that everything it wraps
+exists. If not, it changes nothing and raises Unsupported, so the engine starts without the feature
+and logs why. vLLM's modules are imported late, because each process needs only some.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def _require(owner: Any, *names: str) -> None:
 
 
 class _Listeners(list[WeakMethod[Callable[[], None]]]):
-    """Bound methods, each of which is called for as long as its object lives."""
+    """Weak references to bound methods. `notify` calls those whose objects still exist."""
 
     def notify(self) -> None:
         for reference in self:
@@ -43,22 +43,22 @@ _worker_changes, _engine_changes, _engine_resets = _Listeners(), _Listeners(), _
 
 
 def calling_engine() -> Any:
-    """Returns the EngineCore, or None. Only it can ask the workers for their shards or weights."""
+    """Returns the EngineCore on the call stack, or None. Only it can send RPCs to the workers."""
     from vllm.v1.engine.core import EngineCore
 
     return caller_of(EngineCore)
 
 
 def calling_worker() -> Any:
-    """Returns the worker, or None. It has the model and the LoRA adapters that keys depend on."""
+    """Returns the worker on the call stack, or None. It holds the model and the LoRA adapters."""
     from vllm.v1.worker.worker_base import WorkerBase
 
     return caller_of(WorkerBase)
 
 
 def calling_multi_connector() -> Any:
-    """Returns the MultiConnector that is creating a connector, or None. It passes on only one
-    child's handshake, and its own failure policy is the one that counts."""
+    """Returns the MultiConnector that is creating a connector, or None. A MultiConnector forwards
+    only one child's handshake, and its failure policy overrides its children's."""
     from vllm.distributed.kv_transfer.kv_connector.v1.multi_connector import MultiConnector
 
     return caller_of(MultiConnector)
@@ -75,7 +75,7 @@ def calling_cache_config() -> Any:
 def calling_config(extra_config: Any) -> Any:
     """Returns the VllmConfig of the engine that is creating a tier with `extra_config`.
 
-    vLLM passes a tier only a part of it. The rest also changes the content of blocks: overrides,
+    vLLM passes a tier only part of its configuration, but blocks also depend on overrides,
     quantization, the revision, the hash scheme and LoRA. Raises ConfigInvalid if it is not found.
     """
     from vllm.config import VllmConfig
@@ -170,8 +170,8 @@ def watch_resets(pool: Any, before: Callable[[], None] | None, after: Callable[[
 
 
 def watch_adapters(manager: Any, adapters: LoadedAdapters) -> AdapterPins:
-    """Tells `adapters` of every LoRA adapter that a WorkerLoRAManager reads from now on, because
-    keys depend on its content. Returns the pins that the manager obeys."""
+    """Patches a WorkerLoRAManager to report every adapter that it reads to `adapters`, because keys
+    depend on adapters' contents. Returns the pins that the patched manager honors."""
     from vllm.lora.request import LoRARequest
 
     _require(manager, "_load_adapter", "remove_adapter", "remove_all_adapters", "_adapter_manager")
@@ -188,7 +188,7 @@ def watch_adapters(manager: Any, adapters: LoadedAdapters) -> AdapterPins:
             with adapters.loading(lora_request.lora_path):
                 # The tensors may map the file, and would change if it were overwritten in place.
                 model = deepcopy(read(lora_request))
-            # Subclasses carry the tensors themselves, whatever lies at their path.
+            # Subclasses of LoRARequest carry their own tensors, and do not read the path.
             pins.was_read(lora_request, model, from_files=type(lora_request) is LoRARequest)
         return model
 
@@ -201,7 +201,7 @@ def watch_adapters(manager: Any, adapters: LoadedAdapters) -> AdapterPins:
         return unload_all()
 
     def pack_once(lora_model: Any) -> None:
-        """vLLM packs an adapter in place when it is added, and a pinned one may be added again."""
+        """Packs an adapter only once. vLLM packs it in place, and may add a pinned one again."""
         if lora_model not in packed:
             pack(lora_model)
             packed.add(lora_model)

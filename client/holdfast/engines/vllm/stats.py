@@ -1,4 +1,4 @@
-"""Our counters in the form in which the engine collects and serves them."""
+"""The connector's counters, in vLLM's classes for statistics and Prometheus metrics."""
 
 from __future__ import annotations
 
@@ -12,29 +12,27 @@ from vllm.distributed.kv_transfer.kv_connector.v1.metrics import (
 
 
 class HoldfastStats(KVConnectorStats):
-    """Sums since the last report, by the names that `docs/reference/engines.md` explains."""
+    """Counter increments since the last report. `docs/reference/engines.md` explains the names."""
 
     def reset(self) -> None:
-        """Forgets all."""
         self.data.clear()
 
     def aggregate(self, other: KVConnectorStats) -> KVConnectorStats:
-        """Adds another process's sums."""
+        """Adds the increments of another process."""
         for name, amount in other.data.items():
             self.data[name] = self.data.get(name, 0) + amount
         return self
 
     def reduce(self) -> dict[str, int | float]:
-        """For a line of the engine's log."""
+        """Returns the increments, sorted and rounded for the engine's log."""
         return {name: round(amount, 3) for name, amount in sorted(self.data.items())}
 
     def is_empty(self) -> bool:
-        """Whether nothing happened."""
         return not self.data
 
 
 class HoldfastPromMetrics(KVConnectorPromMetrics):
-    """`vllm:holdfast_total{event="load_blocks_good"}` and the like, at the engine's endpoint."""
+    """Exports the counters as metrics such as `vllm:holdfast_total{event="load_blocks_good"}`."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -45,7 +43,7 @@ class HoldfastPromMetrics(KVConnectorPromMetrics):
         )
 
     def observe(self, transfer_stats_data: dict[str, Any], engine_idx: int = 0) -> None:
-        """Adds the sums of one report."""
+        """Adds the increments of one report to the Prometheus counters."""
         labels = self.per_engine_labelvalues[engine_idx]
         for event, amount in transfer_stats_data.items():
             counter: Counter = self._counter.labels(*labels, event)

@@ -1,4 +1,4 @@
-"""What the scheduler's side tells the worker's side in each step, and what it hears back."""
+"""The scheduler side's instructions for each step, and the workers' reports in response."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 from holdfast.engines._identity.fingerprint import Fingerprint
 
 SpaceNames = Mapping[str, tuple[str, Fingerprint]]
-"""By the identity of a shard, label and fingerprint of the space that holds it."""
+"""The label and fingerprint of each KV shard's space, by the shard's identity."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,19 +19,19 @@ class Blocks:
     group: int
     keys: tuple[bytes, ...]
     ids: tuple[int, ...]
-    """Where each lies, or is to lie: the engine's block numbers."""
+    """The engine's block id for each key."""
     first_position: int
-    """Place of the first one in its prefix, blocks."""
+    """The position of the first block in its prefix."""
 
     def part(self, begin: int, end: int) -> Blocks:
-        """Those from `begin` up to `end`."""
+        """Returns the blocks from index `begin` up to `end`."""
         keys, ids = self.keys[begin:end], self.ids[begin:end]
         return Blocks(self.group, keys, ids, self.first_position + begin)
 
 
 @dataclass(frozen=True, slots=True)
 class Adapter:
-    """The LoRA adapter that a request's keys stand for."""
+    """The LoRA adapter whose digest salts a request's keys."""
 
     path: str
     digest: bytes
@@ -46,14 +46,14 @@ class Load:
     request: str
     blocks: tuple[Blocks, ...]
     outdated: bool = False
-    """Whether the blocks were made with other weights: it is to fail, so that the engine computes
-    them."""
+    """Whether the blocks come from earlier weights. The load then fails, so that the engine
+    recomputes them."""
     adapter: Adapter | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Save:
-    """Blocks to be written; their memory stays as it is until every worker has answered."""
+    """Blocks to store. The engine keeps them unchanged until every worker has reported."""
 
     number: int
     blocks: tuple[Blocks, ...]
@@ -62,43 +62,43 @@ class Save:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One step's orders."""
+    """The workers' instructions for one engine step."""
 
     number: int
     epoch: int
-    """Raised after a load failed under a running request: what was computed from its blocks in
-    steps of a lower epoch must not be stored."""
+    """Increases after a forward pass ran on a failed load. Workers must not store blocks from steps
+    of an earlier epoch."""
     weights: int = 0
-    """Changes of weights that the scheduler's side has heard of. What was ordered before one must
-    not be loaded or stored after it."""
+    """The number of weight changes that the scheduler side knows of. A worker that has seen more
+    refuses this step's loads and saves."""
     generation: int = 0
-    """Raised by each reset: loads under way when it rises read blocks made with other weights, and
-    are to fail."""
+    """Increases with each reset. Workers then fail their loads in flight, whose blocks come from
+    the earlier weights."""
     spaces: SpaceNames | None = None
-    """Those to open: told once, as soon as they are known."""
+    """The spaces to open. Only the first step after they become known carries them."""
     loads: tuple[Load, ...] = ()
     wait: bool = False
-    """Whether this step's forward needs the loads."""
+    """Whether this step's forward pass must wait for the loads."""
     saves: tuple[Save, ...] = ()
     cancelled: tuple[int, ...] = ()
-    """Saves of earlier steps whose blocks are no longer held: to be ended before this step
-    touches any block."""
+    """The numbers of earlier saves that workers must cancel before this step touches any block,
+    because their blocks may no longer be held."""
     digest_weights: bool = False
     """Whether each worker is to report a digest of the weights in its memory."""
 
 
 @dataclass(slots=True)
 class Saved:
-    """What became of a save at some of the workers."""
+    """The outcome of a save, merged over the `workers` that have reported so far."""
 
     workers: int
     kept: tuple[int, ...]
-    """Of each of its `Blocks`, how many from the first on are stored."""
+    """For each `Blocks` of the save, the number of leading blocks that are stored."""
     poisoned: bool = False
-    """Whether it was given up because its bytes may be wrong."""
+    """Whether the save was dropped because its bytes may be wrong."""
 
     def join(self, other: Saved) -> None:
-        """Adds what other workers say of the same save."""
+        """Merges other workers' outcome of the same save into this one."""
         self.workers += other.workers
         self.kept = tuple(map(min, self.kept, other.kept))
         self.poisoned = self.poisoned or other.poisoned
@@ -106,24 +106,24 @@ class Saved:
 
 @dataclass(slots=True)
 class Report:
-    """What happened at some of the workers since their last report."""
+    """The events at one or more workers since their previous report."""
 
     step: int
-    """The last step that had begun. Where the engine polls, the report may arrive with the results
-    of the step before, and the reports of one step may arrive apart."""
+    """The last step that the workers had begun. If the engine polls, a report may arrive with the
+    previous step's results, and one step's reports may arrive separately."""
     saved: dict[int, Saved] = field(default_factory=dict)
-    """By the save's number."""
+    """The outcome of each finished save, by the save's number."""
     loaded: dict[str, float] = field(default_factory=dict)
-    """Requests whose blocks were read, and the seconds that it took."""
+    """The duration in seconds of each successful load, by request id."""
     failed: dict[str, tuple[tuple[int, bytes], ...]] = field(default_factory=dict)
-    """Requests with blocks that were not read: group and key of each."""
+    """The group and key of each block that failed to load, by request id."""
     poisoned: bool = False
-    """Whether a load failed that a forward was waiting for."""
+    """Whether a forward pass ran on blocks that failed to load."""
     weights: int = 0
     """How often the weights were replaced so far."""
     digests: tuple[tuple[int, bytes | None], ...] = ()
-    """For each worker that was asked: the step that asked, and the digest of its weights if it
-    could read them."""
+    """For each worker that was asked, the step that asked and the digest of its weights (None if
+    they could not be read)."""
     changed_adapters: set[str] = field(default_factory=set)
     """Paths whose files are not the adapter that a worker loaded."""
 

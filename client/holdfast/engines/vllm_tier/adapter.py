@@ -112,26 +112,22 @@ class HoldfastTier(SecondaryTierManager):
     # ------------------------------------------------------------------------ requests
 
     def on_new_request(self, req_context: Any) -> RequestOffloadingContext:
-        """See SecondaryTierManager."""
         self.tier.request_began(req_context.req_id)
         return RequestOffloadingContext()
 
     def on_request_finished(self, req_context: Any) -> None:
-        """See SecondaryTierManager."""
         self.tier.request_ended(req_context.req_id)
 
     def lookup(self, key: bytes, req_context: Any) -> LookupResult:
-        """See SecondaryTierManager."""
+        """Returns RETRY until the cluster has responded. The lookup is sent at the step's end."""
         return _RESULTS[self.tier.lookup(key, req_context.req_id)]
 
     def on_schedule_end(self, context: Any) -> None:
-        """See SecondaryTierManager."""
         self.tier.end_step()
 
     # ------------------------------------------------------------------------ jobs
 
     def submit_store(self, job_metadata: TransferJob) -> None:
-        """See SecondaryTierManager."""
         keys = list(job_metadata.keys)
         groups = [get_offload_group_idx(key) for key in keys]
         context = job_metadata.req_context
@@ -147,11 +143,9 @@ class HoldfastTier(SecondaryTierManager):
         return int((end_token - 1) // self._group_chunk_tokens.get(group, 1))
 
     def submit_load(self, job_metadata: TransferJob) -> None:
-        """See SecondaryTierManager."""
         self.tier.load(job_metadata.job_id, list(job_metadata.keys), job_metadata.chunk_ids)
 
     def get_finished_jobs(self) -> Iterable[JobResult]:
-        """See SecondaryTierManager."""
         return [
             JobResult(
                 job_id=end.job,
@@ -164,11 +158,10 @@ class HoldfastTier(SecondaryTierManager):
         ]
 
     def drain_jobs(self) -> None:
-        """See SecondaryTierManager."""
         self.tier.drain()
 
     def shutdown(self) -> None:
-        """See SecondaryTierManager. Raises DeadlineExceeded while a call uses the memory."""
+        """Closes the tier. Raises DeadlineExceeded while a call still uses the memory."""
         self.tier.close()
 
     # ------------------------------------------------------------------------ counters
@@ -177,7 +170,7 @@ class HoldfastTier(SecondaryTierManager):
     def build_metric_definitions(
         cls, extra_config: dict[str, Any]
     ) -> dict[str, OffloadingMetricMetadata]:
-        """See SecondaryTierManager."""
+        """Returns the counter increments since the last call, or None if there are none."""
         return {
             _BLOCKS: OffloadingCounterMetadata(
                 documentation="Blocks looked up, saved and loaded in Holdfast, by outcome.",
@@ -190,7 +183,6 @@ class HoldfastTier(SecondaryTierManager):
         }
 
     def get_stats(self) -> OffloadingConnectorStats | None:
-        """See SecondaryTierManager."""
         stats = OffloadingConnectorStats()
         for name, amount in self._counters.take_increments().items():
             operation, _, outcome = name.partition("_")
@@ -198,7 +190,7 @@ class HoldfastTier(SecondaryTierManager):
                 stats.increase_counter(_BLOCKS, amount, (operation, "good"))
             elif outcome.startswith("bad/"):
                 stats.increase_counter(_BLOCKS, amount, (operation, outcome.removeprefix("bad/")))
-            elif outcome != "blocks_bad":  # told by reason
+            elif outcome != "blocks_bad":  # The "bad/" counters already cover this total.
                 stats.increase_counter(_EVENTS, amount, (name,))
         return None if stats.is_empty() else stats
 
@@ -211,7 +203,7 @@ def _preceding(req_context: Any, keys: list[bytes]) -> list[bytes]:
 
 
 def _used_bytes(spec: Any) -> int:
-    """Bytes of a row that hold something; the rest is there for alignment."""
+    """Returns the number of bytes of a row that hold KV. The rest is alignment padding."""
     offloading = spec.config
     copies = 1 if spec.replicated_layout else offloading.parallel.world_size
     return int(offloading.worker_kv_bytes_per_block * copies * offloading.cache.blocks_per_chunk)
@@ -234,10 +226,10 @@ def _fields(engine: Any, offloading: Any, settings: TierSettings) -> Fields:
 def _slow_fields(
     engine: Any, cache: Any, settings: TierSettings, weights: Callable[[], str]
 ) -> Fields:
-    """Raises Unsupported, which turns the tier off, if keys may not identify their blocks.
+    """Returns the remaining fingerprint fields, including the slow result of `weights`.
 
-    engine: the VllmConfig. cache: its KVCacheConfig; None if it was not found. weights: names the
-    weights, which is slow.
+    `engine` is the VllmConfig, and `cache` its KVCacheConfig or None. Raises Unsupported, which
+    disables the tier, if keys may not identify their blocks.
     """
     check_settings(engine, settings)
     check_drafter(engine)
@@ -254,8 +246,8 @@ def _slow_fields(
 
 
 def _page_fields(engine: Any, cache: Any) -> Fields:
-    """What changes the contents of a page but not its size. The connector has these in the fields
-    of its shards. A model with plain attention and default settings has none."""
+    """Returns fields for the settings that change a page's contents but not its size. A model with
+    plain attention and default settings has none."""
     fields: dict[str, FieldValue] = {}
     parallel = engine.parallel_config
     if parallel.decode_context_parallel_size * parallel.prefill_context_parallel_size > 1:
@@ -275,7 +267,7 @@ def _page_fields(engine: Any, cache: Any) -> Fields:
 
 
 def _instructions() -> list[Any]:
-    """On CPUs pages are packed by what the processor can do."""
+    """Returns the CPU's instruction sets, which determine how a CPU engine packs its pages."""
     if current_platform.device_type != "cpu":
         return []
     import torch

@@ -8,39 +8,39 @@ from dataclasses import dataclass
 
 
 class LookupState(enum.Enum):
-    """What a lookup says without waiting."""
+    """The immediate result of a lookup."""
 
     HIT = "hit"
     MISS = "miss"
     LATER = "later"
-    """The cluster was asked and has not answered."""
+    """The cluster's response has not arrived yet."""
 
 
 @dataclass(slots=True)
 class _Known:
     asked_at: float
     found: bool | None = None
-    """None while the cluster has not answered."""
+    """Whether the key is stored, or None while the lookup is pending."""
     firm: bool = False
-    """Whether the cluster looked; otherwise nobody answered, which only counts for those who
-    were there when it was asked."""
+    """Whether a node really responded. A miss without a response applies only to the requests that
+    had arrived when the key was looked up."""
 
 
 class LookupCache:
-    """Bounded. An answer holds for every request that was there when it was asked for, so that
-    no request waits twice for the same key, and for a time for those that come later."""
+    """Caches lookup results. A result stays valid for all requests that arrived before the lookup,
+    so that none waits twice for a key, and for those that arrive up to `life_s` later."""
 
     def __init__(self, keys_max: int, life_s: float, clock: Callable[[], float]) -> None:
         self._keys_max = keys_max
         self._life_s = life_s
         self._clock = clock
-        # In the order in which they were asked for: the first goes first.
+        # Ordered by the time of the lookup, so that the oldest entry is evicted first.
         self._known: dict[bytes, _Known] = {}
         self._unasked: list[bytes] = []
 
     def look(self, key: bytes, since: float) -> LookupState | None:
-        """What is known of `key`, for a request that is there `since`. What is not known is put
-        on the list of `take_unasked`; None if there is no room even to ask."""
+        """Returns the state of `key` for a request that arrived at `since`. An unknown key is
+        queued for `take_unasked`. Returns None if the cache has no room for it."""
         known = self._known.get(key)
         if known is not None and known.found is None:
             return LookupState.LATER
@@ -49,18 +49,18 @@ class LookupCache:
         return LookupState.HIT if known.found else LookupState.MISS
 
     def is_hit(self, key: bytes) -> bool:
-        """Whether the last answer was that `key` is stored."""
+        """Returns whether the latest lookup found `key`."""
         known = self._known.get(key)
         return known is not None and bool(known.found)
 
     def take_unasked(self) -> list[bytes]:
-        """Keys to ask the cluster for; from now on they are under way."""
+        """Returns and clears the queued keys, which the caller must look up and `settle`."""
         unasked, self._unasked = self._unasked, []
         return unasked
 
     def settle(self, keys: Sequence[bytes], found: Iterable[bool], firm: bool) -> None:
-        """The answers have come. firm: whether every one was looked up. A key that was denied
-        meanwhile stays so."""
+        """Records lookup results, except for keys that were denied meanwhile. `firm` says whether
+        the nodes responded for every key."""
         for key, stored in zip(keys, found, strict=True):
             known = self._known.get(key)
             if known is not None and known.found is None:
@@ -68,14 +68,14 @@ class LookupCache:
                 known.firm = firm or known.found
 
     def deny(self, keys: Iterable[bytes]) -> None:
-        """These could not be loaded: nobody is offered them for a while, and a request that was
-        there never again, or it would try for ever."""
+        """Marks keys that failed to load as misses: for `life_s`, and permanently for the current
+        requests, which would otherwise retry forever."""
         for key in keys:
             self._known.pop(key, None)
             self._known[key] = _Known(self._clock(), found=False, firm=True)
 
     def forget(self, keys: Iterable[bytes]) -> None:
-        """These were stored just now: what was known of them is old."""
+        """Drops the cached misses of keys that have just been stored."""
         for key in keys:
             known = self._known.get(key)
             if known is not None and known.found is False:

@@ -21,7 +21,7 @@ from holdfast_kvstore.segments import Plane
 
 Indices = npt.NDArray[np.integer[Any]]
 ROW_FORM = 1
-"""Version of how this tier cuts rows into blocks; a change starts new spaces."""
+"""The version of how this tier splits rows into blocks. Changing it creates new spaces."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,9 +29,9 @@ class RowShape:
     """How a row is cut into stored blocks. Raises ConfigInvalid if it cannot be."""
 
     row_bytes: int
-    """From one row to the next."""
+    """The distance in bytes from one row to the next."""
     used_bytes: int
-    """Of a row, from its start; what follows is there for alignment only."""
+    """The number of leading bytes of a row that hold KV. The rest is alignment padding."""
 
     def __post_init__(self) -> None:
         if not 0 < self.used_bytes <= self.row_bytes:
@@ -47,39 +47,36 @@ class RowShape:
 
     @property
     def parts(self) -> int:
-        """Stored blocks of a row: a power of two, one unless the row is larger than a block may
-        be. Rows end at a page, so that what is left over of the last part fits behind it."""
+        """The number of stored blocks per row, the smallest power of two that makes them fit. Rows
+        are padded to a page boundary, which leaves room for rounding up the last part."""
         return 1 << max(0, -(-self.used_bytes // LIMITS.block_bytes_max) - 1).bit_length()
 
     @property
     def part_bytes(self) -> int:
-        """Bytes of one stored block."""
+        """The size of one stored block."""
         return -(-self.used_bytes // self.parts)
 
 
 class Rows:
-    """The rows, registered once."""
+    """The primary tier's rows, registered as one region."""
 
     def __init__(self, memory: memoryview, shape: RowShape, close_s: float) -> None:
-        """memory: [rows, row_bytes], contiguous; held until `close`."""
+        """`memory` is a contiguous [rows, row_bytes] buffer, which is held until `close`."""
         self.shape = shape
         self.count = len(memory)
         self.region = Region.of_buffer(memory, shape.part_bytes, close_s)
 
     @property
     def nbytes(self) -> int:
-        """Bytes of all rows."""
+        """The total size of all rows."""
         return self.count * self.shape.row_bytes
 
     def names(self, keys: Sequence[bytes], suffix: bytes = b"") -> list[PackedKeys]:
-        """For each part the names of the stored blocks of `keys`, which are of equal length.
-
-        suffix: behind every key.
-        """
+        """Returns the block keys for `keys` (of equal length) plus `suffix`, part by part."""
         return [_packed(keys, suffix + part) for part in part_suffixes(self.shape.parts)]
 
     def segments(self, rows: Indices) -> list[Segments]:
-        """For each part where it lies in `rows`."""
+        """Returns the segments of the rows with the indices `rows`, part by part."""
         shape = self.shape
         return [
             Segments.paged(
@@ -97,7 +94,7 @@ class Rows:
         ]
 
     def close(self) -> None:
-        """Lets the memory go. Raises DeadlineExceeded while calls still use it."""
+        """Unregisters the memory. Raises DeadlineExceeded while calls still use it."""
         self.region.close()
 
 
@@ -107,11 +104,11 @@ def _packed(keys: Sequence[bytes], suffix: bytes) -> PackedKeys:
 
 
 def row_fields(offloading: Any, canonical_format: str | None) -> Fields:
-    """What a row holds. offloading: the engine's OffloadingConfig.
+    """Returns the fingerprint fields of a row's layout, from vLLM's OffloadingConfig.
 
-    Rows hold the parts of all ranks, one behind the other. Where the engine writes pages that do
-    not depend on the ranks, or a single copy of what they share, ranks are no part of it; nor
-    are replicas, engine ids and addresses anywhere.
+    A row holds the parts of all ranks in sequence. The parallel sizes are left out if the pages do
+    not depend on them, or are one copy of replicated KV. Replicas, engine ids and addresses are
+    never included.
     """
     parallel = offloading.parallel
     whole = offloading.replicated_layout or (
@@ -135,7 +132,7 @@ def row_fields(offloading: Any, canonical_format: str | None) -> Fields:
 
 
 def kernel_fields(engine: Any) -> Fields:
-    """What makes an engine write pages of equal shape in another way. engine: its VllmConfig."""
+    """Returns the fields of a VllmConfig that change how pages of equal shape are written."""
     return {
         "attention": getattr(getattr(engine.attention_config, "backend", None), "name", None),
         "runner": 2 if getattr(engine, "use_v2_model_runner", False) else 1,

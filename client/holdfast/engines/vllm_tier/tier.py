@@ -1,8 +1,7 @@
-"""The secondary tier by itself: what the cluster holds of the engine's blocks, without the engine.
+"""The logic of the secondary tier, which does not import vLLM.
 
-Used from the scheduler's thread only. Nothing here waits but `drain`, `weights_changed`, `close`
-and the first lookup or save after a reset. Nothing raises but `close`: what cannot be served is a
-miss or a job that failed.
+Only the scheduler's thread uses it. Only `drain`, `weights_changed`, `close` and the first lookup
+or save after a reset block. Only `close` raises; other failures become misses or failed jobs.
 """
 
 from __future__ import annotations
@@ -28,23 +27,23 @@ from holdfast_kvstore.policies import LIMITS
 
 GENERATION_BYTES = 16
 _GROUP_BYTES = 4
-"""The engine's keys end with the number of their KV group."""
+"""The size of the KV group number at the end of each of the engine's keys."""
 _LOOKED_UP = frozenset({"absent"})
-"""Why a key was not found although the cluster looked for it."""
+"""The reasons which mean that a node responded, but did not have the key."""
 
 
 @dataclass(slots=True)
 class Prefix:
-    """What is stored of a request's blocks."""
+    """The progress of saving one request's prefix."""
 
     end: int = NO_HOLE
-    """Position of the first that was not: behind a hole nothing is of use."""
+    """The position of the first block that was not stored. Later blocks could never be used."""
 
 
 class Tier:
-    """Lookups, saves and loads of one engine.
+    """The lookups, saves and loads of one engine.
 
-    `handle` is asked for the space at every use: it answers None until it is known which one.
+    The function `handle` returns the space's handle, or None while its fingerprint is unknown.
     """
 
     def __init__(
@@ -56,7 +55,7 @@ class Tier:
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self.digest_weights: Callable[[], bytes] | None = None
-        """Returns a digest of the weights in all workers' memory; takes long, and may raise."""
+        """Returns a digest of the weights in all workers' memory. It is slow, and may raise."""
         self._settings = settings
         self._connection = connection
         self._rows = rows
@@ -69,12 +68,12 @@ class Tier:
         self._empty = True
         """Whether the engine has computed nothing since all of its caches were empty."""
         self._wants_digest = False
-        """Whether the generation is random although all of the engine's KV is of its present
-        weights. The digest waits for a request, because a sleeping engine has no weights."""
+        """Whether the random key salt can be replaced by the weights' digest, as no KV of earlier
+        weights is left. That waits for a request, because a sleeping engine has no weights."""
         self._lookup_cache = self._empty_lookup_cache()
         self._asked: list[tuple[list[bytes], list[PendingCall]]] = []
         self._awaited: dict[str, list[bytes]] = {}
-        """By request, the keys for which it was told to wait in this step."""
+        """By request, the keys whose lookups returned LATER in this step."""
         self._keys_per_call = LIMITS.keys_per_batch_max
         row = rows.shape.used_bytes
         self._saves = Transfers(
@@ -89,26 +88,26 @@ class Tier:
         )
         self._drained: list[JobEnd] = []
         self._prefixes: dict[str, Prefix] = {}
-        """Of requests that have saved something and live."""
+        """The save progress of each running request that has saved something."""
         self._saving: dict[int, Prefix] = {}
-        """Of each job under way, its request's."""
+        """For each unfinished save job, its request's `Prefix`."""
 
     # ------------------------------------------------------------------------ lookups
 
     def request_began(self, request: str) -> None:
-        """From now on `request` may look keys up."""
+        """Records the arrival of a request, which determines the cached results that it may use."""
         now = self._clock()
         self._since[request] = now
         if self._waits_until is None:
             self._waits_until = now + self._settings.start_wait_ms / 1000
 
     def request_ended(self, request: str) -> None:
-        """It looks nothing up and saves nothing any more."""
+        """Drops the state of a finished request."""
         self._since.pop(request, None)
         self._prefixes.pop(request, None)
 
     def lookup(self, key: bytes, request: str) -> LookupState:
-        """Whether `key` is stored, as far as is known; what is not is asked at the step's end."""
+        """Returns the cached state of `key`. An unknown key is looked up by `end_step`."""
         self._use()
         if self._open_handle() is None:
             if self._still_opens():
@@ -124,7 +123,7 @@ class Tier:
         return answer
 
     def end_step(self) -> None:
-        """Asks for every key that this step wanted to know, and takes what was answered."""
+        """Collects the finished lookups, and sends those that this step has queued."""
         self._empty = self._empty and not self._since
         self._collect_lookups()
         self._prefetch_hits()
@@ -132,7 +131,7 @@ class Tier:
         handle = self._open_handle()
         for first in range(0, len(unasked), self._keys_per_call):
             keys = unasked[first : first + self._keys_per_call]
-            if handle is None:  # gone since it was looked for
+            if handle is None:  # The space was lost after `lookup` queued the keys.
                 self._lookup_cache.settle(keys, [False] * len(keys), firm=False)
                 continue
             names = self._rows.names(keys, self._generation)
@@ -151,8 +150,8 @@ class Tier:
         self._asked = still
 
     def _prefetch_hits(self) -> None:
-        """Starts reading the leading hits that requests will learn of in the next step. The engine
-        asks for full attention first, and needs only some blocks of its other groups."""
+        """Prefetches the leading hits that waiting requests will see in the next step. It covers
+        only the first group, of full attention, as the engine needs few blocks of the others."""
         awaited, self._awaited = self._awaited, {}
         for keys in awaited.values():
             group = keys[0][-_GROUP_BYTES:]
@@ -188,12 +187,12 @@ class Tier:
         positions: Sequence[int],
         preceding: Callable[[], Sequence[bytes]] = tuple,
     ) -> None:
-        """Starts to store rows, which stay as they are until the job has ended.
+        """Starts storing rows, which must not change until the job has ended.
 
-        groups, positions: of each key, its group of layers and the place of its block in the
-        prefix. What does not fit is left out from the tail of the prefix, and so is what the
-        request saves later behind a block that was not stored. preceding: returns the keys before
-        these. The request's first save touches them, or they would be evicted before it.
+        `groups` and `positions` give each key's KV group and position in the prefix. Blocks beyond
+        the byte limit are dropped from the tail, and so are the request's later blocks after any
+        missing one. `preceding` returns the keys before these, which the request's first save
+        touches so that they are not evicted first.
         """
         self._use()
         if request not in self._prefixes:
@@ -217,7 +216,7 @@ class Tier:
         self._saves.add(job, pieces, left_out)
 
     def load(self, job: int, keys: Sequence[bytes], rows: npt.ArrayLike) -> None:
-        """Starts to load blocks into rows, which nobody else touches until the job has ended."""
+        """Starts loading blocks into rows, which nothing else may access until the job ends."""
         where = np.asarray(rows, dtype=np.int64)
         step = min(self._keys_per_call, max(1, self._load_blocks_max // 4))
         pieces = [
@@ -227,25 +226,24 @@ class Tier:
         self._loads.add(job, pieces)
 
     def finished(self) -> list[JobEnd]:
-        """Jobs that have ended since the last call."""
+        """Returns the jobs that have ended since the last call."""
         drained, self._drained = self._drained, []
         return drained + self._noted(self._saves.poll(), self._loads.poll())
 
     def drain(self) -> None:
-        """Waits until no call touches the rows, which deadlines bound; `finished` then tells of
-        every job. Unless it is set otherwise, what was stored before is not found any more."""
+        """Waits until no call uses the rows; `finished` then returns every job. It also switches to
+        new keys, unless `keep_on_reset` is set and the weights have never changed."""
         self._drained += self._noted(self._saves.drain(), self._loads.drain())
         self._asked.clear()
         self._lookup_cache = self._empty_lookup_cache()
-        self._prefixes.clear()  # what comes now is stored from the head on, if anything is
-        # After a change of weights, blocks of the old ones may still have come.
+        self._prefixes.clear()  # Later saves start again from the head of a prefix.
+        # After a change of weights, blocks of the old weights may have been saved since.
         if self._generation or not self._settings.keep_on_reset:
             self._renew()
 
     def weights_changed(self) -> None:
-        """The engine has other weights: what was stored before is not found any more. Other engines
-        find what is stored from now on only once no KV of the old weights is left in this one.
-        Waits as `drain`."""
+        """Drains the tier and switches to private keys, after a change of weights. Other engines
+        can share its blocks again once this one has no KV of the old weights left."""
         before = self._generation
         self.drain()
         if self._generation == before:
@@ -253,13 +251,13 @@ class Tier:
         self._wants_digest = self._empty
 
     def emptied(self) -> None:
-        """The engine has emptied its prefix cache and, after a `drain`, its primary tier."""
+        """Records that the engine has emptied its prefix cache and its primary tier."""
         self._empty = True
         self._wants_digest = bool(self._generation)
 
     def close(self) -> None:
-        """Ends every call and lets the rows go. Raises DeadlineExceeded while one still uses
-        them: the memory must not be given back then."""
+        """Cancels all calls and unregisters the rows. Raises DeadlineExceeded if a call still uses
+        them, in which case the memory must not be freed."""
         self._connection.close()
         self._rows.close()
 
@@ -269,13 +267,13 @@ class Tier:
         self._counters.add("generations")
 
     def _use(self) -> None:
-        """A request needs keys: replaces a random generation by the one that replicas share."""
+        """Before keys are used, replaces a random salt with the weights' digest if that is due."""
         wanted, self._wants_digest, self._empty = self._wants_digest, False, False
         if not wanted or not self._settings.share_after_reset or self.digest_weights is None:
             return
         try:
             self._generation = self.digest_weights()[:GENERATION_BYTES]
-        except Exception as error:  # the engine's own errors too: serving must go on
+        except Exception as error:  # Serving must continue after any error, even vLLM's.
             self._counters.add("weights_unread")
             self._connection.log.warning(
                 "this engine shares no blocks with others, because the weights in its memory "
@@ -317,7 +315,7 @@ class Tier:
         return [handle.get(*part) for part in self._parts(piece)]
 
     def _parts(self, piece: Piece) -> Iterator[tuple[PackedKeys, Segments]]:
-        """Names and memory of each part of its rows."""
+        """Returns the keys and the segments of each part of the piece's rows."""
         names = self._rows.names(piece.keys, self._generation)
         return zip(names, self._rows.segments(piece.rows), strict=True)
 
@@ -331,7 +329,7 @@ class Tier:
 def _runs(
     order: Sequence[int], groups: Sequence[int], positions: Sequence[int], longest: int
 ) -> Iterator[list[int]]:
-    """Cuts places into runs of one group whose positions follow each other."""
+    """Splits `order` into runs of up to `longest` with one group and consecutive positions."""
     run: list[int] = []
     for place in order:
         if run and (

@@ -1,6 +1,6 @@
-"""Jobs of the engine: rows on their way to or from the cluster, a bounded number of bytes at once.
+"""Runs the engine's load and save jobs, with a limit on the blocks in flight.
 
-Used from one thread, which never waits here but in `drain`.
+Only one thread uses it, and only `drain` blocks.
 """
 
 from __future__ import annotations
@@ -16,39 +16,39 @@ import numpy.typing as npt
 from holdfast.engines._core.pending_call import PendingCall
 
 NO_HOLE = sys.maxsize
-"""A position behind every block."""
+"""A position beyond every block, which means that no block is missing."""
 _WRITTEN_BY_OTHERS = frozenset({"busy"})
-"""Why a block was not stored although it will be there, most likely."""
+"""The reasons which mean that another put is storing the block, so it does not count as missing."""
 
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """Blocks of a job that travel in one call."""
+    """Blocks of a job that are transferred together."""
 
     keys: list[bytes]
     rows: npt.NDArray[np.int64]
-    """int64[keys]: where each lies."""
+    """The row index of each key."""
     first_position: int = 0
-    """Place of the first in its prefix; the others come behind it."""
+    """The position of the first block in its prefix. The others follow it."""
 
 
 @dataclass(frozen=True, slots=True)
 class JobEnd:
-    """What became of a job."""
+    """The result of a finished job."""
 
     job: int
     good: tuple[bytes, ...]
     """Keys whose blocks were stored or loaded."""
     bad: tuple[bytes, ...]
     seconds: float
-    """From its submission to the moment at which its end was seen."""
+    """The time from the job's submission until its end was noticed."""
     hole: int = NO_HOLE
-    """Of blocks that it did not move, the least position."""
+    """The lowest position of a block that the job did not transfer."""
 
 
 @dataclass(slots=True)
 class Job:
-    """One job under way."""
+    """A load or save job that has not finished."""
 
     number: int
     began: float
@@ -59,7 +59,7 @@ class Job:
     hole: int = NO_HOLE
 
     def collect(self, wait: bool) -> int:
-        """Takes note of pieces that have ended, or waits for all; answers how many blocks."""
+        """Collects the finished pieces, or with `wait` all. Returns their number of blocks."""
         still: list[tuple[Piece, list[PendingCall]]] = []
         blocks = 0
         for piece, calls in self.running:
@@ -78,7 +78,7 @@ class Job:
         return blocks
 
     def give_up(self) -> int:
-        """Counts as bad what has not started; answers how many blocks."""
+        """Fails the pieces that have not started, and returns their number of blocks."""
         left = [key for piece in self.waiting for key in piece.keys]
         self.hole = min([self.hole, *(piece.first_position for piece in self.waiting)])
         self.waiting.clear()
@@ -86,7 +86,7 @@ class Job:
         return len(left)
 
     def end(self, now: float) -> JobEnd | None:
-        """Its end, unless something is under way or waits."""
+        """Returns the job's result, or None while pieces are running or waiting."""
         if self.waiting or self.running:
             return None
         seconds = now - self.began
@@ -94,7 +94,7 @@ class Job:
 
 
 class Transfers:
-    """The jobs of one direction, first come, first served."""
+    """The load jobs or the save jobs of a tier, started in the order of their submission."""
 
     def __init__(
         self,
@@ -103,8 +103,8 @@ class Transfers:
         timeout_s: float,
         clock: Callable[[], float],
     ) -> None:
-        """start: begins a piece; several calls where a row is several blocks. blocks_max: under
-        way at once, unless a single piece is larger. timeout_s: how long a job may wait."""
+        """`start` makes a piece's calls, one per part. At most `blocks_max` blocks are in flight,
+        unless one piece is larger. Pieces that have not started after `timeout_s` fail."""
         self._start = start
         self._blocks_max = blocks_max
         self._timeout_s = timeout_s
@@ -114,22 +114,22 @@ class Transfers:
 
     @property
     def capacity(self) -> int:
-        """Blocks that could start now."""
+        """The number of further blocks that could start now."""
         return max(0, self._blocks_max - self._blocks)
 
     @property
     def idle(self) -> bool:
-        """Whether no job is under way."""
+        """Whether no job is running or waiting."""
         return not self._jobs
 
     def add(self, number: int, pieces: Sequence[Piece], left_out: Sequence[bytes] = ()) -> None:
-        """Takes a job on and starts what fits. left_out: keys of it that are bad already."""
+        """Adds a job and starts the pieces that fit. The keys in `left_out` count as failed."""
         job = Job(number, self._clock(), deque(pieces), bad=list(left_out))
         self._jobs.append(job)
         self._start_waiting()
 
     def poll(self) -> tuple[list[JobEnd], int]:
-        """Jobs that have ended, and how many blocks were given up unstarted."""
+        """Returns the finished jobs, and the number of blocks that failed before starting."""
         for job in self._jobs:
             self._blocks -= job.collect(wait=False)
         late = self._clock() - self._timeout_s
@@ -138,8 +138,8 @@ class Transfers:
         return self._ended(), given_up
 
     def drain(self) -> tuple[list[JobEnd], int]:
-        """As `poll`, but waits for calls under way, which their deadlines bound, and gives up
-        what has not started. Nothing touches the rows once this returns."""
+        """Like `poll`, but waits for the calls in flight, and fails the pieces that have not
+        started. Nothing touches the rows after this returns."""
         given_up = sum(job.give_up() for job in self._jobs)
         for job in self._jobs:
             self._blocks -= job.collect(wait=True)

@@ -29,10 +29,10 @@ if TYPE_CHECKING:
 
 
 class DeviceMemory:
-    """KV on a GPU, which the client library moves.
+    """The engine's KV cache on a GPU, which is transferred through a `Gpu` object.
 
-    A transfer stands behind the work that the engine had given the GPU when it asked, because a
-    page may be in use until then. Once a load has ended, the engine's next work may read its pages.
+    Each transfer is ordered after the GPU work that the engine has queued so far, because that work
+    may still use the pages. Once a load has ended, the engine's next work may read its pages.
     """
 
     def __init__(
@@ -47,12 +47,12 @@ class DeviceMemory:
         """Takes ownership of `gpu`. Raises Unsupported if a block exceeds its staging memory.
 
         Args:
-            gpu: The GPU of the storages.
-            storages: The engine's allocations as device arrays, as the pages number them.
-            blocks: The number of blocks that the engine counts.
-            pages: For each number that a transfer names, the parts of a block in order.
-            stream: Returns the stream that the engine's thread gives its work to.
-            counters: Where the blocks that moved by GPUDirect are counted.
+            gpu: The GPU that holds the storages.
+            storages: The engine's allocations as device arrays, in the order that pages index.
+            blocks: The number of blocks in the engine's cache.
+            pages: For each `Blocks.group`, the pages that make up a block, in order.
+            stream: Returns the engine's current CUDA stream.
+            counters: Counts the blocks that were moved by GPUDirect.
         """
         self._gpu = gpu
         self._storages = storages
@@ -63,7 +63,7 @@ class DeviceMemory:
         self.gpu: int | None = gpu.index
         self.regions: list[Region] = []
         self._planes: dict[int, list[list[Plane]]] = {}
-        """It is empty while the memory is not registered."""
+        """The planes of each group's blocks, by part. Empty while the memory is unregistered."""
         try:
             self.restore()
         except BaseException:
@@ -71,29 +71,26 @@ class DeviceMemory:
             raise
 
     def block_bytes(self, group: int) -> int:
-        """Bytes of one stored block of `group`."""
         return stored_bytes(self._pages[group])
 
     def load(self, handle: SpaceHandle, blocks: Blocks) -> DeviceMove:
-        """Starts to read `blocks`."""
         parts = self._segments(blocks)
         return DeviceMove("load", load_parts(handle, blocks, parts), parts, self._counters)
 
     def save(self, handle: SpaceHandle, blocks: Blocks) -> DeviceMove:
-        """Starts to write `blocks`, whose pages stay as they are until it ends."""
         parts = self._segments(blocks)
         return DeviceMove("save", save_parts(handle, blocks, parts), parts, self._counters)
 
     def unregister(self) -> None:
-        """No kernel and no NIC has the pages until `restore`. Raises DeadlineExceeded."""
+        """Closes the regions, so that no kernel or NIC can access them. Raises DeadlineExceeded."""
         self._planes = {}
         Region.close_all(self.regions)
 
     def restore(self) -> None:
-        """NICs register the regions only when a call or `Space.preregister` names them."""
+        """Registers the storages with the `Gpu`. NICs pin them at first use or `preregister`."""
         if self._planes:
             return
-        # A block that no space can hold moves only in parts.
+        # A block above the size limit is always moved in smaller parts, so ignore its size.
         sizes = map(self.block_bytes, self._pages)
         largest = max((it for it in sizes if it <= LIMITS.block_bytes_max), default=1)
         self.regions = [self._gpu.register(storage, largest) for storage in self._storages]
@@ -101,12 +98,12 @@ class DeviceMemory:
         self._planes = {group: planes_of(it, regions) for group, it in self._pages.items()}
 
     def close(self) -> None:
-        """Releases the memory; nothing is in flight any more."""
+        """Closes the `Gpu` and the regions. No transfer may be in flight."""
         self._gpu.close()
         Region.close_all(self.regions)
 
     def _segments(self, blocks: Blocks) -> list[Segments]:
-        # A number beyond the pages could still lie in the allocation, in another layer.
+        # Regions check only their own bounds, and too high a block id could reach another layer.
         assert all(0 <= number < self._blocks for number in blocks.ids)
         stream = self._stream()
         return [
@@ -115,7 +112,7 @@ class DeviceMemory:
 
 
 class DeviceMove:
-    """A `Moving` of blocks in GPU memory."""
+    """A load or save of blocks in GPU memory. It implements the protocol `Moving`."""
 
     def __init__(
         self, what: str, call: PartCalls, parts: Sequence[Segments], counters: Counters
@@ -129,7 +126,7 @@ class DeviceMove:
         self._uncounted = Lock()
 
     def outcome(self) -> Outcome:
-        """Waits for the end and returns what became of the blocks."""
+        """Waits for the transfer, counts its GPUDirect blocks once, and returns its outcome."""
         outcome = self._call.outcome()
         # A call that was never made has no report.
         reports = [report for part in self._parts if (report := part.gpu_report())]
@@ -137,7 +134,7 @@ class DeviceMove:
         if direct_blocks and self._uncounted.acquire(blocking=False):
             self._counters.add(f"{self._what}_blocks_direct", direct_blocks)
         waited_s = max((report.stream_wait_s for report in reports), default=0.0)
-        # Computing the blocks would have waited for the engine's earlier work as well.
+        # Exclude the wait for the engine's earlier work, which recomputing would also incur.
         return replace(outcome, seconds=max(0.0, outcome.seconds - waited_s))
 
 
@@ -149,9 +146,9 @@ def device_memory_of(
     counters: Counters,
     log: logging.Logger,
 ) -> DeviceMemory:
-    """Assembles the memory of a KV cache that is on a GPU.
+    """Returns the `DeviceMemory` for a KV cache on a GPU.
 
-    storages: the engine's allocations as bytes. Raises Unsupported for other devices.
+    `storages` are the engine's allocations as bytes. Raises Unsupported unless all are on one GPU.
     """
     import torch
 

@@ -19,7 +19,7 @@ def register() -> None:
         from holdfast.engines.vllm.loader.plugin import install
 
         install()
-    except Exception as error:  # vLLM loads the plugin in every engine, whether it uses it or not.
+    except Exception as error:  # The plugin must not break engines that do not use it.
         logging.getLogger("vllm.holdfast").warning(
             "the load format holdfast is not available in this version of vLLM: %r", error
         )

@@ -16,10 +16,10 @@ from holdfast.errors import Corrupt, Unsupported
 
 _LENGTH_BYTES = 8
 _HEADER_BYTES_MAX = 100_000_000
-"""The limit of the safetensors library."""
+"""The largest header that the safetensors library accepts."""
 _DIMENSIONS_MAX = 64
 _ELEMENTS_MAX = (1 << 63) - 1
-"""PyTorch's limit, which also holds for the other dimensions of an empty tensor."""
+"""PyTorch's limit on elements. It also applies to the nonzero dimensions of an empty tensor."""
 
 
 class Dtype(NamedTuple):
@@ -57,7 +57,6 @@ class TensorInfo:
 
     @property
     def nbytes(self) -> int:
-        """The size of its data."""
         return self.end - self.start
 
 
@@ -68,7 +67,7 @@ class Header:
     raw: bytes
     """All bytes before the first tensor."""
     tensors: list[TensorInfo]
-    """In the order of the file."""
+    """The file's tensors, sorted by offset."""
 
 
 def read_header(file: PinnedFile[Entry], url: str) -> Header:

@@ -33,7 +33,7 @@ from holdfast.errors import ConditionFailed, ConfigInvalid, Unsupported
 Weights = Iterator[tuple[str, Any]]
 
 _BAR_FORMAT = "{desc}: {percentage:3.0f}% | {n_fmt}B/{total_fmt}B [{elapsed}, {rate_fmt}]\n"
-"""One line for each update, because vLLM prefixes the lines that its processes print."""
+"""A progress bar with one line per update, because vLLM prefixes its processes' output lines."""
 
 
 def resolve(model_config: Any, url: str) -> None:
@@ -51,10 +51,10 @@ def fetch(url: str) -> Path:
 
 
 class HoldfastModelLoader(DefaultModelLoader):
-    """Reads tensors from a volume, and leaves all else to vLLM's default loader.
+    """Reads tensors from a volume, and inherits everything else from vLLM's default loader.
 
-    That loader chooses among the files of the local copy, checks that every parameter was loaded,
-    and reads the models that are not in a volume, such as a draft model from the hub.
+    The default loader chooses among the files of the local copy, checks that every parameter was
+    loaded, and reads the models that are not in a volume, such as a draft model from the hub.
     """
 
     counter_before_loading_weights: float
@@ -109,7 +109,7 @@ class HoldfastModelLoader(DefaultModelLoader):
             yield from super()._get_weights_iterator(source)
             return
         files = sorted(str(Path(path).relative_to(folder)) for path in paths)
-        if is_unused := source.is_unused_weight:  # An MTP module needs few of its model's shards.
+        if is_unused := source.is_unused_weight:  # An MTP module needs only a few of the files.
             files = [
                 file
                 for file in files
@@ -150,9 +150,9 @@ def _closing(weights: Weights, stack: ExitStack) -> Weights:
 
 
 def _check_workers_agree(vllm_config: Any) -> None:
-    """Each host of a multi-node engine configures itself, and may have seen another version."""
+    """Raises if the hosts of a multi-node engine, which resolve URLs separately, disagree."""
     if vllm_config.parallel_config.enable_elastic_ep:
-        return  # Workers that join later would wait for a broadcast that is over.
+        return  # A worker that joins later would wait forever for the broadcast.
     draft = getattr(vllm_config.speculative_config, "draft_model_config", None)
     urls = [getattr(config, "model_weights", "") for config in (vllm_config.model_config, draft)]
     versions = [version_in(url) for url in urls]
@@ -164,7 +164,7 @@ def _check_workers_agree(vllm_config: Any) -> None:
 
 
 def _check_reload_url(url: ModelUrl) -> None:
-    """Each worker resolves the URL of a reload by itself."""
+    """Requires a snapshot or version with several workers, because each resolves `url` itself."""
     is_fixed = url.version is not None or "@" in url.volume
     if not is_fixed and get_world_group().world_size > 1:
         raise ConfigInvalid(

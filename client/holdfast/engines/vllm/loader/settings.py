@@ -24,13 +24,13 @@ class LoaderSettings(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", hide_input_in_errors=True)
 
     transport: Literal["auto", "tcp", "shm", "rdma"] = "auto"
-    """See `holdfast.connect`."""
+    """How blocks are transferred, as for `holdfast.connect`."""
     rdma_device: PortsOrMap = ""
-    """See `holdfast.connect`."""
+    """The RDMA ports to use, as for `holdfast.connect`."""
     connections_per_node: int = Field(default=2, ge=1, le=16)
     """Connections to each data node."""
     read_ahead_bytes: int = Field(default=READ_AHEAD_BYTES, ge=1 << 20, le=1 << 40)
-    """The most that a worker reads before the model has taken it."""
+    """The most bytes that a worker reads ahead of the model."""
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> Self:

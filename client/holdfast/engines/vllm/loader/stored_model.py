@@ -26,7 +26,7 @@ _CONSOLIDATED = "consolidated"
 _NUMBERED = re.compile(r"(.+)-\d+-of-(\d+)\.safetensors")
 _ENTRIES_MAX = 10_000
 _SMALL_FILE_BYTES = 64 << 20
-"""Configurations and tokenizers are smaller. Larger files hold weights in other formats."""
+"""The largest non-safetensors file that is copied. Larger ones hold weights in other formats."""
 _LOCAL_BYTES_MAX = 2 << 30
 
 
@@ -46,7 +46,7 @@ class StoredModel:
         self._url = url
         self._headers: dict[str, Header] = {}
         self.files: dict[str, PinnedFile[Entry]] = {}
-        """By their paths within the directory, in byte order."""
+        """The pinned files by their paths within the directory, sorted bytewise."""
         with ExitStack() as pins:
             for name in self._names():
                 file = pins.enter_context(self._pin(name))
@@ -54,7 +54,7 @@ class StoredModel:
                     self.files[name] = file
             contents = [(name, file.content_id()) for name, file in self.files.items()]
             self.version = hashlib.sha256(json.dumps(contents).encode()).hexdigest()
-            """Differs whenever the name or the content of a file does."""
+            """A digest that changes whenever a file's name or content changes."""
             if url.version not in (None, self.version):
                 raise ConditionFailed(
                     f"the files in {url.directory} have changed since the engine first read them: "
@@ -66,7 +66,7 @@ class StoredModel:
 
     @property
     def url(self) -> ModelUrl:
-        """The URL that opens this version, or fails."""
+        """The model's URL, pinned to this version."""
         return replace(self._url, version=self.version)
 
     def header(self, name: str) -> Header:
@@ -97,7 +97,7 @@ class StoredModel:
     def check_unchanged(self) -> None:
         """Raises ConditionFailed if the directory no longer has this version.
 
-        A writer may have been half-way through replacing the shards when they were pinned.
+        A writer may have been half-way through replacing the files when they were pinned.
         """
         StoredModel(self._cluster, self.url).close()
 
@@ -125,7 +125,7 @@ class StoredModel:
             try:
                 partial.rename(folder)
             except OSError:
-                if not folder.is_dir():  # Otherwise another process was faster.
+                if not folder.is_dir():  # Another process may have created it first.
                     raise
         return folder
 
@@ -162,13 +162,14 @@ class StoredModel:
             ) from None
 
     def _is_copied_whole(self, name: str) -> bool:
-        """vLLM opens small safetensors files in subfolders itself, such as a pooling layer's."""
+        """Returns whether the local copy has all of a file, or only its header. vLLM opens small
+        safetensors files in subfolders itself, such as a pooling layer's."""
         is_small = self.files[name].info.size <= _SMALL_FILE_BYTES
         return not name.endswith(SAFETENSORS) or ("/" in name and is_small)
 
     def _check_numbered(self, names: list[str]) -> None:
-        """An interrupted copy may lack the index too, and vLLM does not notice missing tensors of
-        a quantized model."""
+        """Raises NotFound if a file of a set `NAME-i-of-n` is missing. An interrupted copy may also
+        lack the index, and vLLM does not notice missing tensors of a quantized model."""
         sets = Counter(found.groups() for found in map(_NUMBERED.fullmatch, names) if found)
         for (stem, total), count in sets.items():
             if count < int(total):
@@ -188,7 +189,7 @@ class StoredModel:
 
 
 def _write_durably(path: Path, content: bytes) -> None:
-    """Later starts trust the folder, so a crash must not leave an incomplete file in it."""
+    """Writes and syncs a file. Later starts trust the folder, so it must survive a crash intact."""
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.open("wb") as file:
         file.write(content)

@@ -22,9 +22,9 @@ READ_AHEAD_BYTES = 256 << 20
 _READERS = 4
 _BATCH_BYTES = 32 << 20
 _CHUNK_BYTES = 1 << 20
-"""Data nodes write whole chunks straight into memory, so reads begin and end at their borders."""
+"""Reads are aligned to this chunk size, because whole chunks go straight into the buffer."""
 _COPIED_BYTES_MAX = 1 << 20
-"""Smaller tensors are copied, so that a model that keeps one does not keep its whole batch."""
+"""Smaller tensors are copied, so that a model that keeps one does not keep its batch's buffer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +112,7 @@ class TensorReader:
         try:
             read_ahead()
             while running:
-                # A read has the deadlines of the client's calls.
+                # No timeout is needed, because the client's calls have deadlines.
                 batch, data = running[0][0], running.popleft()[1].result()
                 read_ahead()
                 for tensor in batch.tensors:
@@ -123,7 +123,7 @@ class TensorReader:
 
     def _read(self, batch: _Batch, data: Bytes) -> Bytes:
         try:
-            # Only registered memory is filled by RDMA.
+            # RDMA can write only to registered memory.
             with self._model.volume.register(data) as region:
                 self._model.files[batch.file].read_into(region, batch.start)
         except HoldfastError as error:

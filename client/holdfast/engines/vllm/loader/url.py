@@ -25,7 +25,7 @@ def version_in(name: str) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class ModelUrl:
-    """`holdfast://VOLUME[@SNAPSHOT]/DIRECTORY[#VERSION]`."""
+    """A parsed URL of the form `holdfast://VOLUME[@SNAPSHOT]/DIRECTORY[#VERSION]`."""
 
     volume: str
     """The name of a volume or snapshot."""

@@ -1,7 +1,7 @@
 """Reads a KV-cache group of any supported vLLM version.
 
-Up to 0.34 the class of a layer's spec says how its blocks are kept. From 0.35 on the group's
-manager does.
+Up to 0.34, the class of a layer's spec determines the kind of cache. From 0.35 on, the class of the
+group's manager does.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ _KINDS: tuple[tuple[Kind, str, str, str | None], ...] = (
     ("window", "SlidingWindowSpec", "SlidingWindowManager", "sliding_window"),
     ("chunk", "ChunkedLocalAttentionSpec", "ChunkedLocalAttentionManager", "attention_chunk_size"),
 )
-"""Our name, vLLM's spec class, its manager class, and the field with the tokens attended to."""
+"""For each kind of cache: our name, vLLM's spec and manager classes, and its window's field."""
 _SPECS = frozenset(
     {"AttentionSpec", "FullAttentionSpec", "SlidingWindowSpec", "ChunkedLocalAttentionSpec",
      "MLAAttentionSpec", "SlidingWindowMLASpec", "NVFP4AttentionSpec", "MambaSpec",
      "SelfAddressedMLASpec", "SdsaCoreSpec", "SdsaIndexerSpec"}
 )  # fmt: skip
-"""The specs whose blocks depend on the prefix alone. A subclass need not, so names must match."""
+"""The spec classes whose blocks depend only on the prefix. Their subclasses are not trusted."""
 _FIELDS = """
     alignment attention_chunk_size block_size block_stride_alignment bounded_replay cache_dtype_str
     cache_role component_specs dcp_sharded dtype dtypes enable_kv_transfer enable_prefix_caching
@@ -46,20 +46,20 @@ _FIELDS = """
 
 @dataclass(frozen=True, slots=True)
 class CacheGroup:
-    """What the connector needs of one of vLLM's groups."""
+    """The properties of one of vLLM's KV-cache groups that the connector needs."""
 
     kind: Kind | None
-    """None: Holdfast cannot store it."""
+    """The kind of cache, or None if Holdfast cannot store it."""
     description: str
-    """vLLM's names for it."""
+    """The names of vLLM's spec or manager classes, for error messages."""
     block_tokens: int
     window: int | None
-    """Tokens of a window or chunk. A window includes what vLLM retains for a drafter."""
+    """The tokens in a sliding window (with those retained for a drafter) or an attention chunk."""
     dcp_sharded: bool
     """Whether decode context parallelism spreads a block's tokens over ranks."""
     is_cached: bool
-    """Whether vLLM's own prefix cache keeps it. It leaves out the ring of a compressor, which is
-    empty where a hit ends, and windows that it computes again after every hit."""
+    """Whether vLLM's own prefix cache covers the group. It excludes a compressor's ring buffer,
+    which is empty where a hit ends, and windows that are recomputed after every hit."""
     aligned_states: bool
     """Whether recurrent states are kept at the ends of blocks."""
 
@@ -113,7 +113,7 @@ def _specs(group: Any) -> list[Any]:
 
 
 def read_group(group: Any) -> CacheGroup:
-    """Returns what vLLM's `group` holds."""
+    """Converts one of vLLM's KV-cache groups, of any supported version."""
     return _by_manager(group) if hasattr(group, "manager_config") else _by_specs(group)
 
 

@@ -53,7 +53,7 @@ def check_settings(vllm_config: Any, settings: CheckpointSettings) -> None:
 
 
 def settings_fields(vllm_config: Any) -> Fields:
-    """The fingerprint fields of the settings. A text model with defaults has none. Reads files."""
+    """Returns the settings' fingerprint fields (none for a default text model). It reads files."""
     fields: dict[str, FieldValue] = {
         name: settings_digest(value)[:32]
         for name, value in _changed_settings(vllm_config)
@@ -79,7 +79,7 @@ def takes_media(vllm_config: Any) -> bool:
 
 
 def names_media_by_counter(vllm_config: Any) -> bool:
-    """Whether vLLM numbers media instead of hashing them. Every process counts from 1."""
+    """Whether vLLM identifies media by a per-process counter instead of by a hash."""
     return (
         takes_media(vllm_config)
         and vllm_config.model_config.multimodal_config.mm_processor_cache_gb == 0
@@ -88,8 +88,8 @@ def names_media_by_counter(vllm_config: Any) -> bool:
 
 
 def _changed_settings(vllm_config: Any) -> Iterator[tuple[str, Any]]:
-    """Yields the name and the value of each setting that is not accounted for and that differs
-    from its default."""
+    """Yields the name and value of each setting outside ACCOUNTED_FOR that is not at its
+    default."""
     for section in ACCOUNTED_FOR:
         owner = vllm_config.model_config if section == "multimodal_config" else vllm_config
         config = owner if section == "vllm_config" else getattr(owner, section, None)
@@ -112,8 +112,8 @@ def default_of(field: dataclasses.Field[Any]) -> Any:
 
 
 def _processor_digest(model: Any) -> str:
-    """vLLM's hash of an image covers the model's name, but not the files that say how to crop,
-    scale and normalize it."""
+    """Returns a digest of the media processor's configuration. vLLM's hash of an image covers the
+    model's name, but not how the image is cropped, scaled and normalized."""
     try:
         place = Checkpoint(str(model.model), model.revision).place()
     except ConfigInvalid:

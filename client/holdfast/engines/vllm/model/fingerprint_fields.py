@@ -31,9 +31,9 @@ _MERGED_SPECS = {
 def engine_fields(
     vllm_config: Any, layout: Layout, settings: VllmSettings, since_ns: int | None = None
 ) -> Fields:
-    """Fields that every shard stands on. Reads all weights once: takes its time.
+    """Returns the fields that all KV shards share. It is slow, because it hashes all weights.
 
-    Raises ConfigInvalid if the weights cannot be told, and what `name_of_weights` says.
+    Raises ConfigInvalid if the weights cannot be identified, and the errors of `name_of_weights`.
     """
     return {
         "engine": "vllm",
@@ -58,11 +58,10 @@ def shard_of(
     heads: Heads | None = None,
     pages: int | None = None,
 ) -> KvShard:
-    """What the worker of tensor-parallel `rank` holds of `layers` in `group`.
+    """Describes the KV shard that tensor-parallel `rank` holds of `layers` in `group`.
 
-    specs: the engine's, of those layers. canary: see `canary.canary`. heads: the shard's part of
-    the rank's heads; by default all of them. pages: the number of its pages in the worker's memory;
-    by default that of the group.
+    `specs` are vLLM's specs of those layers, and `canary` comes from `canary.canary`. `heads`
+    selects a slice of the rank's heads (default: all). For `pages`, see `KvShard.pages`.
     """
     spec, parallel, kv_group = specs[0], vllm_config.parallel_config, layout.groups[group]
     size = parallel.tensor_parallel_size
@@ -70,7 +69,7 @@ def shard_of(
     replicas = size // heads.ranks
     parts, part = heads.ranks * heads.slices, rank // replicas * heads.slices + heads.index
     is_state = kv_group.kind == "state"
-    # Only the fraction counts. The model's number of heads makes it readable for most layers.
+    # Only the fraction first/total matters. Scaling it to the model's heads makes labels readable.
     total = math.lcm(parts, size if is_state else vllm_config.model_config.get_total_num_kv_heads())
     first, end = part * total // parts, (part + 1) * total // parts
     held = [name for name in layers if name in tensors]
@@ -97,7 +96,7 @@ def shard_of(
 
 
 def _spec_name(spec: Any, kind: str) -> str:
-    """vLLM 0.35 merged three classes into one. Their old names keep its blocks shared."""
+    """Returns a spec's class name as it was before vLLM 0.35, so that versions share blocks."""
     name = type(spec).__name__
     return _MERGED_SPECS[kind] if name == "AttentionSpec" else name
 

@@ -17,7 +17,7 @@ class Heads:
     """One of the equal slices into which a rank's KV heads of some layers are divided."""
 
     ranks: int
-    """The number of ranks that hold different heads. Consecutive ranks beyond it are replicas."""
+    """The number of ranks that hold different heads. With more ranks, neighbours are replicas."""
     slices: int = 1
     index: int = 0
 
@@ -25,8 +25,8 @@ class Heads:
 def distinct_ranks(spec: Any, size: int, replicas: int = 1) -> int:
     """Returns how many of `size` ranks hold different KV of a layer with `spec`.
 
-    replicas: the ranks that the layer's projection is known to give the same head. The model's
-    configuration cannot tell, because its layers may differ in their number of heads.
+    `replicas` is the number of ranks to which the layer's projection gives the same head. The
+    model's configuration does not reveal it, because layers may differ in their number of heads.
     """
     if getattr(spec, "tp_replicated", False):
         return 1
@@ -37,7 +37,7 @@ def distinct_ranks(spec: Any, size: int, replicas: int = 1) -> int:
 
 
 def slices_of(spec: Any, ranks: int, store_size: int) -> int:
-    """Returns the number of slices that make a rank's shards those of `store_size` ranks."""
+    """Returns how many slices of a rank's heads match the KV shards of `store_size` ranks."""
     if not hasattr(spec, "num_kv_heads") or spec.max_tp_shards is not None:
         return 1
     return math.gcd(spec.num_kv_heads * ranks, store_size) // ranks
@@ -46,10 +46,10 @@ def slices_of(spec: Any, ranks: int, store_size: int) -> int:
 def replicas_by_layer(
     models: Iterable[Any], layers: Mapping[str, Any], size: int
 ) -> dict[str, int]:
-    """Returns the number of ranks with the same KV head, for the layers whose module proves it.
+    """Returns the number of ranks with the same KV head, for each layer where that is certain.
 
-    models: torch modules. layers: the engine's attention layers by name. The proof is a single
-    `QKVParallelLinear` beside the layer that was built for all `size` ranks.
+    `models` are torch modules, and `layers` are the attention layers by name. A layer is included
+    if it has exactly one sibling `QKVParallelLinear`, which was built for all `size` ranks.
     """
     names = {id(layer): name for name, layer in layers.items()}
     found = {}
@@ -68,27 +68,27 @@ def replicas_by_layer(
 class KvShard:
     """The part of each block of a KV group that one worker holds.
 
-    It is named by what it holds, so that whoever holds the same shares it.
+    Its identity depends only on its content, so all workers with the same content share a space.
     """
 
     group: int
     label: str
-    """For people: "l0-31.h0-7"."""
+    """The readable part of the space's name, such as "l0-31.h0-7"."""
     fields: Fields
-    """Layers, heads, layout and canary: what its bytes depend on."""
+    """The shard's fingerprint fields: its layers, heads, layout and canary."""
     block_bytes: int
-    """Of one stored block."""
+    """The size of one stored block."""
     writes: bool
-    """Whether this worker stores it; of workers that hold the same, one does."""
+    """Whether this worker stores the shard. Only one of the workers with the same shard does."""
     pages: int | None = None
-    """The number of its pages in the worker's memory; None if it is that of the group."""
+    """The key of the shard's pages in the worker's memory, or None if that is `group`."""
     parts: int = 1
-    """The stored blocks that it has of each of the engine's blocks."""
+    """The number of stored blocks into which each of the engine's blocks is split."""
     cut: tuple[KvShard, ...] = ()
-    """Shards that together hold the same in smaller parts, if its blocks are large."""
+    """Alternative shards that store the same data in smaller parts, if its blocks are large."""
 
     @property
     def identity(self) -> str:
-        """Equal for workers that hold the same."""
+        """A digest of `fields`, which is equal for workers that hold the same KV shard."""
         content = json.dumps(self.fields, sort_keys=True, separators=(",", ":"))
         return hashlib.sha256(content.encode()).hexdigest()

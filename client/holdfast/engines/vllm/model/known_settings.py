@@ -1,4 +1,4 @@
-"""Every setting of vLLM 0.32 to 0.36 in the sections that can affect KV, by what it does to KV.
+"""Classifies the settings of vLLM 0.32 to 0.36 by their effect on KV, in every relevant section.
 
 To support a release, read what each of its new settings does and add it to one of these tables.
 """

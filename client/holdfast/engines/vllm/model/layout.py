@@ -30,22 +30,22 @@ _DRAFTS_FROM_TOKENS = (
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """The engine's KV groups and the lengths that its prefixes come in."""
+    """The engine's KV groups, and the granularity of its cache hits and block hashes."""
 
     groups: tuple[KvGroup, ...]
     align: int
-    """Tokens of which hits are whole multiples."""
+    """The length of every hit is a multiple of this many tokens."""
     hash_tokens: int
-    """Tokens of one block hash."""
+    """The number of tokens per block hash."""
     lookahead_tokens: int = 0
     """Tokens after a block that its hash covers, because a drafter's KV depends on them."""
 
 
 def layout_of(vllm_config: Any, kv_cache_config: Any, settings: CheckpointSettings) -> Layout:
-    """The layout of a `VllmConfig` and its `KVCacheConfig`.
+    """Returns the layout of a `VllmConfig` and its `KVCacheConfig`.
 
-    Raises Unsupported for an engine whose KV cannot be kept outside, and ConfigInvalid for one
-    whose block hashes mean nothing to any other process.
+    Raises Unsupported for an engine whose KV cannot be offloaded, and ConfigInvalid for one whose
+    block hashes differ between processes.
     """
     hash_fields(vllm_config)
     check_scales(vllm_config)
@@ -70,8 +70,8 @@ def layout_of(vllm_config: Any, kv_cache_config: Any, settings: CheckpointSettin
 
 
 def recovers_from_sync_loads() -> bool:
-    """Whether vLLM discards all that it computed from a synchronous load that failed. Before 0.36
-    it leaves the blocks in its prefix cache, and a GPU's runner keeps its old offset."""
+    """Whether vLLM discards all that it computed from a failed synchronous load. Before 0.36, it
+    leaves the blocks in its prefix cache, and the GPU runner keeps its old token offset."""
     return release_of(vllm.__version__) >= (0, 36)
 
 
@@ -100,7 +100,7 @@ def check_drafter(vllm_config: Any) -> None:
     speculative = vllm_config.speculative_config
     if speculative is None:
         return
-    # For a plugin's speculator, `method` is that of the class that it extends, or None.
+    # For a plugin's speculator, `method` names only its base class's method, or is None.
     method = getattr(speculative, "custom_method", None) or speculative.method
     if method not in (*_DRAFTS_FROM_TOKENS, *DRAFTS_FROM_HIDDEN_STATES):
         raise Unsupported(f"speculative decoding with the method {method} is not supported")

@@ -18,15 +18,15 @@ _ADAPTERS_MAX = 16_384
 
 
 class LoadedAdapters:
-    """A path that stood for two different adapters is never trusted again: vLLM's own prefix cache
-    knows an adapter by name and path, and mixes the blocks of both."""
+    """Remembers each adapter path's digest. A path that has held two different adapters is never
+    trusted again, because vLLM's prefix cache keys by name and path, and mixes their blocks."""
 
     def __init__(self) -> None:
         self._known: LruCache[str, tuple[bytes | None, Stamp | None]] = LruCache(_PATHS_MAX)
 
     @contextmanager
     def loading(self, path: str) -> Iterator[None]:
-        """Encloses the engine's own read of the adapter in `path`."""
+        """Wraps the engine's read of the adapter in `path`, and records the files' digest."""
         place = Path(path)
         before = stamp_of(place)
         yield
@@ -39,8 +39,8 @@ class LoadedAdapters:
         self._note(path, digest if stamp_of(place) == before else None, before)
 
     def agrees(self, adapter: Adapter | None) -> bool:
-        """Whether blocks keyed by `adapter` belong to what this worker computes with. An adapter
-        that was never read must have this digest once it is."""
+        """Returns whether `adapter` has the digest of the adapter that this worker loaded. If none
+        was loaded yet, the digest is recorded, and the later load must match it."""
         if adapter is None:
             return True
         if (known := self._known.get(adapter.path)) is None:
@@ -63,7 +63,7 @@ class AdapterPins:
     """
 
     def __init__(self, manager: Any) -> None:
-        """manager: the worker's. Its reads must pass through `pinned` and `was_read`."""
+        """`manager` is the worker's LoRA manager, patched to call `pinned` and `was_read`."""
         self._manager = manager
         self._paths: LruCache[int, str | None] = LruCache(_ADAPTERS_MAX)
         self._models: dict[int, Any] = {}
@@ -79,30 +79,30 @@ class AdapterPins:
         self._requests[request] = lora.lora_int_id
 
     def release(self, requests: Iterable[str]) -> None:
-        """These requests have ended."""
+        """Unpins the adapters of requests that have ended."""
         for request in requests:
             number = self._requests.pop(request, None)
             if number is not None and number not in self._requests.values():
                 self._models.pop(number, None)
 
     def pinned(self, lora: Any) -> Any:
-        """Returns what vLLM is to use instead of reading the files, or None."""
+        """Returns the pinned LoRAModel that vLLM should use instead of the files, or None."""
         if lora.load_inplace or not self.is_from_path(lora):
             return None
         return self._models.get(lora.lora_int_id)
 
     def was_read(self, lora: Any, model: Any, *, from_files: bool) -> None:
-        """vLLM has read `model` for `lora`."""
+        """Records that vLLM has read `model` for the request `lora`."""
         self._paths.put(lora.lora_int_id, lora.lora_path if from_files else None)
         if lora.lora_int_id in self._models:
             self._models[lora.lora_int_id] = model
 
     def was_unloaded(self, number: int) -> None:
-        """The operator unloaded an adapter, and expects the files to be read for its next use."""
+        """Unpins an adapter that the operator has unloaded, so that its files are read again."""
         self._models.pop(number, None)
 
     def all_were_unloaded(self) -> None:
-        """vLLM unloaded every adapter, as it does when the base weights change."""
+        """Unpins all adapters after vLLM has unloaded them, as when the base weights change."""
         self._models.clear()
 
     def is_from_path(self, lora: Any) -> bool:

@@ -14,22 +14,22 @@ from holdfast_kvstore.runtime.lru import LruCache
 
 _REQUESTS_MAX = 4_096
 _PATHS_MAX = 4_096
-"""More than engines keep loaded: one that is forgotten here will be read anew there too."""
+"""The most adapter paths remembered. Engines keep fewer, so they too reread a forgotten one."""
 
 Stamp = tuple[tuple[str, int, int, int], ...]
-"""Name, size, inode and time of change of each file."""
+"""The name, size, inode and ctime of each file."""
 
 
 class _Seen(NamedTuple):
-    """An adapter's files as they were last looked at."""
+    """The state of an adapter's files at the last check."""
 
     stamp: Stamp
     digest: bytes | None
-    """None once their contents have changed: nobody tells which ones the engine has loaded."""
+    """None once the files have changed, because the engine may then use either version."""
 
 
 class Adapters:
-    """Digests adapters on a thread of its own."""
+    """Hashes the files of LoRA adapters on a background thread."""
 
     def __init__(self, counters: Counters, log: logging.Logger) -> None:
         self._counters = counters
@@ -39,8 +39,8 @@ class Adapters:
         self._seen: LruCache[str, _Seen] = LruCache(_PATHS_MAX)
 
     def salt(self, path: str, request: str) -> Future[bytes | None]:
-        """The digest of the adapter in `path` as it was when `request` first asked for it. None if
-        the files cannot be read or have changed since they were first seen."""
+        """Returns a future of the adapter's digest, computed once per `request`. It is None if the
+        files cannot be read, or have changed since they were first seen."""
         asked = self._asked.peek(request)
         if asked is None:
             if self._pool is None:
@@ -51,7 +51,7 @@ class Adapters:
         return asked
 
     def distrust(self, path: str) -> None:
-        """A worker computes with another adapter than the files in `path`."""
+        """Stops offloading for `path`, because a worker has loaded other contents from it."""
         if self._pool is not None:
             self._pool.submit(self._distrust, path)
 
@@ -69,13 +69,12 @@ class Adapters:
         )
 
     def forget(self, request: str) -> None:
-        """`request` has ended."""
+        """Drops the digest of a request that has ended."""
         asked = self._asked.pop(request)
         if asked is not None:
             asked.cancel()
 
     def close(self) -> None:
-        """Ends the thread."""
         if self._pool is not None:
             self._pool.shutdown(wait=False, cancel_futures=True)
 

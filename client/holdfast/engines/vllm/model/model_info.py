@@ -1,6 +1,6 @@
 """Reads the model and the block hashing from a VllmConfig, for both vLLM integrations.
 
-`Any` stands for vLLM's own classes: this module imports them only where their functions are asked.
+`Any` stands for vLLM's own classes. This module imports vLLM only inside functions that need it.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ _CONFIG_READ_NS = 3_600 * 1_000_000_000
 
 
 def started_ns(vllm_config: Any) -> int | None:
-    """Returns a wall-clock time before the engine read its weights: vLLM's id of an instance is
-    the time at which it was configured. Call this while the engine is being built, because vLLM
-    draws a new id afterwards."""
+    """Returns a wall-clock time before the engine read its weights, taken from vLLM's instance id,
+    which is a timestamp. Call this while the engine is being built, because vLLM replaces the id
+    afterwards."""
     instance = getattr(vllm_config, "instance_id", None)
     if instance is None:
         return None
@@ -44,10 +44,10 @@ def started_ns(vllm_config: Any) -> int | None:
 def name_of_weights(
     vllm_config: Any, settings: CheckpointSettings, since_ns: int | None = None
 ) -> Callable[[], str]:
-    """Answers a function that names the weights, those of a draft model included.
+    """Returns a slow function that identifies the weights, including those of a draft model.
 
-    See `weights_named`: the function takes long, and both raise what it says.
-    since_ns: what `started_ns` returned; None while the engine is being built.
+    `since_ns` is the result of `started_ns`, or None while the engine is still being built. See
+    `weights_named` for the errors.
     """
     load = vllm_config.load_config
     return weights_named(
@@ -60,7 +60,7 @@ def name_of_weights(
 
 
 def model_fields(vllm_config: Any, settings: CheckpointSettings) -> Fields:
-    """What keys and values depend on, beside the weights."""
+    """Returns the fingerprint fields of the model's settings, without the weights."""
     model, cache = vllm_config.model_config, vllm_config.cache_config
     hf_config = model.hf_config.to_dict()
     own = settings.weights_id or settings.weights or model.hf_config_path or model.hf_overrides
@@ -75,21 +75,21 @@ def model_fields(vllm_config: Any, settings: CheckpointSettings) -> Fields:
         "quantization_settings": _text(getattr(model, "quantization_config", None)),
         "sliding_window": not model.disable_sliding_window,
         "positions": model.max_model_len if rotates_by_length(hf_config) else None,
-        # Elsewhere the configuration counts as it lies beside the weights: what the engine reads
-        # out of it has defaults that change with the versions of its libraries.
+        # Normally the weights' digest covers config.json. The loaded configuration is only a
+        # fallback, because its defaults change with the versions of the engine's libraries.
         "config": settings_digest(hf_config) if own else None,
     }
 
 
 def label_of(vllm_config: Any) -> str:
-    """What a person reads in the name of a space. Not the model's name: engines may call one model
-    by several, and share its blocks."""
+    """Returns the model's type as the readable part of a space's name. The model's name is not
+    used, because engines may share blocks under different names for one model."""
     return str(vllm_config.model_config.hf_config.model_type)
 
 
 def hash_fields(vllm_config: Any) -> Fields:
-    """The scheme of the engine's block hashes. Raises ConfigInvalid for one that means nothing to
-    any other process."""
+    """Returns the fingerprint fields of the engine's block hashing. Raises ConfigInvalid if its
+    hashes differ between processes."""
     from vllm.utils.hashing import get_hash_fn_by_name
     from vllm.v1.core.kv_cache_utils import resolve_none_hash_seed
 
@@ -98,8 +98,8 @@ def hash_fields(vllm_config: Any) -> Fields:
 
 
 def hash_scheme(algorithm: str, seed: Callable[[], str]) -> dict[str, FieldValue]:
-    """seed: answers what the engine would seed its hashes with. Raises ConfigInvalid if that
-    differs from call to call: no other process would ever find a block then."""
+    """Returns the fields for a hash algorithm and the seed that `seed` returns. Raises
+    ConfigInvalid if the seed is random, because no other process could then find the blocks."""
     first = seed()
     if first != seed():
         raise ConfigInvalid(
@@ -110,7 +110,7 @@ def hash_scheme(algorithm: str, seed: Callable[[], str]) -> dict[str, FieldValue
 
 
 def check_scales(vllm_config: Any) -> None:
-    """Raises Unsupported for an engine whose blocks do not say what they mean."""
+    """Raises Unsupported if the KV cache's scales are computed at run time, outside the blocks."""
     if getattr(vllm_config.cache_config, "calculate_kv_scales", False):
         raise Unsupported(
             "the scales of this KV cache are computed while serving and are not in its blocks: "
@@ -123,7 +123,7 @@ def _is_config_beside_weights(vllm_config: Any, loaded: Mapping[str, Any]) -> bo
     folder = Path(vllm_config.model_config.model)
     version = _version(vllm_config.model_config)
     if version is not None:
-        return folder.name == version  # The loader names its copy of the small files like this.
+        return folder.name == version  # The loader names its local copy after the version.
     if not folder.exists():
         # With a download folder, vLLM keeps the configuration in another cache than the weights.
         if vllm_config.load_config.download_dir is None:
@@ -135,7 +135,7 @@ def _is_config_beside_weights(vllm_config: Any, loaded: Mapping[str, Any]) -> bo
         return True
     if not changed_since(folder, since_ns - _CONFIG_READ_NS):
         return True
-    # vLLM reads the configuration before `started_ns`, so only the contents can tell.
+    # vLLM reads its configuration before `started_ns`, so compare values instead of file times.
     try:
         on_disk = set(_values(json.loads(file.read_text())))
     except (OSError, ValueError):
@@ -147,7 +147,7 @@ def _is_config_beside_weights(vllm_config: Any, loaded: Mapping[str, Any]) -> bo
 
 
 def _values(config: Mapping[str, Any]) -> Iterator[tuple[str, float]]:
-    """The numbers and flags of a configuration, at whatever depth a library has put them."""
+    """Yields the name and value of each number or flag in a configuration, at any depth."""
     for name, value in config.items():
         if isinstance(value, Mapping):
             yield from _values(value)
@@ -156,7 +156,7 @@ def _values(config: Mapping[str, Any]) -> Iterator[tuple[str, float]]:
 
 
 def _checkpoint(model: Any, load: Any) -> Checkpoint:
-    # The weights of a model in an object store are named apart from its other files.
+    # For a model in an object store, `model_weights` is its URL and `model` is a local copy.
     name = getattr(model, "model_weights", "") or model.model
     return Checkpoint(name, model.revision, load.download_dir, _version(model))
 
@@ -172,7 +172,7 @@ def _drafts(speculative: Any, load: Any) -> list[Checkpoint]:
 
 
 def _version(model: Any) -> str | None:
-    """The version of a model in a volume. A worker that cannot load exactly that one fails."""
+    """Returns the version of a model in a volume, or None. Workers load exactly that version."""
     return version_in(getattr(model, "model_weights", ""))
 
 

@@ -10,9 +10,9 @@ from holdfast.errors import Unsupported
 
 
 def models_of(worker: Any) -> list[Any]:
-    """Returns the torch modules of `worker`, the target first. None has no modules."""
+    """Returns the torch modules of `worker`, the target model first, or [] if it is None."""
     getters = (getattr(worker, name, None) for name in ("get_model", "get_draft_model"))
-    # vLLM returns whatever a proposer of the method `custom_class` calls its model.
+    # The drafter of the method `custom_class` may be any object, not a torch module.
     return [model for get in getters if get is not None and hasattr(model := get(), "modules")]
 
 
@@ -40,7 +40,8 @@ def engine_digest(engine: Any) -> bytes:
 
 
 def _digest_or_reason(worker: Any) -> bytes | str:
-    """Runs in a worker. After an exception vLLM would leave the other workers' responses unread."""
+    """Returns a worker's digest, or its error as text. After an exception, vLLM would leave the
+    other workers' responses unread."""
     try:
         return models_digest(worker)
     except Exception as error:

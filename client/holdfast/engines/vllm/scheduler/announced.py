@@ -1,4 +1,4 @@
-"""Tracks the blocks that routers were told about, so that each one is withdrawn in the end."""
+"""Tracks the blocks announced to cache-aware routers, so that each is eventually withdrawn."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class _Block:
 
 
 class AnnouncedBlocks:
-    """A bounded record of blocks, which are looked up again in turn. No method waits."""
+    """A bounded record of announced blocks, which are rechecked round-robin. No method blocks."""
 
     def __init__(
         self,
@@ -50,13 +50,13 @@ class AnnouncedBlocks:
         self._clock = clock
         self._blocks_max = blocks_max
         self._blocks: OrderedDict[BlockName, _Block] = OrderedDict()
-        """In the order of their next checks."""
+        """The announced blocks, in the order of their next checks."""
         self._children: Counter[BlockName] = Counter()
         self._leaves: OrderedDict[BlockName, None] = OrderedDict()
-        """Blocks without a child, oldest first. A router cannot match past a missing block, so a
-        full record gives up the ends of prefixes before the beginnings that they share."""
+        """The blocks without a child, oldest first. A full record withdraws these first, because a
+        router cannot match a prefix past a missing block."""
         self._checks: list[tuple[list[_Block], list[PendingCall]]] = []
-        """The batch in flight: for each KV group, its blocks and one lookup for each shard."""
+        """The checks in flight: for each KV group, its blocks and one lookup for each KV shard."""
         self._next_batch_at = 0.0
 
     def __contains__(self, name: BlockName) -> bool:

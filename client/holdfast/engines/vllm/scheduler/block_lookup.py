@@ -19,7 +19,7 @@ def stored_keys(handle: SpaceHandle, keys: Sequence[bytes]) -> list[bytes]:
 
 
 def stored_whole(calls: Sequence[PendingCall], keys: int) -> npt.NDArray[np.bool_]:
-    """Returns for each key whether every part was found. calls: lookups of `stored_keys`."""
+    """Returns for each key whether `calls`, which look up `stored_keys`, found all its parts."""
     stored = np.ones(keys, dtype=np.bool_)
     for call in calls:
         stored &= call.outcome().good.reshape(-1, keys).all(axis=0)
@@ -27,7 +27,7 @@ def stored_whole(calls: Sequence[PendingCall], keys: int) -> npt.NDArray[np.bool
 
 
 class Lookup:
-    """Asks every shard of every group at once; a block is stored if all its shards are."""
+    """Looks up all KV shards of all groups at once. A block is stored if all its shards are."""
 
     def __init__(
         self,
@@ -36,8 +36,8 @@ class Lookup:
         places: Mapping[int, Sequence[int]],
         now: float,
     ) -> None:
-        """By group: its handles, the keys of all its blocks, and the places of those to ask for.
-        now: monotonic seconds."""
+        """Starts the lookups at the monotonic time `now`. For each KV group, `handles` has its
+        spaces, `keys` the keys of all its blocks, and `places` the indices of those to look up."""
         self.keys = keys
         self.places = places
         self.asked_at = now
@@ -50,28 +50,27 @@ class Lookup:
 
     @property
     def asked(self) -> bool:
-        """Whether every shard could be asked."""
+        """Whether every lookup was sent."""
         return all(started.asked for asked in self._started.values() for started in asked)
 
     def done(self) -> bool:
-        """Whether all have answered, or will not any more."""
+        """Returns whether every lookup has completed or failed."""
         return all(started.done() for asked in self._started.values() for started in asked)
 
     def wait(self, timeout_s: float) -> None:
-        """Waits until it is done, or for `timeout_s`."""
+        """Waits until all lookups have ended, for at most `timeout_s`."""
         calls, ended = [it for asked in self._started.values() for it in asked], Event()
         if calls:
             PartCalls(calls).when_done(ended.set)
             ended.wait(timeout_s)
 
     def found(self, group: int) -> npt.NDArray[np.bool_]:
-        """bool[blocks] of one group; of a lookup that is done."""
+        """Returns a mask of the stored blocks of one group. The lookup must be done."""
         stored, places = np.zeros(len(self.keys[group]), dtype=np.bool_), list(self.places[group])
         stored[places] = stored_whole(self._started[group], len(places))
         return stored
 
     def cancel(self) -> None:
-        """Nobody wants the answer any more."""
         for asked in self._started.values():
             for started in asked:
                 started.cancel()

@@ -7,22 +7,22 @@ from collections.abc import Callable, Mapping
 from holdfast.engines._core.counters import Counters
 
 _SAMPLE_WEIGHT = 0.3
-"""Weight of the newest observation."""
+"""The weight of the newest sample in the moving average."""
 _PREFILL_TOKENS_MIN = 64
-"""Steps that compute fewer say little about how long a token takes."""
+"""Requests that compute fewer tokens in a step are too short to measure the prefill speed."""
 _RESAMPLE_EVERY = 16
 """Every Nth consecutively declined cache hit is loaded anyway, to refresh the latency estimate."""
 _STEPS_MAX = 64
 
 
 class LatencyEstimator:
-    """Estimates seconds by number of tokens from recent samples, in classes of doubling size."""
+    """Estimates durations from a moving average of seconds per token, kept per power of two."""
 
     def __init__(self) -> None:
         self._per_token: dict[int, float] = {}
 
     def took(self, tokens: int, seconds: float) -> None:
-        """One observation."""
+        """Records that `tokens` took `seconds`."""
         if tokens <= 0 or seconds <= 0:
             return
         size, rate = tokens.bit_length(), seconds / tokens
@@ -30,7 +30,7 @@ class LatencyEstimator:
         self._per_token[size] = rate if known is None else known + _SAMPLE_WEIGHT * (rate - known)
 
     def expects(self, tokens: int) -> float | None:
-        """Seconds for `tokens`, as the nearest class took; None before any observation."""
+        """Returns the seconds for `tokens` at the nearest size's rate, or None without samples."""
         if not self._per_token:
             return None
         nearest = min(self._per_token, key=lambda size: abs(size - tokens.bit_length()))
@@ -38,10 +38,10 @@ class LatencyEstimator:
 
 
 class CostModel:
-    """Measures both ways while the engine runs; what was not measured yet is tried."""
+    """Measures loads and prefills as the engine runs. It prefers loading until both are known."""
 
     def __init__(self, always: bool, counters: Counters, clock: Callable[[], float]) -> None:
-        """always: every hit is offered."""
+        """With `always`, every hit is loaded, whatever the estimates say."""
         self._always = always
         self._counters = counters
         self._clock = clock
@@ -60,7 +60,7 @@ class CostModel:
         return load_s is None or compute_s is None or load_s < compute_s
 
     def offers(self, tokens: int) -> bool:
-        """Whether a hit of `tokens` should be taken."""
+        """Returns whether to offer a hit of `tokens` to the engine, and counts declined hits."""
         if self.is_faster(tokens):
             self._declined = 0
             return True
@@ -71,11 +71,11 @@ class CostModel:
         return False
 
     def loaded(self, tokens: int, seconds: float) -> None:
-        """A load was done."""
+        """Records the duration of a load."""
         self._loading.took(tokens, seconds)
 
     def step_begins(self, number: int, scheduled: Mapping[str, int]) -> None:
-        """A step computes so many tokens of each request."""
+        """Records the start of a step. `scheduled` has the tokens that each request computes."""
         tokens = sum(count for count in scheduled.values() if count >= _PREFILL_TOKENS_MIN)
         if tokens * 2 < sum(scheduled.values()):
             tokens = 0
@@ -84,13 +84,13 @@ class CostModel:
             del self._steps[min(self._steps)]
 
     def step_ended(self, reported: int | None) -> None:
-        """The results of the oldest step are there. reported: the step that workers had begun by
-        then, which is that one or the next."""
+        """Records the end of the oldest step in flight. `reported` is the last step that the
+        workers have begun, which is either that step or the next."""
         self._last_ended += 1
         if reported is not None:
             self._last_ended = min(max(self._last_ended, reported - 1), reported)
         now = self._clock()
         began, tokens = self._steps.pop(self._last_ended, (now, 0))
-        # Steps overlap where the engine schedules ahead: each begins when the one before ends.
+        # With asynchronous scheduling, a step really starts only when the previous one ends.
         self._computing.took(tokens, now - max(began, self._ended_at))
         self._ended_at = now

@@ -36,8 +36,8 @@ class Events:
         self._counters = counters
         self._announced = AnnouncedBlocks(spaces, counters)
         self._generation = 0
-        # Routers take a stored block of any group for a part of the prefix, so the sparse blocks of
-        # windows and states would add matches, and their removals would cut the real ones short.
+        # Announce only full-attention groups. Routers treat a block of any group as part of the
+        # prefix, so sparse window and state blocks would add false matches or cut real ones short.
         full = [group for group in layout.groups if group.kind == "full"]
         self._groups = {group.number for group in full or stored_groups(layout.groups)}
 
@@ -60,7 +60,7 @@ class Events:
 
     def _announce(self, event: Any, blocks: Blocks) -> list[Any]:
         names = [(blocks.group, block_hash) for block_hash in event.block_hashes]
-        # Dynamo counts the announcements of a block, and waits for as many removals.
+        # Withdraw a block before announcing it again, as Dynamo needs one removal per announcement.
         repeated = [name for name in names if name in self._announced]
         parent = (blocks.group, event.parent_block_hash) if blocks.first_position else None
         for name, key in zip(names, blocks.keys, strict=True):

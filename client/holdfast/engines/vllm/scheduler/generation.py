@@ -9,19 +9,19 @@ from collections.abc import Callable
 from holdfast.engines.vllm.step import Report
 
 NONCE_BYTES = 16
-"""An adapter's digest has 32: the length of a salt tells which of the two it contains."""
+"""The size of a nonce. It differs from an adapter digest's 32 bytes, so salts are unambiguous."""
 _DIGEST_S = 300.0
 
 
 class Generation:
-    """A generation begins with a random nonce that nobody shares. The nonce becomes a digest of
-    the weights in the workers' memory, which replicas share, once the engine's own prefix cache
-    cannot hold blocks of earlier weights: those would be stored under the new name."""
+    """The key salt for the engine's current weights. It starts as a private random nonce, and
+    becomes a digest of the workers' weights, which replicas share. That waits until the engine's
+    prefix cache has no blocks of earlier weights, which would be stored under the new salt."""
 
     def __init__(
         self, workers: int, clock: Callable[[], float], *, shares: bool, prefix_caching: bool
     ) -> None:
-        """shares: whether digests are taken. prefix_caching: whether the engine reuses blocks."""
+        """`shares` enables digests. `prefix_caching` says whether the engine reuses its blocks."""
         self.nonce = b""
         self._workers = workers
         self._clock = clock
@@ -36,7 +36,7 @@ class Generation:
         self._answers: list[bytes | None] = []
 
     def renew(self, first_step: int) -> None:
-        """Starts a generation. first_step: the first step that ran with the present weights."""
+        """Starts a generation with a new nonce. `first_step` is the first with the new weights."""
         self.nonce = secrets.token_bytes(NONCE_BYTES)
         self._private = True
         self._asked = None
@@ -44,18 +44,18 @@ class Generation:
         self._wanted = self._shares and not (stale and self._prefix_caching)
 
     def used(self, step: int) -> None:
-        """Step number `step` may add blocks to the engine's prefix cache."""
+        """Records that `step` may add blocks to the engine's prefix cache."""
         if self._first_use is None:
             self._first_use = step
 
     def emptied(self) -> None:
-        """The engine emptied its prefix cache, and no request has blocks."""
+        """Records that the engine's prefix cache is empty, and that no request has blocks."""
         self._first_use = None
         self._wanted = self._shares and self._private
 
     def delays(self, step: int) -> bool:
-        """Whether a request must wait for the digests, which step number `step` then asks for.
-        They are taken only for a request, because a sleeping engine has no weights to read."""
+        """Returns whether a request must wait for the workers' digests, and asks for them in
+        `step`. Only a request triggers this, because a sleeping engine has no weights to read."""
         if self._wanted and self._asked is None:
             self._asked, self._answers = (step, self._clock() + _DIGEST_S), []
         if self._asked is not None and self._clock() >= self._asked[1]:
@@ -67,7 +67,7 @@ class Generation:
         return self._asked is not None and self._asked[0] == step
 
     def heard(self, report: Report) -> bool:
-        """Takes the workers' digests. Returns whether the nonce changed."""
+        """Collects the workers' digests from a report, and returns whether the nonce changed."""
         if self._asked is None:
             return False
         self._answers += [digest for step, digest in report.digests if step == self._asked[0]]

@@ -17,20 +17,20 @@ class KvGroup:
     """Layers that share one block table."""
 
     number: int
-    """Its place among the engine's groups."""
+    """The group's index among the engine's groups."""
     block_tokens: int
-    """Tokens of one block."""
+    """The number of tokens in one block."""
     kind: Kind = "full"
-    """What the next token looks at: all before it, a window behind it, its chunk, or the state
-    that the last one left. An "uncached" group is not stored, because the engine does not need it
-    after a hit or computes it again."""
+    """What a token attends to: the whole prefix, a sliding window, its chunk, or the previous
+    recurrent state. An "uncached" group is not stored, because after a hit the engine recomputes it
+    or does not need it."""
     window_tokens: int = 0
-    """Tokens of the window (the next token included) or chunk."""
+    """The length of the window (including the next token) or of the chunk."""
     context_ranks: int = 1
     """Ranks over which decode context parallelism spreads the tokens of one block."""
 
     def first_needed(self, tokens: int) -> int:
-        """The first block that the token behind a prefix of `tokens` looks at."""
+        """Returns the first block that the token after a prefix of `tokens` attends to."""
         match self.kind:
             case "full":
                 return 0
@@ -44,8 +44,8 @@ class KvGroup:
                 return tokens // self.block_tokens
 
     def serves_hits(self, place: int, align: int) -> bool:
-        """Whether any hit needs the block at `place`, if hits are multiples of `align` tokens. Of
-        a short window, only the last blocks before such a boundary are needed."""
+        """Returns whether any hit needs block `place`, given that hits are multiples of `align`
+        tokens. A short window needs only the last blocks before each such boundary."""
         boundary = -(-(place + 1) * self.block_tokens // align) * align
         return self.kind != "window" or self.first_needed(boundary) <= place
 
@@ -56,8 +56,8 @@ def stored_groups(groups: Sequence[KvGroup]) -> tuple[KvGroup, ...]:
 
 
 def is_plain(groups: Sequence[KvGroup]) -> bool:
-    """Whether there is one group, of full attention. Only then can the engine continue from any
-    block of a load that failed: elsewhere the blocks before it may never have been allocated."""
+    """Returns whether the only group is one of full attention. Only then can the engine resume in
+    the middle of a failed load, because other kinds may not allocate the earlier blocks."""
     return [group.kind for group in groups] == ["full"]
 
 
@@ -68,11 +68,11 @@ def longest_hit(
     limit: int,
     align: int,
 ) -> int:
-    """Tokens of the longest prefix that can be taken up; `computed` if there is none longer.
+    """Returns the length in tokens of the longest loadable prefix, which is at least `computed`.
 
-    found: of each group bool[blocks], whether the block is stored. computed: tokens that the
-    engine has itself; their blocks are not asked of `found`. limit: no longer than this. align:
-    lengths are whole multiples of it; every group's block divides it.
+    `found` has a mask of the stored blocks for each group. The engine already has the first
+    `computed` tokens, so their blocks need not be stored. A hit is at most `limit` tokens long, and
+    is a multiple of `align`, which every group's block size divides.
     """
     missing = [np.concatenate(([0], np.cumsum(~stored))) for stored in found]
     for group, stored in zip(groups, found, strict=True):
@@ -89,7 +89,7 @@ def longest_hit(
 
 
 def _usable_tokens(group: KvGroup, stored: npt.NDArray[np.bool_], computed: int) -> int:
-    """Tokens that no hit can exceed for this group's sake."""
+    """Returns the upper bound that this group puts on the length of a hit, in tokens."""
     if group.kind == "full":
         first = min(computed // group.block_tokens, len(stored))
         if not stored[first:].all():

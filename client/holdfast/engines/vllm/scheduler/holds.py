@@ -15,13 +15,13 @@ Key = tuple[int, bytes]
 """A block: its KV group and its key."""
 _SAVES_AT_ONCE = 4
 _SLOW_SAVE_S = 1.0
-"""Running requests do not wait for blocks behind a save that has taken this long."""
+"""Once a save has taken this long, the engine stops waiting for saves to free their blocks."""
 _POOL_SHARE = 4
-"""One block in so many of the engine's pool may wait for its turn to be sent."""
+"""Up to 1/N of the engine's block pool may be held for saves that have not been sent yet."""
 
 
 class KnownKeys:
-    """A bounded set whose members are forgotten after a time; the oldest make room."""
+    """A bounded set of keys that expire after a fixed time. When full, it drops the oldest."""
 
     def __init__(self, keys_max: int, seconds: float, clock: Callable[[], float]) -> None:
         self._seconds = seconds
@@ -29,15 +29,12 @@ class KnownKeys:
         self._until: LruCache[Key, float] = LruCache(keys_max)
 
     def add(self, key: Key) -> None:
-        """Remembers `key` from now on."""
         self._until.put(key, self._clock() + self._seconds)
 
     def discard(self, key: Key) -> None:
-        """Forgets `key`."""
         self._until.pop(key)
 
     def clear(self) -> None:
-        """Forgets all."""
         self._until.clear()
 
     def __contains__(self, key: Key) -> bool:
@@ -54,17 +51,17 @@ class KnownKeys:
 
 
 class BlockPool(Protocol):
-    """The engine's pool of blocks: reference counts keep a block from reuse."""
+    """The engine's block pool, in which a reference count keeps a block from being reused."""
 
     @property
     def blocks(self) -> Sequence[Any]:
         """All blocks, by number."""
 
     def touch(self, blocks: Iterable[Any]) -> None:
-        """Counts one more user of each."""
+        """Increments the reference count of each block."""
 
     def free_blocks(self, ordered_blocks: Iterable[Any]) -> None:
-        """Counts one less."""
+        """Decrements the reference count of each block."""
 
     def get_cached_block(self, block_hash: bytes, kv_cache_group_ids: list[int]) -> Any:
         """Returns the blocks with that hash in the engine's prefix cache, or None."""
@@ -80,10 +77,10 @@ class _Held:
 
 
 class Holds:
-    """Each save holds its blocks until all workers have said what became of it."""
+    """Holds a reference to each save's blocks until all workers have reported its outcome."""
 
     def __init__(self, workers: int, bytes_max: int, clock: Callable[[], float]) -> None:
-        """workers: of the engine. bytes_max: of all saves that were sent and have not ended."""
+        """`workers` is the engine's number of workers. `bytes_max` limits the saves in flight."""
         self._workers = workers
         self._bytes_max = bytes_max
         self._clock = clock
@@ -97,17 +94,17 @@ class Holds:
         self._next = 0
 
     def bind(self, pool: BlockPool) -> None:
-        """The pool that the blocks belong to."""
+        """Sets the engine's block pool."""
         self._pool = pool
 
     @property
     def bound(self) -> bool:
-        """Whether blocks can be held."""
+        """Whether `bind` was called, so that blocks can be held."""
         return self._pool is not None
 
     @property
     def busy(self) -> bool:
-        """Whether any save is under way or waits to be sent."""
+        """Whether any save is in flight or waits to be sent."""
         return bool(self._held)
 
     @property
@@ -117,11 +114,11 @@ class Holds:
 
     @property
     def ended(self) -> int:
-        """The number of saves, from the first one on, that have all ended."""
+        """The number of the oldest unfinished save. All saves before it have ended."""
         return next(iter(self._held), self._next)
 
     def frees_soon(self) -> bool:
-        """Whether saves are the only users of some blocks, and none of them is slow."""
+        """Returns whether some block will be freed when its save ends, and no save is slow."""
         pool, slow_at = self._pool, self._clock() - _SLOW_SAVE_S
         saves = self._held.values()
         if pool is None or any(it.sent_at is not None and it.sent_at < slow_at for it in saves):
@@ -130,8 +127,8 @@ class Holds:
         return any(pool.blocks[number].ref_cnt == 1 for number in numbers)
 
     def capacity(self, block_bytes: int, *, urgent: bool = False) -> int:
-        """Blocks of this size that may still be held: those that can be sent at once, and a share
-        of the pool that waits. Negative while more are held. urgent: they cannot be held later."""
+        """Returns how many more blocks of this size may be held, which is negative above the limit.
+        The limit is higher for `urgent` blocks, which cannot be saved in a later step."""
         assert self._pool is not None
         waiting = len(self._pool.blocks) // _POOL_SHARE
         limit = self._bytes_max // block_bytes + waiting + (waiting // 2 if urgent else 0)
@@ -141,7 +138,7 @@ class Holds:
         return key in self._keys
 
     def is_null(self, block: int) -> bool:
-        """Whether the engine dropped the block that stood here: out of its window."""
+        """Returns whether `block` is vLLM's null block, which replaces one outside its window."""
         assert self._pool is not None
         return bool(self._pool.blocks[block].is_null)
 
@@ -151,9 +148,9 @@ class Holds:
         return self._pool.get_cached_block(block_hash, [group]) is not None
 
     def hold(self, record: Record, parts: Sequence[tuple[Blocks, int]]) -> None:
-        """Holds blocks of a request and queues them as saves of which several can be under way.
+        """Holds a request's blocks, and queues them as saves small enough to run concurrently.
 
-        parts: blocks, and the bytes of each of them.
+        Each of `parts` is a run of blocks, with the size of one block.
         """
         piece_bytes = self._bytes_max // _SAVES_AT_ONCE
         piece: list[Blocks] = []
@@ -171,7 +168,7 @@ class Holds:
             self._queue(record, piece, nbytes)
 
     def take_unsent(self) -> tuple[Save, ...]:
-        """Saves for the step that is being made: the oldest ones, as far as their bytes fit."""
+        """Returns the oldest unsent saves that fit under the byte limit, for the next step."""
         saves = []
         while self._unsent:
             held = self._unsent[0]
@@ -184,7 +181,7 @@ class Holds:
         return tuple(saves)
 
     def drop_unsent(self, record: Record | None = None) -> int:
-        """Gives up the waiting saves of `record`, or all. Returns how many blocks they had."""
+        """Drops the unsent saves of `record`, or all of them. Returns their number of blocks."""
         dropped = [held for held in self._unsent if record is None or held.record is record]
         self._unsent = deque(
             held for held in self._unsent if record is not None and held.record is not record
@@ -194,20 +191,20 @@ class Holds:
         return sum(len(part.ids) for held in dropped for part in held.save.blocks)
 
     def take_cancelled(self) -> tuple[int, ...]:
-        """Saves that the workers must end before they touch any block in the step that is being
-        made."""
+        """Returns the saves that workers must cancel in the next step, before touching any
+        block."""
         cancelled, self._cancelled = tuple(self._cancelled), []
         return cancelled
 
     def give_up(self) -> int:
-        """Ends all saves: those that were not sent at once, and the answer is how many blocks they
-        had; the others hold theirs until all workers have said what became of them."""
+        """Drops the unsent saves, and returns their number of blocks. The sent saves are cancelled,
+        but keep their blocks until all workers have reported."""
         dropped = self.drop_unsent()
         self._cancelled.extend(self._held)
         return dropped
 
     def release_all(self) -> int:
-        """Lets go of everything at once; answers the blocks whose saves are given up."""
+        """Cancels all saves, frees their blocks at once, and returns the number of blocks."""
         given_up = self.give_up()
         for held in list(self._held.values()):
             self._release(held)
@@ -215,7 +212,7 @@ class Holds:
         return given_up
 
     def heard(self, number: int, saved: Saved) -> tuple[Record, Save, Saved] | None:
-        """Some workers' word. Once it is all of them: lets go, and answers request and outcome."""
+        """Merges workers' results. Once all have reported, frees and returns the save."""
         held = self._held.get(number)
         if held is None:
             return None
@@ -246,5 +243,5 @@ class Holds:
         self._keys.difference_update((part.group, key) for part in parts for key in part.keys)
         blocks = [self._pool.blocks[each] for part in parts for each in part.ids]
         self._blocks -= len(blocks)
-        # The engine reuses the first one first: a prefix is to lose its tail before its head.
+        # The engine reuses blocks in the order freed, and a prefix should lose its tail first.
         self._pool.free_blocks(reversed(blocks))

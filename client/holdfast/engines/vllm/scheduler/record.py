@@ -18,17 +18,17 @@ _COUNTED_NAME = re.compile(r"renderer\d+-mm-\d+-")
 
 
 class BoundaryState(NamedTuple):
-    """A state that a forward leaves at the end of a prefix, and that stays as it is."""
+    """A recurrent state at the end of a prefix, which later forward passes do not change."""
 
     group: int
     block: int
-    """Where it lies: the engine's block number."""
+    """The number of the engine's block that holds the state."""
     tokens: int
-    """Of the prefix."""
+    """The length of the prefix."""
 
 
 class EngineRequest(Protocol):
-    """What is read of an engine's request; it belongs to the engine and changes under us."""
+    """The fields that the connector reads from vLLM's Request, which the engine keeps updating."""
 
     request_id: str
     num_computed_tokens: int
@@ -37,15 +37,15 @@ class EngineRequest(Protocol):
 
     @property
     def num_tokens(self) -> int:
-        """Tokens known: the prompt and what was generated."""
+        """The number of prompt tokens and generated tokens so far."""
 
     @property
     def block_hashes(self) -> Sequence[bytes]:
-        """One for each full block of known tokens."""
+        """The hash of each full block of the tokens so far."""
 
     @property
     def skip_reading_prefix_cache(self) -> bool:
-        """Whether the request wants everything computed."""
+        """Whether the request must be computed in full, without cached blocks."""
 
 
 def skips_reading(request: EngineRequest) -> bool:
@@ -61,7 +61,7 @@ class Hashing:
     """How the engine hashes a request's blocks."""
 
     tokens: int
-    """Tokens of one block hash; every group's block is a whole multiple."""
+    """The number of tokens per block hash. Every group's block size is a multiple of it."""
     lookahead_tokens: int = 0
     """Tokens after a block that its hash also covers."""
     counts_media: bool = False
@@ -79,39 +79,39 @@ class Hashing:
 
 @dataclass(slots=True)
 class Record:
-    """Kept from the request's arrival to its end."""
+    """The connector's state for one request, from its arrival to its end."""
 
     request: EngineRequest
     arrived_at: float
-    """Monotonic seconds."""
+    """The arrival time in monotonic seconds."""
     saved: Counter[int] = field(default_factory=Counter)
-    """By group, blocks from the first on that were looked at to be stored."""
+    """For each group, the number of leading blocks that were already considered for saving."""
     hashes_max: int = sys.maxsize
-    """See `Hashing.hashes_max`."""
+    """The most block hashes that can identify this request's KV outside of this process."""
     lookup: Lookup | None = None
     waits: bool = False
-    """Whether no lookup was possible when it was last tried, and one soon will be."""
+    """Whether the lookup could not be started yet, but will be possible soon."""
     offered: tuple[int, int] | None = None
-    """Tokens that the engine had itself, and tokens offered behind them."""
+    """The last hit offered to the engine, as (its computed tokens, further tokens to load)."""
     loading: int = 0
-    """Tokens being read; 0 once a worker has answered."""
+    """The number of tokens being loaded, or 0 once a worker has reported the load."""
     load_failed: bool = False
-    """Whether one of its loads has failed."""
+    """Whether a load of this request has failed."""
     loads: bool = True
-    """False once no more of its blocks are offered to the engine."""
+    """Whether cache hits may still be offered to the engine for this request."""
     scheduled: bool = False
-    """Whether a step computed some of it since its last load began. Until then a worker may still
-    be reading, into blocks that the engine counts as computed."""
+    """Whether a step has computed part of the request since its last load began. Until then, a
+    worker may still be loading into blocks that the engine counts as computed."""
     stopped: bool = False
-    """Whether no more of its blocks are stored: behind a hole they would be of no use."""
+    """Whether saving has stopped, because blocks after a missing one could never be used."""
     stores: bool = True
     """False if the request opted out of storing."""
     hints: Hints = field(default_factory=Hints)
     salt: bytes | None = None
-    """Digest of the adapter's weights that its keys stand on; None without an adapter, and while
-    it is not known yet."""
+    """The digest of the LoRA adapter, which salts the keys. It is None without an adapter, and
+    until the digest is known."""
     asked_again: bool = False
-    """Whether the lookup replaces one that was too old: its answer is taken however old."""
+    """Whether the lookup replaces a stale one. Its result is then used regardless of its age."""
 
     @property
     def hashes(self) -> int:
@@ -120,7 +120,7 @@ class Record:
 
     @property
     def adapter(self) -> Adapter | None:
-        """The adapter that its keys stand for."""
+        """The request's LoRA adapter with its digest, or None if `salt` is None."""
         if self.salt is None:
             return None
         lora = self.request.lora_request

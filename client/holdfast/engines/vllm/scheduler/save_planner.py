@@ -15,8 +15,8 @@ from holdfast.engines.vllm.step import Blocks, Save, Saved
 
 
 class SavePlanner:
-    """A prefix is stored from its head on: a block that finds no room is tried again in the next
-    step. After a save that failed the rest is dropped, because behind a hole it is of no use."""
+    """Plans saves in prefix order. Blocks that exceed the limit are retried in the next step. After
+    a failed save, the rest is dropped, because blocks after a missing one cannot be used."""
 
     def __init__(
         self,
@@ -42,9 +42,9 @@ class SavePlanner:
     def keys(
         self, group: KvGroup, record: Record, first: int = 0, end: int | None = None
     ) -> list[bytes]:
-        """The keys of the request's full blocks from `first` up to `end`, or all from there on:
-        the engine's own hashes, each of which covers the whole prefix, or digests over them and
-        what they leave out."""
+        """Returns the keys of the request's full blocks from `first` to `end` (default: the last).
+        A key is the engine's hash of the block's whole prefix, rehashed with the weights' nonce and
+        the adapter's salt if there are any."""
         ratio = group.block_tokens // self._hash_tokens
         stop = record.hashes if end is None else min(end * ratio, record.hashes)
         hashes = list(record.request.block_hashes[(first + 1) * ratio - 1 : stop : ratio])
@@ -54,9 +54,9 @@ class SavePlanner:
         return [hashlib.sha256(left_out + each).digest() for each in hashes]
 
     def renew(self, nonce: bytes) -> None:
-        """The weights changed: from now on keys are salted with `nonce`. What was planned
-        before is given up: its bytes may come of the new weights, and its keys are shared with
-        engines that still run the old ones."""
+        """Salts all later keys with `nonce`, after a change of weights. Planned saves are dropped,
+        because they could store the new weights' bytes under keys that other engines still use for
+        the old weights."""
         self._nonce = nonce
         self._counters.add("save_blocks_dropped/weights_changed", self._holds.give_up())
 
@@ -68,11 +68,11 @@ class SavePlanner:
         *,
         last: bool = False,
     ) -> None:
-        """Holds what is full once `computed` tokens are, as far as there is room.
+        """Plans saves of the blocks that are full after `computed` tokens, up to the limit.
 
-        table_of: returns the numbers of the request's blocks by group; called only when one is
-        full. last: the request ends. All its rest is held then, unless the rest of another request
-        still exceeds the room.
+        `table_of` returns the request's block ids by group, and is called only if a block is full.
+        With `last`, the request is ending, and all its remaining blocks are held unless the limit
+        is already exceeded.
         """
         hashed = record.hashes * self._hash_tokens
         parts: list[tuple[Blocks, int]] = []
@@ -106,7 +106,7 @@ class SavePlanner:
         self._holds.hold(record, parts)
 
     def _postpone(self, record: Record, group: KvGroup, place: int, *, last: bool) -> None:
-        """The group's blocks from `place` on found no room."""
+        """Defers the group's blocks from `place` on, or drops them if the request is ending."""
         if last:
             self._counters.add("save_blocks_dropped/no_room", record.saved[group.number] - place)
             record.stopped = True
@@ -114,7 +114,7 @@ class SavePlanner:
             record.saved[group.number] = place
 
     def count_rest(self, record: Record, computed: int) -> None:
-        """Counts what a request has filled behind the end of what was stored of it."""
+        """Counts the request's full blocks that were never planned, because saving had stopped."""
         hashed = record.hashes * self._hash_tokens
         rest = sum(
             max(0, min(computed, hashed) // group.block_tokens - record.saved[group.number])
@@ -125,8 +125,8 @@ class SavePlanner:
             self._counters.add("save_blocks_dropped/behind_hole", rest)
 
     def plan_states(self, record: Record, states: Sequence[BoundaryState]) -> None:
-        """Holds states that stand where a block ends: between such places a state goes on
-        changing where it lies, and only the engine knows when it does not."""
+        """Plans saves of the recurrent states that end at a block boundary. States are otherwise
+        updated in place, so only the engine can say which ones are final."""
         parts: list[tuple[Blocks, int]] = []
         for state in states:
             group = self._groups[state.group]
@@ -148,7 +148,7 @@ class SavePlanner:
         self._holds.hold(record, parts)
 
     def ended(self, record: Record, save: Save, saved: Saved) -> list[Blocks]:
-        """A save has ended everywhere. Returns the blocks that it stored."""
+        """Handles a save that all workers have reported, and returns the blocks that it stored."""
         stored = [part.part(0, kept) for part, kept in zip(save.blocks, saved.kept, strict=True)]
         for part in stored:
             for key in part.keys:
@@ -166,8 +166,8 @@ class SavePlanner:
     def _absent(
         self, group: KvGroup, record: Record, ids: Sequence[int], first: int
     ) -> list[Blocks]:
-        """Stretches of the blocks `ids`, the first of which has place `first`, that the engine
-        still has, that a hit can use, and that the cluster is not known to have."""
+        """Returns the runs of `ids` to save: blocks that the engine still has, that a hit can use,
+        and that are not known to be stored. `first` is the position of `ids[0]` in the prefix."""
         keys = self.keys(group, record, first, first + len(ids))
         wanted = [
             group.serves_hits(place, self._align)

@@ -33,19 +33,19 @@ from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.step import Blocks, Load, Report, Step
 
 BlockTable = Sequence[Sequence[int]]
-"""By KV group, the numbers of a request's blocks."""
+"""The ids of a request's blocks, by KV group."""
 _LOOKUP_S = 5.0
-"""Age at which a lookup is made again before its answer is used."""
+"""A lookup result that is older than this is refreshed before it is used."""
 _QUEUEING_S = 0.002
-"""vLLM asks only once whether a new request may load, and a wrong yes delays the loads behind it.
-So the answer waits this long for the lookup."""
+"""How long `may_load` waits for a lookup. vLLM asks only once for each new request, and a wrong yes
+delays the loads of later requests."""
 _FAILED_S = 30.0
 _FAILED_MAX = 65_536
 _STORED_S = 300.0
 _STORED_MAX = 262_144
 _EVENTS_MAX = 4_096
 SAVE_PARAMETER = "holdfast_save"
-"""In a request's `kv_transfer_params`; false: none of its blocks is stored."""
+"""The key in `kv_transfer_params` that a request sets to false to opt out of saving its blocks."""
 
 
 class SchedulerSide:
@@ -64,16 +64,16 @@ class SchedulerSide:
         prefix_caching: bool = True,
         speculates: bool = False,
     ) -> None:
-        """align: tokens of which hits are whole multiples. workers: that answer to each save.
-        prefix_caching: whether the engine reuses its own blocks. speculates: whether it verifies
-        draft tokens."""
+        """Hits are multiples of `align` tokens, and all `workers` report on each save.
+        `prefix_caching` and `speculates` say whether the engine uses its prefix cache and
+        speculative decoding."""
         self.spaces = Spaces(connection)
-        # A forward that waits for loads mixes what all workers read: where one of them failed, the
-        # others would store what they computed from it.
+        # Synchronous loads are unsafe with several workers. If one worker's load failed, the others
+        # would still store KV that was computed from its bad blocks.
         self._asynchronous = settings.load == "async" or not is_plain(groups) or workers > 1
-        # A step must have a token to compute. Where requests wait for their load, the engine takes
-        # back the last one itself, but only after it has allocated the blocks that the token after
-        # it attends to. Those include all that the last token needs only under full attention.
+        # A step needs at least one token to compute, so a hit may have to leave out the last one.
+        # After an asynchronous load, vLLM drops that token itself, but only after allocating blocks
+        # for the next token. Only with full attention are those all the blocks that it needs.
         self._last_token_is_left = not self._asynchronous or any(
             group.kind != "full" for group in groups
         )
@@ -115,14 +115,13 @@ class SchedulerSide:
             workers, clock, shares=settings.share_after_reset, prefix_caching=prefix_caching
         )
 
-    # ------------------------------------------------------------------------ a request's life
+    # ------------------------------------------------------------------------ requests
 
     def bind(self, pool: BlockPool) -> None:
-        """The pool that the engine's blocks belong to."""
         self._holds.bind(pool)
 
     def arrived(self, request: EngineRequest) -> None:
-        """A new request: asks at once which of its blocks are stored."""
+        """Starts tracking a new request, and looks up its blocks."""
         record = Record(request, self._clock())
         record.hashes_max = self._hashing.hashes_max(request)
         parameters = getattr(request, "kv_transfer_params", None)
@@ -133,18 +132,18 @@ class SchedulerSide:
         self._ask(record)
 
     def matched(self, request: EngineRequest, computed: int) -> tuple[int | None, bool]:
-        """Tokens stored behind the `computed` ones that the engine has itself, and whether they
-        are loaded beside the running requests. None while the cluster has not answered."""
+        """Returns how many tokens can be loaded after the engine's own `computed` ones (None while
+        the lookup is pending), and whether the load is asynchronous."""
         if self._keys.delays(self._step + 1):
             return None, False
-        # Also where nothing is found here: another connector may fill the request's blocks.
+        # Record this even for a miss, because another connector may fill the request's blocks.
         self._keys.used(self._step + 1)
         record = self._records.get(request.request_id)
         if record is None or skips_reading(request):
             return 0, False
         if record.load_failed and record.offered is not None:
-            # The last offer found no room. vLLM counts the blocks that it reserved for the failed
-            # load against the next one, so a long prompt would wait for ever.
+            # The engine had no room for the last offer. vLLM counts the blocks of the failed load
+            # against the next one, so a long prompt would wait forever.
             record.loads = False
         record.offered = None
         if not record.loads:
@@ -178,7 +177,7 @@ class SchedulerSide:
         return is_open or self._hit(record, record.lookup, 0) > 0
 
     def allocated(self, request: EngineRequest, table: BlockTable, tokens: int) -> None:
-        """The engine made room for `tokens` of those that were offered: they will be loaded."""
+        """Plans the load of `tokens` offered tokens, for which the engine has allocated blocks."""
         record = self._records.get(request.request_id)
         if tokens <= 0 or record is None or record.offered is None or record.lookup is None:
             return
@@ -197,7 +196,7 @@ class SchedulerSide:
         self._loads.append(Load(request.request_id, tuple(blocks), adapter=record.adapter))
 
     def finished(self, request: EngineRequest, table: BlockTable) -> None:
-        """The request ends; its blocks are still its own during this call."""
+        """Plans a finished request's last saves and its hints. It still owns its blocks here."""
         record = self._records.pop(request.request_id, None)
         if record is None:
             return
@@ -214,7 +213,7 @@ class SchedulerSide:
             self._sessions.finished(record.hints, blocks)
         self._adapters.forget(request.request_id)
 
-    # ------------------------------------------------------------------------ a step's life
+    # ------------------------------------------------------------------------ steps
 
     def step(
         self,
@@ -222,9 +221,9 @@ class SchedulerSide:
         table_of: Callable[[str], BlockTable],
         states: Mapping[str, Sequence[BoundaryState]],
     ) -> Step:
-        """The orders of the step in which each request of `scheduled` gets so many tokens.
+        """Returns the workers' instructions for a step. `scheduled` has each request's tokens.
 
-        states: by request, those of "state" groups that stay as the step's forward leaves them.
+        `states` has each request's recurrent states that are final after this step.
         """
         for name, tokens in scheduled.items():
             record = self._records.get(name)
@@ -256,7 +255,7 @@ class SchedulerSide:
         )
 
     def heard(self, report: Report | None) -> None:
-        """A step has ended. report: what the workers said meanwhile."""
+        """Handles the end of a step, with the workers' merged report if there is one."""
         self._cost_model.step_ended(None if report is None else report.step)
         if report is None:
             return
@@ -288,12 +287,12 @@ class SchedulerSide:
 
     @property
     def generation(self) -> int:
-        """Rises whenever the engine stops using the keys that it has stored blocks under."""
+        """A counter that increases whenever the engine stops using its earlier block keys."""
         return self._generation
 
     @property
     def busy(self) -> bool:
-        """Whether saves are under way, so that the engine must go on stepping to hear of them."""
+        """Whether saves are unfinished, so that the engine must keep stepping to collect them."""
         return self._holds.busy
 
     def frees_blocks_soon(self) -> bool:
@@ -301,25 +300,25 @@ class SchedulerSide:
         return self._holds.frees_soon()
 
     def release_all(self) -> None:
-        """The engine wants all its blocks back, now: saves under way are given up."""
+        """Cancels all saves and frees their blocks at once, before the engine resets its cache."""
         blocks = self._holds.release_all()
         self._counters.add("save_blocks_dropped/engine_reset", blocks)
         self._sessions.advance()
 
     def close(self) -> None:
-        """Ends what runs in the background."""
+        """Stops the background threads."""
         self._adapters.close()
         self._sessions.close()
 
     def emptied(self) -> None:
-        """The engine emptied its own prefix cache."""
+        """Records that the engine has emptied its own prefix cache."""
         self._keys.emptied()
 
     def reset(self) -> None:
-        """The weights may have changed: nothing stored under the present keys is used any more."""
+        """Stops using the current keys, because the weights may have changed."""
         self._renew(self._step + 1)
 
-    # ------------------------------------------------------------------------ parts of the above
+    # ------------------------------------------------------------------------ helpers
 
     def _renew(self, first_step: int) -> None:
         self._keys.renew(first_step)
@@ -330,13 +329,13 @@ class SchedulerSide:
         self._stored.clear()
         self._failed.clear()
         for record in self._records.values():
-            # Of what it computes from now on, some stands on what it computed before.
+            # A running request's new blocks would still depend on KV from the old weights.
             record.stopped = True
             record.lookup = record.offered = None
 
     def _poisoned(self) -> None:
-        """A forward ran on blocks that were not loaded. Saves that wait may hold its results, and
-        workers would trust them in a later epoch."""
+        """Starts a new epoch after a forward pass ran on blocks that failed to load. Unsent saves
+        may hold its results, so they are dropped; workers would trust them in the new epoch."""
         self._epoch += 1
         if dropped := self._holds.drop_unsent():
             self._counters.add("save_blocks_dropped/after_failed_load", dropped)
@@ -344,7 +343,7 @@ class SchedulerSide:
                 record.saved.clear()
 
     def _share(self) -> None:
-        """The weights are known: keys change to those that replicas use."""
+        """Switches to the keys that replicas share, now that the weights' digest is known."""
         self._counters.add("generations_shared")
         self._saves.renew(self._keys.nonce)
         self._stored.clear()
@@ -357,7 +356,7 @@ class SchedulerSide:
     def _ask(self, record: Record) -> None:
         record.asked_again = record.lookup is not None
         record.lookup = None
-        # Looked at once, and before the handles: what stands in the way may go at any moment.
+        # Read `opening` once, and before the handles, because the spaces may open at any moment.
         record.waits = self.spaces.opening
         handles = self.spaces.handles()
         if record.waits or not handles or not record.hashes:
@@ -376,7 +375,7 @@ class SchedulerSide:
             self._warmer.asked(record)
 
     def _ends_at(self, record: Record, computed: int) -> bool:
-        """Whether no lookup can find more than `computed` tokens: the next block would not load."""
+        """Returns whether a lookup is pointless, because the next block recently failed to load."""
         for group in self._groups:
             if group.kind == "full":
                 place = computed // group.block_tokens
@@ -386,7 +385,7 @@ class SchedulerSide:
         return False
 
     def _salted(self, record: Record) -> bool | None:
-        """Whether everything that the request's keys stand on is known. None if it soon will be."""
+        """Returns whether the adapter's salt is known or not needed, or None while it is hashed."""
         adapter = record.request.lora_request
         if adapter is None or record.salt is not None:
             return True
@@ -428,7 +427,7 @@ class SchedulerSide:
     ) -> list[Blocks]:
         first, last = computed // group.block_tokens, end // group.block_tokens
         keys, ids = lookup.keys[group.number], table[group.number]
-        # All that the engine made room for: it will take every one of them for computed.
+        # Load every allocated block, because the engine will treat them all as computed.
         places = [place for place in range(first, last) if not self._holds.is_null(ids[place])]
         if not places:
             return []
@@ -442,8 +441,8 @@ class SchedulerSide:
         ]
 
     def _final(self, record: Record, states: Sequence[BoundaryState]) -> Sequence[BoundaryState]:
-        """A step that verifies drafts leaves a state for each, and the engine moves the accepted
-        one into place later. Inside the prompt there are no drafts."""
+        """Returns the states that will not change. With speculative decoding, the engine moves the
+        accepted draft's state into place later, so only states inside the prompt are final."""
         if not self._speculates:
             return states
         return [state for state in states if state.tokens < record.request.num_prompt_tokens]

@@ -15,8 +15,8 @@ from holdfast.engines.vllm.settings import VllmSettings
 
 
 class Sessions:
-    """Only stored blocks can be retained. A request's hints therefore wait for the saves that
-    were planned before it ended, which include other requests' saves of a shared prefix."""
+    """Applies a request's hints once the saves planned before its end are done, because only stored
+    blocks can be retained. Those include other requests' saves of a shared prefix."""
 
     def __init__(
         self,
@@ -33,7 +33,7 @@ class Sessions:
         self._waiting: deque[tuple[int, Hints, Mapping[int, Sequence[bytes]]]] = deque()
 
     def hints_of(self, record: Record) -> Hints:
-        """Reads the request's own fields, or else those in its `kv_transfer_params`."""
+        """Returns the hints from the request's own fields, or else its `kv_transfer_params`."""
         request = record.request
         parameters = getattr(request, "kv_transfer_params", None)
         given = parameters if isinstance(parameters, Mapping) else {}
@@ -44,12 +44,12 @@ class Sessions:
         return self._reader.read(envelope, session, self._session_s if record.stores else 0)
 
     def finished(self, hints: Hints, blocks: Mapping[int, Sequence[bytes]]) -> None:
-        """A request has ended, and its last saves are planned. blocks: its keys by KV group."""
+        """Queues a finished request's hints behind its saves. `blocks` has its keys by KV group."""
         self._waiting.append((self._holds.planned, hints, blocks))
         self.advance()
 
     def advance(self) -> None:
-        """Applies the hints whose saves have ended, in the order in which their requests did."""
+        """Applies the hints whose saves have ended, in the order in which the requests finished."""
         while self._waiting and (
             self._waiting[0][0] <= self._holds.ended or len(self._waiting) > ORDERS_MAX
         ):
@@ -58,5 +58,4 @@ class Sessions:
                 self._leases.replace(lease, seconds, blocks)
 
     def close(self) -> None:
-        """Ends the background thread."""
         self._leases.close()

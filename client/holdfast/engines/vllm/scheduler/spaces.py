@@ -1,4 +1,4 @@
-"""The scheduler side's view of the spaces that hold the engine's shards."""
+"""The scheduler side's view of the spaces that hold the engine's KV shards."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from holdfast.engines.vllm.model.heads import KvShard
 from holdfast.engines.vllm.step import SpaceNames
 
 _GATHERED_SOON_S = 2.0
-"""Requests wait for fields this long after a start: a large checkpoint takes minutes to read."""
+"""How long after startup requests wait for the fingerprint. A large checkpoint can take minutes."""
 
 
 class Spaces:
-    """Opened once the fields that all shards stand on are known: they may take long to gather."""
+    """Opens the spaces of all KV shards once the slow fingerprint fields are computed."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -31,9 +31,9 @@ class Spaces:
         self._gathered_soon_until = 0.0
 
     def gather(self, shards: Sequence[KvShard], fields: Callable[[], Fields]) -> None:
-        """Takes every worker's shards, and calls `fields` on a thread of its own."""
+        """Records all workers' KV shards, and computes `fields` on a background thread."""
         if self._shards:
-            return  # The engine tells the same again each time that it wakes.
+            return  # The engine repeats its handshake each time that it wakes.
         self._shards = {shard.identity: shard for shard in shards}
         self._gathered_soon_until = time.monotonic() + _GATHERED_SOON_S
 
@@ -46,14 +46,14 @@ class Spaces:
         LazyFields(self._connection, find).when_known(self._known)
 
     def handles(self) -> dict[int, list[SpaceHandle]]:
-        """By KV group, a handle of each shard; empty while nothing can be looked up or stored."""
+        """Returns the handle of each KV shard by group, or {} until the fingerprint is known."""
         with self._lock:
             return self._handles
 
     def locate(
         self, group: int, keys: Sequence[bytes]
     ) -> Iterator[tuple[SpaceHandle, list[bytes]]]:
-        """Yields each shard of a group with the keys of the blocks' parts, in prefix order."""
+        """Yields each KV shard's handle with the keys of the blocks' parts, in prefix order."""
         for handle in self.handles().get(group, ()):
             suffixes = part_suffixes(handle.parts)
             yield handle, [key + suffix for key in keys for suffix in suffixes]
@@ -68,11 +68,11 @@ class Spaces:
         return unsettled and not self._connection.breaker.failing
 
     def block_bytes(self, group: int) -> int:
-        """Bytes of one block of `group` over all shards."""
+        """Returns the size of one block of `group`, summed over all KV shards."""
         return sum(shard.block_bytes for shard in self._shards.values() if shard.group == group)
 
     def take_untold(self) -> SpaceNames | None:
-        """The spaces that workers are to open, if they were not told yet."""
+        """Returns the spaces that the workers must open, only once, and otherwise None."""
         with self._lock:
             untold, self._untold = self._untold, None
             return untold
@@ -89,12 +89,12 @@ class Spaces:
             handle = self._connection.open(shard.label, fingerprint, shard.block_bytes, shard.parts)
             handles.setdefault(shard.group, []).append(handle)
         with self._lock:
-            # Together: workers must know a space in the first step that has blocks for it.
+            # Set both at once, so that workers learn of a space in the first step that uses it.
             self._handles, self._untold = handles, names
 
     def _stored(self, whole: KvShard, fields: Fields) -> Sequence[KvShard]:
-        """Returns the shards under which a worker's shard is stored. Releases up to 0.3 stored
-        large blocks whole, and their spaces stay in use."""
+        """Returns the KV shards under which `whole` is stored: its parts, or itself. Releases up to
+        0.3 stored large blocks whole, and their existing spaces stay in use."""
 
         def exists(shard: KvShard) -> bool:
             fingerprint = Fingerprint({**fields, **shard.fields})

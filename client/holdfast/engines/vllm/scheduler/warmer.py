@@ -36,7 +36,7 @@ class Warmer:
         self._asking: dict[str, Record] = {}
 
     def asked(self, record: Record) -> None:
-        """A lookup of the request has begun."""
+        """Records that the request's lookup has started."""
         self._asking[record.request.request_id] = record
 
     def poll(self) -> None:
@@ -46,7 +46,7 @@ class Warmer:
                 self.warm(record)
 
     def warm(self, record: Record, computed: int | None = None) -> None:
-        """Acts once on each lookup. computed: the tokens that the engine has, if it said so."""
+        """Prefetches and touches a lookup's hits once. `computed` is estimated if it is None."""
         lookup = record.lookup
         if self._asking.pop(record.request.request_id, None) is None or lookup is None:
             return

@@ -1,7 +1,7 @@
-"""Cuts the blocks of a shard into parts that fill a data node's arena.
+"""Splits a KV shard's blocks into parts that fill a data node's arena.
 
-An extent of 16 MiB holds blocks of one size, so a block of 8.25 MiB leaves half of it empty and a
-larger one than 16 MiB does not fit. Seven parts always fit, and fill at least 87 % of an extent.
+An arena extent of 16 MiB holds blocks of one size, so a block of 8.25 MiB leaves half of it empty
+and one above 16 MiB does not fit. Seven parts always fit, and fill at least 87 % of an extent.
 
 The parts of one block may come from different engines, whose KV differs by rounding. A cut must
 therefore never separate values from their scales. All blocks of a space have one size, so parts of
@@ -19,7 +19,7 @@ from holdfast.engines.vllm.worker.kv_memory import Page
 
 PART_BYTES_MAX = 2_304 << 10
 _GRAIN_BYTES = 256
-"""A page is cut at multiples of this, and so never inside a number."""
+"""A page is cut only at multiples of this size, so a cut never splits a number."""
 
 
 class _Stretch(NamedTuple):
@@ -31,9 +31,9 @@ class _Stretch(NamedTuple):
 
 
 def with_parts(shard: KvShard, pages: dict[int, list[Page]], *, is_divisible: bool) -> KvShard:
-    """Returns `shard` with the shards that hold its parts, and adds their pages to `pages`.
+    """Returns `shard` with `cut` set to the KV shards of its parts, and adds those to `pages`.
 
-    is_divisible: whether a page is an array of plain numbers, so that it may be cut.
+    `is_divisible` says whether each page is an array of plain numbers, which may be cut.
     """
     parts_by_size = _cut(pages[shard.group if shard.pages is None else shard.pages], is_divisible)
     if sum(map(len, parts_by_size.values())) == 1:
@@ -78,15 +78,15 @@ def _cut(pages: Sequence[Page], is_divisible: bool) -> dict[int, list[list[_Stre
 
 
 def _share(total: int, most: int) -> int:
-    """Returns how many of `total` things go into each part, up to `most`. It prefers equal parts,
-    even twice as many."""
+    """Returns how many of `total` items to put into each part, at most `most`. It accepts up to
+    twice as many parts if that makes them equal."""
     least = -(-total // most)
     parts = next((it for it in range(least, 2 * least + 1) if total % it == 0), least)
     return -(-total // parts)
 
 
 def _pages_of(stretch: _Stretch) -> Iterator[Page]:
-    """Yields the end of a run, whole runs, and the start of a run, as far as there are any."""
+    """Yields the pages that cover `stretch`: a partial run, whole runs, and a partial run."""
     page, start, end = stretch.page, stretch.start, stretch.start + stretch.nbytes
     while start < end:
         run, offset = divmod(start, page.run_bytes)

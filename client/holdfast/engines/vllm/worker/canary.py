@@ -1,8 +1,8 @@
-"""Writes a fixed pattern with the engine's cache operation, to find the real byte layout.
+"""Writes a test pattern with the engine's own cache kernel, to find the real byte layout.
 
-Tensors of equal shape and type can hold different bytes: kernels pack by instruction set, fp8
-depends on scales. Who gets the same digest from the same pattern can read the other's blocks.
-Indexers and compressors have no such operation. Their layout is described instead.
+Tensors of equal shape and type can hold different bytes, because packing depends on the CPU and fp8
+on scales. Engines whose patterns have the same digest can read each other's blocks. Indexers and
+compressors have no such kernel, so their layout is described instead.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from vllm.platforms import current_platform
 from holdfast.engines.vllm.model.heads import Heads
 
 CANARY_BLOCK = 1
-"""Written into and restored before any request; the engine never uses block 0."""
+"""The block that gets the pattern and is restored before any request. vLLM never uses block 0."""
 _INDEXER_GROUP = 128
-"""Values of an indexer's key that share one scale."""
+"""The number of values in an indexer's key that share one scale."""
 
 
 def can_write_pattern(layer: Any, spec: Any) -> bool:
@@ -31,8 +31,8 @@ def can_write_pattern(layer: Any, spec: Any) -> bool:
 
 
 def described_layout(layer: Any, spec: Any, cache: torch.Tensor) -> str:
-    """Returns all that selects the kernel which writes a layer's cache. Unlike the pattern, it
-    includes the release of vLLM and the kind of GPU, because either may change the bytes."""
+    """Returns a description of everything that selects the kernel which writes a layer's cache. It
+    includes the vLLM release and the GPU type, because either may change the bytes."""
     backend = layer.get_attn_backend()
     kinds = (type(layer), type(getattr(layer, "impl", None)), backend, type(spec))
     fields = {field.name: getattr(spec, field.name) for field in dataclasses.fields(spec)}
@@ -53,7 +53,7 @@ def write_pattern(
         return
     latent = getattr(layer, "kv_lora_rank", None)
     if latent is not None:
-        # As the layer binds it: CUDA's kernel takes [blocks, tokens, width] and checks that.
+        # CUDA's MLA kernel requires the shape [blocks, tokens, width].
         cache = cache.squeeze(1) if cache.dim() == 4 else cache
         content = _pattern((tokens, latent), 1, dtype, cache.device)
         rope = _pattern((tokens, 1, layer.qk_rope_head_dim), 2, dtype, cache.device)
@@ -87,7 +87,7 @@ def _write_indexer(
 def _pattern(
     shape: tuple[int, ...], seed: int, dtype: torch.dtype, device: torch.device
 ) -> torch.Tensor:
-    """Multiples of 1/64 below 2: exact in every type that keys and values have."""
+    """Returns multiples of 1/64 between -2 and 2, which every key and value dtype holds exactly."""
     count = 1
     for size in shape:
         count *= size

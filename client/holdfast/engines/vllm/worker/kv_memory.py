@@ -23,75 +23,75 @@ from holdfast.errors import Unsupported
 from holdfast_kvstore.segments import Plane
 
 _PIECE_BYTES = 64 << 20
-"""The most that is moved at once, in one call for each part."""
+"""The most bytes in one piece of a transfer. A piece makes one call for each part of its blocks."""
 _CALL_S_MIN = 0.001
 _AT_ONCE = 2
-"""Calls under way at a time: the next is there when one ends, and no node is flooded."""
+"""The number of pieces in flight: enough to keep the network busy without flooding a node."""
 
 
 class Moving(Protocol):
-    """Blocks on their way between the engine's memory and the cluster."""
+    """A load or save in flight between the engine's memory and the cluster."""
 
     def done(self) -> bool:
-        """Whether it has ended; nothing touches the engine's memory from then on."""
+        """Returns whether the transfer has ended, and no longer touches the engine's memory."""
 
     def outcome(self) -> Outcome:
-        """What became of it; waits for its end, which its deadline bounds."""
+        """Waits for the transfer, at most until its deadline, and returns its outcome."""
 
     def cancel(self) -> None:
-        """Ends it now; nothing touches the engine's memory once this returns."""
+        """Cancels the transfer. Nothing touches the engine's memory after this returns."""
 
 
 class KvMemory(Protocol):
-    """Where the KV cache lies. One implementation for host memory, one for a GPU's."""
+    """The memory of the KV cache. `HostMemory` and `DeviceMemory` implement it."""
 
     regions: list[Region]
-    """What its calls name."""
+    """The registered regions that its transfers use."""
     gpu: int | None
-    """The number of the GPU that it is on."""
+    """The number of the GPU that holds the cache, or None for host memory."""
 
     def block_bytes(self, group: int) -> int:
-        """Bytes of one stored block of `group`."""
+        """Returns the size of one stored block of `group`."""
 
     def load(self, handle: SpaceHandle, blocks: Blocks) -> Moving:
-        """Starts to read `blocks`."""
+        """Starts loading `blocks`."""
 
     def save(self, handle: SpaceHandle, blocks: Blocks) -> Moving:
-        """Starts to write `blocks`, whose memory stays as it is until it ends."""
+        """Starts saving `blocks`, whose memory must not change until the save ends."""
 
     def unregister(self) -> None:
-        """Leaves the memory alone until `restore`, so that the engine may unmap it. All moves have
-        ended. Raises DeadlineExceeded if it is still in use. Repeating it has no effect."""
+        """Stops using the memory until `restore`, so that the engine may unmap it. Raises
+        DeadlineExceeded if a transfer still uses it. Repeating it has no effect."""
 
     def restore(self) -> None:
         """Undoes `unregister`, once the memory is mapped again. Repeating it has no effect."""
 
     def close(self) -> None:
-        """Lets the memory go; nothing is under way any more."""
+        """Unregisters the memory permanently. No transfer may be in flight."""
 
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """Where one layer keeps its part of every block, bytes. Block i begins at base + i * stride."""
+    """The location of one layer's part of every block. Block i starts at byte base + i * stride."""
 
     storage: int
-    """Which of the engine's allocations it lies in."""
+    """The index of the engine's allocation that contains the page."""
     base: int
     stride: int
     run_bytes: int
     runs: int = 1
     run_stride: int = 0
     part: int = 0
-    """Which stored block it belongs to, where a block is cut into several of equal size."""
+    """The index of the stored block that the page belongs to, if blocks are split into parts."""
 
     @property
     def nbytes(self) -> int:
-        """Its bytes of one block."""
+        """The page's size for one block."""
         return self.runs * self.run_bytes
 
 
 def joined(pages: Sequence[Page]) -> list[Page]:
-    """Neighbouring layers as one: where all layers of a block lie side by side, one is left."""
+    """Returns `pages` with those merged that are adjacent in memory."""
     whole: list[Page] = []
     for page in pages:
         last = whole[-1] if whole else None
@@ -109,7 +109,7 @@ def joined(pages: Sequence[Page]) -> list[Page]:
 
 
 def planes_of(pages: Sequence[Page], regions: Mapping[int, Region]) -> list[list[Plane]]:
-    """Pages as calls name them, part by part. regions: by storage."""
+    """Converts pages to planes, with one list for each part. `regions` is keyed by storage."""
     return [
         [
             Plane(regions[it.storage], it.base, it.stride, it.run_bytes, it.runs, it.run_stride)
@@ -127,7 +127,7 @@ def stored_bytes(pages: Sequence[Page]) -> int:
 def load_parts(
     handle: SpaceHandle, blocks: Blocks, parts: Sequence[Segments], deadline_s: float | None = None
 ) -> PartCalls:
-    """Starts to read `blocks`. parts: where each part of them goes."""
+    """Starts loading `blocks`. `parts` has the destination of each part."""
     named = zip(part_keys(blocks.keys, len(parts)), parts, strict=True)
     return PartCalls([handle.get(keys, part, deadline_s) for keys, part in named])
 
@@ -135,31 +135,28 @@ def load_parts(
 def save_parts(
     handle: SpaceHandle, blocks: Blocks, parts: Sequence[Segments], deadline_s: float | None = None
 ) -> PartCalls:
-    """Starts to write `blocks`. parts: where each part of them is."""
+    """Starts saving `blocks`. `parts` has the source of each part."""
     named = zip(part_keys(blocks.keys, len(parts)), parts, strict=True)
     position = blocks.first_position
     return PartCalls([handle.put(keys, part, position, deadline_s) for keys, part in named])
 
 
 class HostMemory:
-    """KV in host memory: blocks travel between it and the wire without a copy in between."""
+    """A KV cache in host memory, whose blocks are transferred without an intermediate copy."""
 
     def __init__(self, regions: Mapping[int, Region], pages: Mapping[int, Sequence[Page]]) -> None:
-        """regions: by storage. pages: by KV group, its layers in order."""
+        """`regions` is keyed by storage. `pages` has the pages of each group's layers, in order."""
         self.regions = list(regions.values())
         self.gpu: int | None = None
         self._planes = {group: planes_of(layers, regions) for group, layers in pages.items()}
 
     def block_bytes(self, group: int) -> int:
-        """Bytes of one stored block of `group`."""
         return sum(plane.bytes_per_block for plane in self._planes[group][0])
 
     def load(self, handle: SpaceHandle, blocks: Blocks) -> Moving:
-        """Starts to read `blocks`."""
         return self._moving(blocks, handle.load_s, partial(load_parts, handle))
 
     def save(self, handle: SpaceHandle, blocks: Blocks) -> Moving:
-        """Starts to write `blocks`."""
         return self._moving(blocks, handle.save_s, partial(save_parts, handle))
 
     def _moving(
@@ -181,13 +178,12 @@ class HostMemory:
         return Pieces([(len(piece.ids), partial(move, piece)) for piece in pieces])
 
     def unregister(self) -> None:
-        """Nothing: sleep mode unmaps only a GPU's memory."""
+        """Does nothing, because sleep mode unmaps only GPU memory."""
 
     def restore(self) -> None:
-        """Nothing, as `unregister`."""
+        """Does nothing, because host memory is never unregistered for sleep."""
 
     def close(self) -> None:
-        """Closes the regions; nothing is under way any more."""
         Region.close_all(self.regions)
 
 
@@ -198,7 +194,7 @@ class TensorView:
     storage: int
     offset: int
     shape: Sequence[int]
-    """Rows first, then heads. A block has several rows where kernels use smaller blocks."""
+    """The axes: rows, then heads. A block has several rows if kernels use smaller blocks."""
     strides: Sequence[int]
     item_bytes: int
 
@@ -214,7 +210,7 @@ def page_of(layer: str, view: TensorView, blocks: int, heads: Heads) -> Page:
         if odd:
             raise Unsupported(f"layer {layer} has no axis of heads: shape {tuple(view.shape)}")
         base += heads.index * shape[1] * view.strides[1]
-    # Axes as (stride, size), innermost first. Those that continue one another become one.
+    # List the axes as (stride, size), innermost first, and merge those that are contiguous.
     axes = [(1, view.item_bytes)]
     for stride, size in sorted(zip(view.strides, shape, strict=True)):
         if stride == axes[-1][0] * axes[-1][1]:
@@ -233,12 +229,12 @@ def page_of(layer: str, view: TensorView, blocks: int, heads: Heads) -> Page:
 class Pieces:
     """Splits a transfer that is too large for one call into consecutive calls.
 
-    It goes on by itself, on whichever thread hears of the end of a call. It ends with the first
-    call that fails: what stands behind its blocks in a prefix is of no use.
+    Each call's done-callback starts the next call. After a failure no further call is started,
+    because the blocks after a missing one cannot be used.
     """
 
     def __init__(self, starts: Sequence[tuple[int, Callable[[], PartCalls]]]) -> None:
-        """starts: of each call its number of blocks, and what starts it."""
+        """`starts` has each call's number of blocks, and the function that starts it."""
         self._starts = starts
         self._lock = RLock()
         self._started: list[PartCalls] = []
@@ -248,13 +244,12 @@ class Pieces:
         self._advance()
 
     def done(self) -> bool:
-        """Whether it has ended; nothing touches its memory from then on."""
         with self._lock:
             all_started = self._stopped or len(self._started) == len(self._starts)
             return all_started and len(self._over) == len(self._started)
 
     def outcome(self) -> Outcome:
-        """What became of it; waits for its end, which the calls' deadlines bound."""
+        """Waits for all calls, and returns their combined outcome."""
         place = 0
         while True:
             with self._lock:
@@ -262,12 +257,11 @@ class Pieces:
                     break
                 started = self._started[place]
             started.outcome()
-            self._piece_ended(place)  # the word of it may come later
+            self._piece_ended(place)  # The piece's done-callback may not have run yet.
             place += 1
         return self._joined()
 
     def cancel(self) -> None:
-        """Ends it now; nothing touches its memory once this returns."""
         with self._lock:
             self._stopped = True
             started = list(self._started)

@@ -1,4 +1,4 @@
-"""Transfers that wait: until their space is open, or while the cluster answers that it is busy."""
+"""Transfers that wait for their space to open, or are retried while the cluster reports busy."""
 
 from __future__ import annotations
 
@@ -16,36 +16,35 @@ from holdfast_kvstore.runtime.backoff import Backoff
 
 _BACKOFF = Backoff(0.002, 1.0)
 _TRIES_MAX = 10
-"""The pause doubles, so the pauses before the last try add up to about a second."""
+"""The most tries of one save. The doubling pauses between them add up to about a second."""
 
 
 class Deferred:
     """A transfer that starts once its space is open.
 
-    Given to blocks that arrive while a worker opens its spaces, a moment after the scheduler's
-    side opened them. Begins, then or when its time is over, on the thread that looks at it.
+    Workers open their spaces a moment after the scheduler side, so blocks can arrive too early. The
+    thread that polls the transfer starts it, when the space has opened or the timeout has passed.
     """
 
     def __init__(self, handle: SpaceHandle, start: Callable[[], Moving], timeout_s: float) -> None:
-        """patience_s: how long to wait for the space before it is tried as it is, seconds."""
+        """After `timeout_s`, the transfer starts even if the space is not open."""
         self._handle = handle
         self._start = start
         self._until = time.monotonic() + timeout_s
         self._moving: Moving | None = None
 
     def done(self) -> bool:
-        """Whether it has ended."""
+        """Starts the transfer if it is due, and returns whether it has ended."""
         settled = self._handle.ready or self._handle.refused is not None
         if self._moving is None and (settled or time.monotonic() > self._until):
             self._moving = self._start()
         return self._moving is not None and self._moving.done()
 
     def outcome(self) -> Outcome:
-        """What became of it; waits for its end, and before that for the space."""
+        """Waits for the space and then for the transfer, and returns its outcome."""
         return self._begun().outcome()
 
     def cancel(self) -> None:
-        """Ends it now."""
         self._until = 0.0
         self._begun().cancel()
 
@@ -53,7 +52,7 @@ class Deferred:
         if self._moving is None:
             remaining_s = self._until - time.monotonic()
             if remaining_s > 0:
-                # Noted only by who waits: a handle keeps callbacks until its space opens.
+                # Register only when waiting, because a handle keeps callbacks until it opens.
                 settled = Event()
                 self._handle.when_settled(settled.set)
                 settled.wait(remaining_s)
@@ -62,12 +61,12 @@ class Deferred:
 
 
 class Retried:
-    """A key is busy while another put of it is in flight: that of a replica with the same prompt,
-    or a cancelled one that the data node has not dropped yet. Giving up would also drop all the
-    blocks after it. Each try is started by the thread that polls `done`."""
+    """A save that is retried, by the thread that polls `done`, while its keys are busy. A key is
+    busy during another put of it: a replica's with the same prompt, or a cancelled one that the
+    data node has not dropped yet. Giving up would also drop all later blocks."""
 
     def __init__(self, start: Callable[[Blocks], Moving], blocks: Blocks, timeout_s: float) -> None:
-        """timeout_s: the time after which a repeated try is cancelled."""
+        """A retry that is still in flight after `timeout_s` is cancelled."""
         self._start = start
         self._blocks = blocks
         self._until = time.monotonic() + timeout_s
@@ -77,7 +76,7 @@ class Retried:
         self._next_try_at: float | None = None
 
     def done(self) -> bool:
-        """Whether it has ended."""
+        """Starts the next try if it is due, and returns whether the save has ended."""
         now = time.monotonic()
         if self._tries > 1 and now >= self._until:
             self._moving.cancel()
@@ -102,6 +101,5 @@ class Retried:
         return Outcome(good, last.reasons, last.seconds)
 
     def cancel(self) -> None:
-        """Ends it now."""
         self._until = 0.0
         self._moving.cancel()

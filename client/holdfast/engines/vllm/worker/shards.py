@@ -1,4 +1,4 @@
-"""Divides a worker's KV cache into the shards that it loads and stores."""
+"""Divides a worker's KV cache into the KV shards that it loads and stores."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ class LayerCaches(Protocol):
         """Whether this worker has the layer."""
 
     def pages(self, layers: Sequence[str], heads: Heads) -> list[Page]:
-        """Where the slice `heads` of each block is. Raises Unsupported."""
+        """Returns the pages that hold the slice `heads` of each block. Raises Unsupported."""
 
     def canary(self, specs: Mapping[str, Any], block_tokens: int, heads: Heads) -> str:
-        """A digest of the byte layout of that slice. Raises Unsupported."""
+        """Returns a digest of the byte layout of the slice `heads`. Raises Unsupported."""
 
     def memory(
         self,
@@ -39,7 +39,7 @@ class LayerCaches(Protocol):
         counters: Counters,
         log: logging.Logger,
     ) -> KvMemory:
-        """Memory to move blocks from and to. Raises Unsupported."""
+        """Registers the memory of `pages` for loads and saves. Raises Unsupported."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,14 +48,14 @@ class Rank:
 
     number: int
     replicas: Mapping[str, int]
-    """See `replicas_by_layer`."""
+    """For each layer, the number of ranks that hold the same KV head, where that is known."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Slice:
     group: int
     specs: dict[str, Any]
-    """By layer."""
+    """vLLM's spec of each layer, by the layer's name."""
     heads: Heads
     pages: list[Page]
     canary: str
@@ -104,7 +104,7 @@ def open_shards(
 def _by_heads(
     specs: Mapping[str, Any], caches: LayerCaches, size: int, rank: Rank
 ) -> Iterator[tuple[int, dict[str, Any]]]:
-    """Yields the worker's layers that have the same number of heads, and their distinct ranks."""
+    """Groups the worker's layers by number of heads. Yields `distinct_ranks` and specs of each."""
     found: dict[tuple[int, int], dict[str, Any]] = {}
     for layer, spec in specs.items():
         if layer in caches:
@@ -121,7 +121,7 @@ def _slices(
     slices = []
     for index in range(count):
         heads = Heads(ranks, count, index)
-        canary = ""  # States are plain arrays, which their shapes and types describe.
+        canary = ""  # States need no pattern, because their shapes and types describe them.
         if kv_group.kind != "state":
             canary = caches.canary(specs, kv_group.block_tokens // kv_group.context_ranks, heads)
         slices.append(_Slice(group, specs, heads, caches.pages(layers, heads), canary))

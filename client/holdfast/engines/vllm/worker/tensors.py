@@ -26,13 +26,14 @@ from holdfast.errors import Unsupported
 
 
 class KvTensors:
-    """The tensors of one worker, by the allocations that they lie in."""
+    """The KV tensors of one worker, and the allocations that contain them."""
 
     def __init__(
         self, tensors: Mapping[str, torch.Tensor], blocks: int, modules: Any, dtype: torch.dtype
     ) -> None:
-        """tensors: of each layer, blocks outermost. blocks: that the engine counts. modules: the
-        engine's attention layers by name. dtype: of keys and values before they are stored.
+        """`tensors` has each layer's cache, with the engine's `blocks` as its outermost axis.
+        `modules` are the attention layers by name, and `dtype` is the type of keys and values
+        before they are cached.
 
         Raises Unsupported for a cache that is not a tensor.
         """
@@ -45,13 +46,13 @@ class KvTensors:
         self._views = {name: self._view(name, tensor) for name, tensor in tensors.items()}
 
     def pages(self, layers: Sequence[str], heads: Heads) -> list[Page]:
-        """The pages of the slice `heads` of `layers` in order; layers that share KV come once."""
+        """Returns the pages of the slice `heads` of `layers`. Layers that share KV count once."""
         found = [page_of(name, self._views[name], self._blocks, heads) for name in layers]
         return list(dict.fromkeys(found))
 
     def canary(self, specs: Mapping[str, Any], block_tokens: int, heads: Heads) -> str:
-        """Returns a digest of the byte layout of the slice `heads` of some layers. specs: theirs,
-        by name. Raises Unsupported if the layout cannot be told."""
+        """Returns a digest of the byte layout of the slice `heads` of the layers in `specs`. Raises
+        Unsupported if the layout cannot be determined."""
         digest = hashlib.sha256()
         for name, spec in specs.items():
             module = self._modules.get(name)
@@ -71,7 +72,7 @@ class KvTensors:
         return digest.hexdigest()
 
     def _pattern_bytes(self, layer: str, block_tokens: int, heads: Heads) -> bytes:
-        """Returns the slice `heads` of a block that holds the test pattern in that slice."""
+        """Writes the test pattern to the slice `heads`, returns its bytes, and restores them."""
         whole = self._runs(layer, Heads(heads.ranks))
         before = [run.clone() for run in whole]
         try:
@@ -88,7 +89,7 @@ class KvTensors:
 
     @property
     def on_host(self) -> bool:
-        """Whether all of it lies in host memory."""
+        """Whether all tensors are in host memory."""
         return all(storage.device.type == "cpu" for storage in self._storages)
 
     def memory(
@@ -98,9 +99,9 @@ class KvTensors:
         counters: Counters,
         log: logging.Logger,
     ) -> KvMemory:
-        """Memory to move blocks from and to. pages: by the number that a transfer names.
+        """Registers the memory for loads and saves. `pages` is keyed by `Blocks.group`.
 
-        Raises Unsupported, with what to do, for memory that cannot be reached.
+        Raises Unsupported for memory on an unsupported device.
         """
         if not self.on_host:
             return device_memory_of(self._storages, self._blocks, pages, settings, counters, log)

@@ -16,7 +16,7 @@ from holdfast.engines.vllm.worker.tensors import KvTensors
 def caches_of(
     vllm_config: Any, blocks: int, kv_caches: dict[str, torch.Tensor], engine_worker: Any
 ) -> tuple[LayerCaches, Rank]:
-    """engine_worker: vLLM's, or None if it was not found. Raises Unsupported."""
+    """Returns a worker's caches and rank. `engine_worker` may be None. Raises Unsupported."""
     modules = vllm_config.compilation_config.static_forward_context
     models = models_of(engine_worker)
     size = vllm_config.parallel_config.tensor_parallel_size

@@ -19,14 +19,14 @@ from holdfast.engines.vllm.worker.retried import Deferred, Retried
 
 @dataclass(slots=True)
 class Received:
-    """Loads that have ended since the last time, in the forms that the engine takes."""
+    """The loads that have ended since the last `receive`, as the engine expects them."""
 
     requests: set[str] = field(default_factory=set)
-    """Whose memory is the engine's again."""
+    """The requests whose loads have ended, so that the engine may use their blocks."""
     failed: set[str] = field(default_factory=set)
-    """Of those, the ones with blocks that were not read."""
+    """The requests with at least one block that failed to load."""
     invalid_blocks: set[int] = field(default_factory=set)
-    """The engine's numbers of those blocks."""
+    """The engine's ids of the blocks that failed to load."""
 
 
 @dataclass(slots=True)
@@ -35,17 +35,17 @@ class _Loading:
     moving: list[tuple[Blocks, Moving]]
     unwanted: bool = False
     outdated: bool = False
-    """Whether its blocks were made with other weights, or their memory was unmapped."""
+    """Whether the load must fail, because the weights have changed or its memory was unmapped."""
 
 
 @dataclass(slots=True)
 class _Saving:
     save: Save
     moving: list[list[Moving]]
-    """For each of the save's parts, the shards that this worker stores."""
+    """For each `Blocks` of the save, one transfer per KV shard that this worker stores."""
 
     def done(self) -> bool:
-        # Each one is asked, because asking is what starts a deferred or a repeated transfer.
+        # Poll every transfer without short-circuiting, as polling starts deferred ones and retries.
         return all([moving.done() for shards in self.moving for moving in shards])  # noqa: C419
 
     def cancel(self) -> None:
@@ -55,7 +55,7 @@ class _Saving:
 
 
 class WorkerSide:
-    """Runs in a worker's process. Waits for nothing but loads that a forward needs."""
+    """The connector in a worker's process. It waits only for loads that a forward pass needs."""
 
     def __init__(
         self,
@@ -63,11 +63,11 @@ class WorkerSide:
         memory: KvMemory,
         shards: Sequence[KvShard],
     ) -> None:
-        """shards: this worker's, of all KV groups."""
+        """`shards` are this worker's KV shards of all groups."""
         self.adapters = LoadedAdapters()
-        """To be told of every adapter that the engine loads."""
+        """The digests of the LoRA adapters that the engine has loaded."""
         self.pins: AdapterPins | None = None
-        """Set where the engine serves adapters."""
+        """Keeps LoRA adapters in memory for loaded requests. None if the engine serves none."""
         self.digest_weights: Callable[[], bytes] | None = None
         """Returns a digest of the weights in this worker's memory; may raise."""
         self._connection = connection
@@ -89,14 +89,14 @@ class WorkerSide:
         self._generation = 0
 
     def weights_changed(self) -> None:
-        """The weights were replaced, between two steps: nothing made with the old ones is loaded
-        any more, and nothing stored beside it, until the scheduler's side has started anew."""
+        """Fails the loads in flight after the weights were replaced between two steps. Further
+        loads and saves are refused until the scheduler side has switched to new keys."""
         self._weights += 1
         self._report.weights = self._weights
         self._fail_loads()
 
     def begin(self, step: Step) -> None:
-        """A step begins; called before it touches any block. A second call does nothing."""
+        """Prepares for a step, before it touches any block. A second call has no effect."""
         if step.number == self._report.step:
             return
         self._report.step = step.number
@@ -112,7 +112,7 @@ class WorkerSide:
             self._report.digests += ((step.number, self._digest()),)
 
     def load(self, step: Step) -> None:
-        """Starts the step's loads, and waits for them if its forward needs them."""
+        """Starts the step's loads, and waits for them if its forward pass needs them."""
         for load in step.loads:
             mine = [part for part in load.blocks if part.group in self._shards]
             outdated = load.outdated or step.weights < self._weights or self._is_asleep
@@ -124,7 +124,7 @@ class WorkerSide:
                 self._end_load(self._loading.pop(load.request), step.epoch)
 
     def save(self, step: Step) -> None:
-        """Starts the step's saves, behind its forward."""
+        """Starts the step's saves, after its forward pass."""
         for save in step.saves:
             if step.weights < self._weights:
                 self._give_up(save, "weights_changed")
@@ -138,7 +138,7 @@ class WorkerSide:
                 self._saving.append(_Saving(save, [self._save(part) for part in save.blocks]))
 
     def receive(self, ended: set[str]) -> Received:
-        """Loads that have ended. ended: requests that nobody waits for any more."""
+        """Cancels the loads of the finished requests `ended`, and returns all ended loads."""
         if self.pins is not None:
             self.pins.release(ended)
         for name in ended & self._loading.keys():
@@ -155,7 +155,7 @@ class WorkerSide:
         return received
 
     def report(self) -> Report:
-        """What the scheduler's side should hear after this step."""
+        """Returns the events since the last report, for the scheduler side."""
         for saving in list(self._saving):
             if saving.done():
                 self._saving.remove(saving)
@@ -164,8 +164,8 @@ class WorkerSide:
         return report
 
     def unregister(self) -> None:
-        """The engine is about to unmap its KV cache: what is under way is given up, and reported
-        after its sleep. Raises DeadlineExceeded if the memory is still in use."""
+        """Cancels all transfers before the engine unmaps its KV cache to sleep. They are reported
+        after it wakes. Raises DeadlineExceeded if the memory is still in use."""
         self._is_asleep = True
         self._fail_loads()
         for saving in self._saving:
@@ -173,14 +173,14 @@ class WorkerSide:
         self._memory.unregister()
 
     def restore(self) -> None:
-        """The engine's KV cache is mapped again."""
+        """Registers the KV cache again after the engine has woken."""
         if self._is_asleep:
             self._memory.restore()
             self._connection.will_use(self._memory.regions)
             self._is_asleep = False
 
     def close(self) -> None:
-        """Ends loads, gives saves the time that they have, and lets the memory go."""
+        """Cancels loads, waits for saves until their deadlines, and unregisters the memory."""
         for loading in self._loading.values():
             for _, moving in loading.moving:
                 moving.cancel()
@@ -190,7 +190,7 @@ class WorkerSide:
         self._connection.close()
         self._memory.close()
 
-    # ------------------------------------------------------------------------ parts of the above
+    # ------------------------------------------------------------------------ helpers
 
     def _open(self, spaces: SpaceNames) -> None:
         for group, shards in self._shards.items():
@@ -203,7 +203,7 @@ class WorkerSide:
     def _digest(self) -> bytes | None:
         try:
             return None if self.digest_weights is None else self.digest_weights()
-        except Exception as error:  # torch's own errors too: serving must go on
+        except Exception as error:  # Serving must continue after any error, even torch's.
             self._connection.counters.add("weights_unread")
             self._connection.log.warning(
                 "this engine shares no blocks with others until it restarts, because the weights "
@@ -213,12 +213,12 @@ class WorkerSide:
             return None
 
     def _pin(self, load: Load) -> bool:
-        """Whether the request will compute with the adapter that this worker has now."""
+        """Pins the load's LoRA adapter, if it has one. Returns False if it cannot be read."""
         if self.pins is None or load.adapter is None:
             return True
         try:
             self.pins.pin(load.request, load.adapter.request)
-        except Exception as error:  # vLLM reports it when it reads the adapter itself
+        except Exception as error:  # vLLM raises it again when it reads the adapter.
             self._connection.counters.add("adapters_unread")
             self._connection.log.warning(
                 "adapter %s could not be read: %s", load.adapter.path, error
@@ -236,7 +236,7 @@ class WorkerSide:
         return False
 
     def _fail_loads(self) -> None:
-        """No block of a load under way may be used."""
+        """Cancels all loads in flight, and marks their blocks as unusable."""
         for loading in self._loading.values():
             loading.outdated = True
             for _, moving in loading.moving:
@@ -246,7 +246,7 @@ class WorkerSide:
         return [self._moving(self._memory.load, *each, part) for each in self._handles[part.group]]
 
     def _save(self, part: Blocks) -> list[Moving]:
-        # While the cluster is down, blocks would be kept from reuse for nothing.
+        # During an outage, waiting for the space would hold the blocks for nothing.
         move = partial(self._moving, self._memory.save, waits=not self._connection.breaker.failing)
         return [
             Retried(partial(move, shard, handle), part, handle.save_s)
@@ -263,7 +263,7 @@ class WorkerSide:
         *,
         waits: bool = True,
     ) -> Moving:
-        """waits: whether it is worth waiting for a space that is not open yet."""
+        """Starts a transfer. With `waits`, it is deferred while its space is not open."""
         start = partial(
             move, handle, part if shard.pages is None else replace(part, group=shard.pages)
         )
@@ -272,7 +272,7 @@ class WorkerSide:
         return Deferred(handle, start, self._connection.settings.lookup_deadline_ms / 1000)
 
     def _end_load(self, loading: _Loading, epoch: int | None) -> None:
-        """epoch: of the step whose forward needs it; None if none does."""
+        """Reports a load's outcome. `epoch` is its step's for a synchronous load, or else None."""
         lost: list[tuple[int, bytes]] = []
         invalid: set[int] = set()
         seconds = 0.0
@@ -300,7 +300,7 @@ class WorkerSide:
             self._report.poisoned = True
 
     def _give_up(self, save: Save, why: str, *, retry: bool = True) -> None:
-        """Stores nothing of bytes that may be wrong. retry: whether later ones may be right."""
+        """Drops a save whose bytes may be wrong. With `retry`, its blocks may be saved later."""
         kept = (0,) * len(save.blocks)
         self._report.saved[save.number] = Saved(1, kept, poisoned=retry)
         blocks = sum(len(part.keys) for part in save.blocks)
