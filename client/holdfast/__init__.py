@@ -91,7 +91,7 @@ _EXPORTS = {
     "holdfast_kvstore.segments": "Plane",
     "holdfast_kvstore.streams.records": "Record decode_batches encode_batch",
 }
-"""What is imported at its first use. Type checkers read the same names below."""
+"""The names that are imported at first use, by module. Type checkers read the imports below."""
 
 if TYPE_CHECKING:
     from holdfast._access.keys import AccessKey, AccessKeys

@@ -247,7 +247,7 @@ class Cluster(LazySession, SqlClient, VectorIndexes):
         return [info_of(record) for record in self._namespace().volume_records()]
 
     def sharing(self, volume: str) -> Sharing:
-        """Returns the calls that share a volume with other sites. Nothing is sent yet."""
+        """Returns an object that shares a volume with other sites. It sends no request yet."""
         return Sharing(self._namespace(), volume)
 
     def delete_volume(self, name: str, *, force: bool = False) -> None:
@@ -418,7 +418,7 @@ def _close_all() -> None:
 
 
 def _free_locks_in_child() -> None:
-    # A thread of the parent may have held one; in the child nobody would ever release it.
+    # A parent's thread may have held a lock at the fork, and the child would never release it.
     for cluster in list(_clusters):
         cluster._lock, cluster._attempt = Lock(), None
         VectorIndexes.__init__(cluster)

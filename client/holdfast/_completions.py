@@ -15,21 +15,21 @@ from holdfast_native import Client, NativeError, Operation
 
 _LOG = logging.getLogger("holdfast")
 _POLL_MS = 1000
-"""How often the callback thread looks whether it should end."""
+"""How often the callback thread checks whether it should exit."""
 
 
 class Completions:
-    """Reads the client's event descriptor wherever somebody waits for it.
+    """Reads the native client's event descriptor, and runs the handlers of completed operations.
 
-    Event loops watch it while they have calls under way; one thread does while done-callbacks
-    are outstanding. Whoever reads a token settles it for everybody.
+    An event loop watches the descriptor while it has calls in flight, and a thread watches it while
+    done-callbacks are outstanding. Whichever reads a completion first runs its handler.
     """
 
     def __init__(self, native: Client) -> None:
         self._native = native
         self._descriptor = native.event_fd()
-        # Entered twice where the collector of garbage runs inside, and ends a call of a loop that
-        # was closed beneath it.
+        # Reentrant, because the garbage collector may run while the lock is held, and finalize a
+        # call whose event loop was closed.
         self._lock = RLock()
         self._settle: dict[int, Callable[[], None]] = {}
         self._outstanding: dict[asyncio.AbstractEventLoop, int] = {}
@@ -41,13 +41,13 @@ class Completions:
     def start(self, start: Callable[[bool], Operation], settle: Callable[[], None]) -> Operation:
         """Starts an operation. The thread that sees its completion calls `settle`."""
         with self._lock:
-            # Under the lock, so that nobody looks for the token before it is here.
+            # The lock keeps `drain` from looking up the token before its handler is registered.
             operation = start(True)
             self._settle[operation.token] = settle
         return operation
 
     def watch(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Counts one more call of `loop` under way; the first one makes it watch."""
+        """Adds a call in flight on `loop`. With the first one, the loop watches the descriptor."""
         with self._lock:
             count = self._outstanding.get(loop, 0)
             self._outstanding[loop] = count + 1
@@ -55,7 +55,7 @@ class Completions:
             loop.add_reader(self._descriptor, self.drain)
 
     def unwatch(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Counts one less; the last one ends the watch."""
+        """Removes a call in flight on `loop`. After the last one, the loop stops watching."""
         with self._lock:
             count = self._outstanding.pop(loop) - 1
             if count:
@@ -64,11 +64,11 @@ class Completions:
             loop.remove_reader(self._descriptor)
 
     def drain(self) -> None:
-        """Settles every operation that has ended since the last call."""
+        """Runs the handler of every operation that has completed since the last call."""
         try:
             tokens = self._native.completed()
         except NativeError:
-            return  # closed meanwhile: `close` settles what is left
+            return  # The client is closed, and `close` runs the remaining handlers.
         with self._lock:
             ready = [self._settle.pop(token, None) for token in tokens]
         _settle_all([settle for settle in ready if settle is not None])
@@ -82,8 +82,8 @@ class Completions:
             _called(callback)
 
         try:
-            # Raises in a forked child, which must not wait below for a parent's thread. Elsewhere
-            # it is not asked: that would move bytes of whatever is under way on this thread.
+            # In a forked child, `done` raises, so the child never waits for a parent's thread. The
+            # parent does not read `done`, which would run pending transfers on this thread.
             if os.getpid() != self._process and operation.done:
                 _called(callback)
                 return
@@ -115,9 +115,9 @@ class Completions:
             self.unwatch(loop)
 
     def close(self) -> None:
-        """Settles what is left and ends the thread at its next look.
+        """Runs the remaining handlers, and tells the callback thread to exit.
 
-        Called after the native client was closed, which ended every operation.
+        The native client must be closed first, which ends every operation.
         """
         self._closed = True
         with self._lock:
@@ -125,8 +125,8 @@ class Completions:
         _settle_all(left)
 
     def free_in_child(self) -> None:
-        """A thread of the parent may have held the lock at the fork: nobody would ever release it.
-        What is started in the child then meets the native client, which refuses it."""
+        """Replaces the lock in a forked child, because a thread of the parent may have held it. The
+        child's calls then reach the native client, which refuses them."""
         self._lock = RLock()
 
     def _keep_thread(self) -> None:
@@ -141,11 +141,11 @@ class Completions:
             if poller.poll(_POLL_MS):
                 try:
                     self.drain()
-                except BaseException:  # of a callback: others wait for theirs
+                except BaseException:  # One callback's failure must not stop the others.
                     _LOG.exception("a done-callback failed")
             with self._lock:
                 if self._callbacks_open == 0:
-                    # No thread while nobody needs one; the next callback starts another.
+                    # The thread exits when it is idle. The next callback starts a new one.
                     self._thread = None
                     return
 
@@ -162,7 +162,7 @@ def _both(first: Callable[[], None] | None, second: Callable[[], None]) -> Calla
 
 
 def _settle_all(ready: Sequence[Callable[[], None]]) -> None:
-    """Calls each of them, also when one raises, which is raised at the end."""
+    """Calls every handler, even if some raise, and then raises the first exception."""
     failure: BaseException | None = None
     for settle in ready:
         try:

@@ -104,14 +104,14 @@ def _destination(
         address = _needed("address", known.address)
         tls = tls or (Tls(Path(known.ca_file)) if known.ca_file else None)
     addresses = split_addresses(_texts(address))
-    Members(addresses)  # checks them
+    Members(addresses)  # Raises if an address is malformed.
     return addresses, tls
 
 
 def _caller(
     tenant: str | None, key: str | None, role: str | None, token_file: str | Path | None
 ) -> tuple[str, str | None, WebIdentity | None]:
-    """Returns the tenant, and either its key or the identity that gets one."""
+    """Returns the tenant, and either its key or the web identity to exchange for a key."""
     identity = None
     if key is not None:
         if role is not None or token_file is not None:

@@ -10,24 +10,24 @@ from holdfast_native import Client, NativeError
 
 _LOG = logging.getLogger("holdfast")
 _REFUSAL = "no connection slot is free"
-"""How data nodes begin the text of that refusal."""
+"""The start of the message with which a data node refuses a connection at its limit."""
 
 
 class ConnectionLimitWarning:
-    """Warns once in a client's life, because a client that one node refuses is often refused by
-    hundreds, again and again. Thread-safe."""
+    """Warns once per client that a data node has no free connection slot. A client that one node
+    refuses is often refused repeatedly by hundreds of nodes. Thread-safe."""
 
     def __init__(self, native: Client) -> None:
         self._native = native
         self._failures_seen = 0
         self._warned = Lock()
-        """Is never released."""
+        """Acquired by the thread that logs the warning, and never released."""
 
     def check(self) -> None:
-        """Looks at the nodes' errors, if a connection has failed since the last look."""
+        """Warns if a connection has failed since the last check because a node is full."""
         if self._warned.locked():
             return
-        with contextlib.suppress(NativeError):  # closed at this moment
+        with contextlib.suppress(NativeError):  # The client may be closing.
             failures = dict(self._native.stats())["lanes_failed"]
             if failures == self._failures_seen:
                 return

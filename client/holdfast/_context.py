@@ -50,7 +50,7 @@ class Context:
             path: The file. Relative paths in it start at its directory.
             required: Whether a missing file is an error instead of an empty context.
         """
-        with contextlib.suppress(PermissionError):  # The reader names this error.
+        with contextlib.suppress(PermissionError):  # `read_toml` reports this error.
             if not path.exists():
                 if not required:
                     return cls()
@@ -75,7 +75,7 @@ class Context:
                     f"context file {path}: {both_names_given('ca_file', 'authority')}"
                 )
             values["authority"] = values.pop("ca_file")
-        # Earlier releases started these paths at the working directory.
+        # Earlier releases resolved these relative paths against the working directory.
         for name, scheme in (("key", "file:"), ("secret", "file:"), ("authority", "")):
             text = values.get(name, "")
             if text.startswith(scheme) and text != scheme:

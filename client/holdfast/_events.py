@@ -20,21 +20,21 @@ class Event:
     """A change of a volume, a tick of a schedule, or any other record of a topic."""
 
     kind: str = "record"
-    """One of a trigger's kinds, "schedule" or "record"."""
+    """The kind of change that a trigger reported, or "schedule", or "record"."""
     volume: str = ""
     path: str = ""
-    """If it ends with "/" or is empty, a delete concerns a whole tree."""
+    """The changed path. In a delete, an empty path or a trailing "/" means a whole tree."""
     etag: str = ""
-    """Of the content after the change. The file may have changed again since."""
+    """The ETag of the content after the change. The file may have changed again since."""
     size: int = 0
     id: str = ""
-    """The same in every delivery of this event."""
+    """The event's identifier, which is the same in every delivery."""
     time_ms: int = 0
     hops: int = 0
-    """The length of the chain of function calls that led to it."""
+    """The length of the chain of function calls that led to this event."""
     key: bytes | None = None
     value: bytes | None = None
-    """For the event of a trigger, it holds the CloudEvent as JSON."""
+    """The record's value. For a trigger's event, it is the CloudEvent as JSON."""
     headers: Sequence[tuple[str, bytes | None]] = ()
 
     def json(self) -> Any:
@@ -44,14 +44,14 @@ class Event:
 
 @dataclass(frozen=True, slots=True)
 class FunctionContext:
-    """What a call gets besides its event."""
+    """The second argument of a function, which describes the call."""
 
     cluster: Cluster
     """A connection with the worker's key. It stays open between calls."""
     name: str
     """The name of the function."""
     attempt: int = 1
-    """Counts the calls that this worker has made for the event, or the most for one of a batch."""
+    """This worker's number of calls for the event. For a batch, it is the highest of them."""
     hops: int = 1
     """The `Event.hops` of what this call writes and publishes."""
 
@@ -62,7 +62,7 @@ class FunctionContext:
 
 
 def parsed_event(record: Event) -> Event:
-    """Fills in what the headers and the value of a record say. Anyone may have written them."""
+    """Returns the event with the fields from its headers and value, which may be malformed."""
     headers = dict(record.headers)
     event = _unless_malformed(lambda: replace(record, hops=int(headers[HOPS_HEADER] or 0)), record)
     if headers.get(CONTENT_TYPE[0]) == CONTENT_TYPE[1]:

@@ -22,7 +22,7 @@ _CLOSED = "this cluster object is closed: connect again"
 
 
 class LazySession:
-    """A base of `Cluster`. Of the threads that need the session first, only one connects."""
+    """A base class of `Cluster` that connects at first use, in only one of the calling threads."""
 
     def __init__(self, target: Target) -> None:
         self._target = target
@@ -40,9 +40,8 @@ class LazySession:
         return self._connected()
 
     def _connected(self) -> Session:
-        """Connects, or waits for the thread that is connecting. The lock is not held meanwhile, so
-        `close` never has to wait for it.
-        """
+        """Connects, or waits for the thread that is connecting. It does not hold the lock
+        meanwhile, so that `close` never waits for a connection attempt."""
         while True:
             with self._lock:
                 if self._closed:
@@ -58,14 +57,14 @@ class LazySession:
                 failure = others.exception(_CALLS_TO_CONNECT * self._target.timeouts.metadata_s)
             except TimeoutError:
                 with self._lock:
-                    if self._attempt is others:  # an interrupt may have ended its thread too early
+                    if self._attempt is others:  # An interrupt may have abandoned the attempt.
                         self._attempt = None
                 raise DeadlineExceeded(
                     "timed out waiting for another thread to connect: check that a metadata node "
                     "is reachable"
                 ) from None
             if isinstance(failure, HoldfastError):
-                raise from_wire(*to_wire(failure))  # a copy: each thread has its own trace
+                raise from_wire(*to_wire(failure))  # A copy, so each thread has its own traceback.
 
     def _connect(self, attempt: Future[None]) -> Session:
         try:

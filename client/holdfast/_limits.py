@@ -20,17 +20,17 @@ class Timeouts:
     """
 
     get_s: float = TIMES.get_deadline_ms / 1000
-    """For match, exists, get and stat."""
+    """The deadline of match, exists, get and stat."""
     put_s: float = TIMES.put_deadline_ms / 1000
-    """For put, pin and delete."""
+    """The deadline of put, pin and delete."""
     metadata_s: float = TIMES.metadata_deadline_ms / 1000
-    """For one call to the metadata cluster, including redirects and retries."""
+    """The deadline of one call to the metadata cluster, including redirects and retries."""
     connect_s: float = 1.0
-    """For one attempt to connect to a data node."""
+    """The timeout of one attempt to connect to a data node."""
     close_s: float = 5.0
-    """For closing a cluster or a region, also at interpreter exit."""
+    """How long closing a cluster or a region waits, also at interpreter exit."""
     file_s: float = 30.0
-    """For how long the data of a file may make no progress, including retries."""
+    """How long a read or write of file data may make no progress, including retries."""
 
     def __post_init__(self) -> None:
         for field in fields(self):

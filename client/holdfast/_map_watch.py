@@ -35,24 +35,24 @@ from holdfast_proto import meta_pb2 as pb
 
 _LOG = logging.getLogger("holdfast")
 WATCH_S_MAX = 20.0
-"""Longest life of one watch: a member that hangs holds no news back for longer."""
+"""The longest duration of one watch, which bounds how long a hung member can delay a new map."""
 RECONNECT_S = 0.25
-"""Time spent on reconnecting to a member at which a watch could not begin."""
+"""How long to try reconnecting to a member on which a watch failed to start."""
 RENEW_AT = 0.5
-"""Share of a ticket's life after which it is renewed at the latest."""
+"""The fraction of a ticket's lifetime after which it is renewed at the latest."""
 SPREAD = 0.8
-"""Watches and renewals take from this share of their time to all of it, so that clients which have
-started together drift apart."""
+"""Watch and renewal intervals are scaled by a random factor between this and 1, so that clients
+which started together drift apart."""
 RETRY = Backoff(1.0, 2.0, jitter=0.9)
-"""After a failed watch. When a member fails, all its clients turn to the same next one."""
+"""The pause after a failed watch. It has jitter, as a failed member's clients all retry at once."""
 _MAP_REFRESHES = Backoff(2.0, 16.0, jitter=0.5)
-"""Before a watch is restarted because it has not brought a map that a data node has."""
+"""The pause before restarting a watch that has not delivered a map that a data node already has."""
 _TICKET_REFRESHES = Backoff(1.0, 60.0, jitter=0.5)
-"""Between renewals that refusals ask for: a full tenant's puts are refused too, at every client."""
+"""The pause between renewals after refusals. Every client of a full tenant gets such refusals."""
 _SETTLE_S = 3.0
-"""For how long after a late renewal a refusal may still be that of the old ticket."""
+"""How long after a late renewal a refusal may still be caused by the expired ticket."""
 _running: set[MapWatch] = set()
-"""Every watch whose thread has not ended, for the interpreter's exit."""
+"""The watches whose threads are still running. The interpreter joins them at exit."""
 
 
 class WatchedSession(Protocol):
@@ -103,11 +103,11 @@ class _Throttle:
 
 
 class MapWatch:
-    """Follows the cluster map and renews tickets; serving goes on from the last map and tickets
-    while no metadata member answers.
+    """Follows the cluster map and renews tickets. While no metadata node responds, the client keeps
+    using its last map and tickets.
 
-    Knows its session weakly: when nobody else holds that any more, the thread ends and closes
-    what the session was made of.
+    The watch holds only a weak reference to its session. When the session is garbage-collected, the
+    thread closes the session's clients and exits.
     """
 
     def __init__(self, session: WatchedSession, tenant_life_s: float) -> None:
@@ -132,31 +132,29 @@ class MapWatch:
         self._thread = Thread(target=self._run, name="holdfast-map", daemon=True)
 
     def start(self) -> None:
-        """Starts the thread."""
         _running.add(self)
         self._thread.start()
 
     def stop(self) -> None:
-        """Tells the thread to end; returns at once."""
+        """Tells the thread to exit, without waiting for it."""
         self._stopping = True
         self._interrupt()
 
     def abandon(self) -> None:
-        """Tells the thread to close everything and to end; returns at once.
+        """Tells the thread to close the session's clients and exit, without waiting for it.
 
-        For finalizers: they run on any thread at any place, also within this object's own calls,
-        so that this takes no lock but the condition's, which its holder can take again.
+        Finalizers call this on any thread at any point, even inside this object's own methods. It
+        therefore takes no lock except the condition's, which is reentrant.
         """
         if os.getpid() == self._process:  # a forked child has no such thread
             self._abandoned = True
             self.stop()
 
     def join(self, deadline_s: float) -> None:
-        """Waits for the thread's end."""
         self._thread.join(deadline_s)
 
     def keep_ticket(self, binding: SpaceBinding, life_s: float) -> None:
-        """Renews the ticket of a space from now on."""
+        """Adds a space's ticket to those that the thread renews."""
         renewal = _Renewal.of(binding, life_s, self._renew_at)
         with self._changed:
             self._renewals = [r for r in self._renewals if r.binding is not binding]
@@ -173,10 +171,10 @@ class MapWatch:
             return is_recent or any(renewal.end_s <= now_s for renewal in self._renewals)
 
     def refresh_map(self) -> None:
-        """Notes that a data node has a newer map, and restarts the watch if that lasts.
+        """Notes that a data node has a newer map, and restarts the watch if the map stays stale.
 
-        After every change, all busy clients see this for a moment. A restart takes a new
-        connection, and would only delay the map that is on its way.
+        All busy clients see a newer map briefly after every change. Restarting at once would need a
+        new connection, and would only delay the map that is already being sent.
         """
         epoch = self._native.epoch
         with self._changed:
@@ -187,7 +185,7 @@ class MapWatch:
             self._interrupt()
 
     def refresh_tickets(self) -> None:
-        """Renews every ticket soon: a data node refused something."""
+        """Renews every ticket after a data node has refused a request, at a limited rate."""
         with self._changed:
             is_granted = self._ticket_refreshes.grants()
         if is_granted:
@@ -227,7 +225,7 @@ class MapWatch:
         pauses = RETRY.pauses()
         while self._is_running():
             try:
-                self._limit_warning.check()  # A replica may have hidden a refusal from the calls.
+                self._limit_warning.check()  # Failover to a replica can hide a refusal from calls.
                 self._renew_due()
                 self._follow()
                 pauses = RETRY.pauses()
@@ -238,8 +236,8 @@ class MapWatch:
                 self._pause(next(pauses))
             except Exception:
                 if not self._is_running():
-                    return  # what the session is made of goes away beneath this thread
-                # A fault here must not end the thread: without it tickets run out in silence.
+                    return  # The session's clients were closed while this thread used them.
+                # The thread must survive a bug, or tickets would expire without any message.
                 _LOG.exception("unexpected error while watching the cluster map, will retry")
                 self._pause(RETRY.longest_s)
 
@@ -265,7 +263,7 @@ class MapWatch:
                 if _is_final(error):
                     self._live().fail(error)
                     raise
-                # Tickets outlive this pause; the map is followed meanwhile.
+                # The ticket outlasts this pause, so the thread keeps following the map.
                 _LOG.info("failed to renew a ticket, will retry: %s", error)
                 renewal.due_s = _now_s() + RETRY.longest_s
             else:
@@ -273,12 +271,12 @@ class MapWatch:
                     if renewal.end_s <= _now_s():
                         self._lapse_ended_s = _now_s()
                     renewal.end_s = _now_s() + life_s
-                    if renewal.due_s == asked_s:  # else it was asked for again meanwhile
+                    if renewal.due_s == asked_s:  # No new renewal was requested meanwhile.
                         renewal.due_s = _now_s() + self._renew_at * life_s
 
     def _forget(self, gone: _Renewal, error: NotFound) -> None:
         with self._changed:
-            # By identity: a space opened at this moment has put its own renewal in this place.
+            # Compare by identity, because reopening the space may have added a new renewal.
             self._renewals = [
                 kept for kept in self._renewals if kept is not gone or kept.binding is None
             ]
@@ -293,7 +291,7 @@ class MapWatch:
         return session.renew_space(binding)
 
     def _live(self) -> WatchedSession:
-        """The session, for one step only: holding it any longer would keep it alive."""
+        """Returns the session. Callers must not keep it, or it could not be garbage-collected."""
         session = self._session()
         if session is None:
             raise Closed("the cluster object was garbage-collected")
@@ -344,14 +342,14 @@ class MapWatch:
 
 
 def join_all(deadline_s: float) -> None:
-    """Waits for the threads of watches that were told to end, `deadline_s` for all of them."""
+    """Waits up to `deadline_s` in total for the threads of all stopped watches."""
     end = _now_s() + deadline_s
     for watch in list(_running):
         watch.join(max(0.0, end - _now_s()))
 
 
 def _now_s() -> float:
-    """Monotonic seconds that count on while the machine is suspended, as tickets run out then."""
+    """Returns monotonic seconds that include system suspend, during which tickets also expire."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 

@@ -1,4 +1,4 @@
-"""Errors of the native module, one to one as public ones."""
+"""Maps the errors of the native module one to one to public errors."""
 
 from __future__ import annotations
 
@@ -14,5 +14,5 @@ _PUBLIC: dict[type[holdfast_native.NativeError], type[HoldfastError]] = {
 
 
 def translated(error: holdfast_native.NativeError) -> HoldfastError:
-    """The public error for a native one; a kind that has none is `Internal`."""
+    """Returns the public error for a native one, or `Internal` if there is no match."""
     return _PUBLIC.get(type(error), Internal)(str(error))

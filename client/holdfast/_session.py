@@ -1,4 +1,4 @@
-"""One process's live half of a cluster object: native client, metadata calls, background thread."""
+"""The connected state of a cluster object: its native client, metadata client and map watch."""
 
 from __future__ import annotations
 
@@ -51,15 +51,15 @@ _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _RDMA = ("auto", "rdma")
 """Transports with which payload may move by RDMA."""
 _DENIED_S = 60.0
-"""Stands for the life of a ticket that was denied, so that it is asked for again."""
+"""The lifetime assumed for a denied ticket, so that the watch requests it again."""
 _REFUSED = "refused"
-"""Reason that stands for a space or ticket that is no longer what this client thinks."""
+"""The failure reason which suggests that this client's ticket or space is out of date."""
 _NODE_DOWN = "node_down"
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Whom to connect to, as whom, and how."""
+    """The validated arguments of `connect`: addresses, credentials and connection settings."""
 
     addresses: tuple[str, ...]
     credential: TenantCredential
@@ -72,7 +72,7 @@ class Target:
     rdma_device: str
     gpu: GpuChoice = "auto"
     identity: WebIdentity | None = None
-    """With it, `credential` has no key."""
+    """The role to assume. If it is set, `credential` has no key."""
 
     def metadata_client(self) -> MetadataClient:
         """Returns a new client that calls as this tenant."""
@@ -82,10 +82,10 @@ class Target:
 
 
 class Session:
-    """Made at the first use of a cluster object; every part of it belongs to this process.
+    """The connections of a cluster object in one process, which are created at first use.
 
-    Cluster object, spaces and calls under way hold it; when the last of them is gone without a
-    `close`, the background thread closes everything.
+    The cluster object, its spaces and its calls in flight refer to the session. If the last
+    reference is dropped without `close`, the map watch's thread closes the connections.
     """
 
     def __init__(self, target: Target) -> None:
@@ -125,7 +125,7 @@ class Session:
         except BaseException:
             self.metadata.close()
             raise
-        # A first packet that is lost must be sent again before its connection is given up.
+        # RDMA must retransmit a lost first packet before the connection attempt times out.
         call_s = min(self.timeouts.get_s, self.timeouts.put_s, 8 * self.timeouts.connect_s)
         self.rdma = RdmaDriver(self.native, verbs, call_s, ports) if verbs and ports else None
         self.completions = Completions(self.native)
@@ -133,7 +133,7 @@ class Session:
         self.watch = MapWatch(self, who.ticket.lifetime_ms / 1000)
         self.watch.start()
         self._finalizer = weakref.finalize(self, self.watch.abandon)
-        self._finalizer.atexit = False  # `_cluster` closes those that live until then
+        self._finalizer.atexit = False  # `_cluster` closes the sessions that remain at exit.
 
     @property
     def _metadata_s(self) -> float:
@@ -165,8 +165,8 @@ class Session:
 
     @property
     def usable(self) -> bool:
-        """Whether calls can be made; why not, `check_usable` says. That this is a forked child, the
-        native client notices by itself, without a system call."""
+        """Whether calls can be made; if not, `check_usable` raises the cause. It ignores forks,
+        which the native client detects without a system call."""
         return not self._closed and self._failure is None
 
     def check_usable(self) -> None:
@@ -196,7 +196,7 @@ class Session:
             opened = SpaceBinding(reply.space, fault_tolerance)
             binding = self._bindings.setdefault(reply.space.number, opened)
         if binding.owners > self._map_places:
-            # The rows of the map that is known here are older than the space, and too short.
+            # The cached map predates the space, and lists too few owners per group for it.
             self.install_map(self.metadata.call(GET_MAP, pb.MapRequest(), self._metadata_s))
         self._bind(binding, reply.ticket.bytes)
         self.watch.keep_ticket(binding, reply.ticket.lifetime_ms / 1000)
@@ -207,7 +207,7 @@ class Session:
         Calls on a space that was deleted, or deleted and recreated, fail from then on."""
         request = pb.OpenSpaceRequest(
             number=binding.number,
-            name=binding.name,  # for older members, which ignore the number
+            name=binding.name,  # Older metadata nodes ignore the number.
             knows_durable=True,
         )
         try:
@@ -221,10 +221,10 @@ class Session:
         except PermissionDenied as error:
             if error.reason is Reason.SUSPENDED:
                 raise
-            # The client's role has lost this space, and may get it back.
+            # The client's role has lost access to this space, but may regain it.
             binding.failure = PermissionDenied(error.message)
             return _DENIED_S
-        if reply.space.number != binding.number:  # an older member looked up the name
+        if reply.space.number != binding.number:  # An older metadata node looked up the name.
             why = (
                 f"space {binding.name!r} was deleted and recreated (number {binding.number}, "
                 f"now {reply.space.number}): open it again with Cluster.space"
@@ -235,19 +235,19 @@ class Session:
         return reply.ticket.lifetime_ms / 1000
 
     def _drop(self, binding: SpaceBinding, why: str) -> None:
-        # For good: a number is never used again.
+        # The failure is permanent, because space numbers are never reused.
         with self._lock:
             if self._bindings.get(binding.number) is binding:
                 del self._bindings[binding.number]
         binding.failure = NotFound(why)
 
     def renew_tenant(self) -> float:
-        """A new tenant ticket; answers its lifetime, seconds."""
+        """Renews the tenant ticket, and returns its lifetime in seconds."""
         who = self.metadata.call(AUTHENTICATE, pb.AuthenticateRequest(), self._metadata_s)
         self.metadata.members.learn(who.member_addresses)
         is_narrowed = is_restricted(who.ticket.bytes) and not self._is_restricted
         self._is_restricted = is_restricted(who.ticket.bytes)
-        if is_narrowed:  # Data nodes do not renew a connection with views for such a ticket.
+        if is_narrowed:  # A restricted ticket cannot renew a connection with shared-memory views.
             self.fail(Unavailable("the cluster no longer accepts the gateway token: connect again"))
         install_node_ca(self.native, who.node_ca)
         self.native.set_tenant_ticket(who.ticket.bytes)
@@ -260,8 +260,8 @@ class Session:
         return self.metadata.credential.key
 
     def fail(self, error: HoldfastError) -> None:
-        """Makes every later call raise `error`: tenant or key are no longer known."""
-        # A copy: the trace of `error` holds this session.
+        """Makes every later call raise `error`, once the tenant or its key is invalid."""
+        # Store a copy, because the traceback of `error` would keep this session alive.
         self._failure = from_wire(*to_wire(error))
         with self._lock:
             for binding in self._bindings.values():
@@ -281,11 +281,11 @@ class Session:
                 parity=binding.redundancy.parity,
                 write_quorum=binding.info.write_quorum,
             )
-        except holdfast_native.NativeError as error:  # closed at this moment
+        except holdfast_native.NativeError as error:  # The client is closing.
             raise translated(error) from error
 
     def install_map(self, reply: pb.MapReply) -> None:
-        """Gives the native client a newer map; an answer without one is no news."""
+        """Gives the native client the map in `reply`, if the reply has one."""
         if not reply.map:
             return
         value = decode_map(reply.map)
@@ -294,10 +294,10 @@ class Session:
         self._map_places = int((value.owners != HOLE).sum(axis=1).max())
 
     def observe(self, reasons: Mapping[str, int]) -> None:
-        """Looks at the outcome of a call: what it tells about map and tickets."""
+        """Refreshes the map or the tickets if a call's failure reasons suggest they are stale."""
         if not reasons or self._closed:
             return
-        with contextlib.suppress(holdfast_native.NativeError):  # closed at this moment
+        with contextlib.suppress(holdfast_native.NativeError):  # The client may be closing.
             if self.native.stale:
                 self.watch.refresh_map()
         if _REFUSED in reasons:
@@ -306,7 +306,7 @@ class Session:
             self.limit_warning.check()
 
     def close(self, deadline_s: float) -> None:
-        """Ends calls under way, the background thread and every connection."""
+        """Cancels the calls in flight, stops the background threads and closes every connection."""
         if os.getpid() != self._process or self._closed:
             self._closed = True
             return

@@ -49,7 +49,7 @@ _BOUND_BYTES_MAX = 16 << 10
 _PARALLEL_MAX = 16
 _DEADLINE_S = 86_400.0
 _ANNOUNCEMENT_S = 5.0
-"""A metadata leader that is new, or has stalled, first has to hear from the gateways."""
+"""How long to wait for gateways to announce themselves to a new or stalled metadata leader."""
 _LOOK_S = 0.2
 
 
@@ -60,7 +60,7 @@ class SqlStats:
     scanned_bytes: int = 0
     """Bytes that gateways read from the cluster."""
     returned_bytes: int = 0
-    """Bytes that they sent to this client."""
+    """Bytes that gateways sent to this client."""
     endpoints: int = 0
     """The parts in which results came. More than one means that a scan was spread."""
     is_truncated: bool = False
@@ -69,7 +69,7 @@ class SqlStats:
     previous_snapshot_id: int | None = None
     """If the last statement removed or replaced rows: the table's snapshot before it."""
     undo_statement: str | None = None
-    """The statement that gives the table the rows of that snapshot again."""
+    """A statement that restores the table's rows to `previous_snapshot_id`."""
 
 
 class SqlClient(ABC):
@@ -180,7 +180,7 @@ class _Call:
         self._channels: list[grpc.Channel] = []
 
     def add_headers(self, headers: Headers) -> None:
-        """Only for gateways that the cluster lists, because they can hold a gateway token."""
+        """Adds headers that may hold a gateway token, so only listed gateways may get them."""
         self._headers += headers
 
     def run(self, gateways: list[str], sql: str, parameters: Sequence[Any]) -> pa.Table:
@@ -189,7 +189,7 @@ class _Call:
 
         self._stats.previous_snapshot_id = self._stats.undo_statement = None
         with ThreadPoolExecutor(_PARALLEL_MAX) as threads, ExitStack() as held:
-            held.callback(self._close)  # It ends the calls that the threads wait for.
+            held.callback(self._close)  # Closing cancels the calls that the threads wait for.
             channel = self._connect(gateways)
             info = self._start(channel, sql, parameters)
 
@@ -272,7 +272,7 @@ class _Call:
         return pb.FlightInfo.FromString(reply)
 
     def _fetch(self, urls: list[str], first: grpc.Channel, ticket: pb.Ticket) -> pa.Table:
-        """Fetches one part from its gateway, or else from a spare or the first gateway."""
+        """Fetches one part of the result from one of `urls`, or else from `first`."""
         for url in urls if self._due_s else ():
             with suppress(Unavailable):
                 return self._fetch([], self._open(url), ticket)
@@ -311,7 +311,7 @@ def _descriptor(command: bytes) -> pb.FlightDescriptor:
 
 
 def _prepared_query(result: bytes) -> bytes:
-    """Returns the command for a result whose first field is a handle."""
+    """Returns the command that runs the prepared statement whose handle starts `result`."""
     handle = pb.CommandPreparedStatementQuery.FromString(result)
     handle.DiscardUnknownFields()
     return flight.pack("CommandPreparedStatementQuery", handle)

@@ -1,4 +1,4 @@
-"""Self-tests of this machine's RDMA devices and the choice for each GPU, without a cluster."""
+"""Tests this machine's RDMA devices, and reports each GPU's preferred ports, without a cluster."""
 
 from __future__ import annotations
 
@@ -37,13 +37,13 @@ class GpuPorts:
     index: int
     """The GPU's number in this process."""
     host_number: int | None
-    """Its number among all GPUs of the host, as a map names it."""
+    """The GPU's number among all GPUs of the host, as a map in `rdma_device` names it."""
     pci_address: str
     numa_node: int | None
     ports: list[Port]
-    """It is empty if the machine has no usable port."""
+    """The preferred ports. The list is empty if the machine has no usable port."""
     reason: str
-    """Why these ports, such as "same PCIe switch"."""
+    """Why these ports are preferred, such as "same PCIe switch"."""
 
 
 def check_ports(rdma_device: str) -> None:
@@ -64,7 +64,7 @@ def check_ports(rdma_device: str) -> None:
 
 
 def gpu_ports(rdma_device: str = "") -> list[GpuPorts]:
-    """Returns the choice for each GPU that this process sees. rdma_device: as for `connect`.
+    """Returns the preferred ports of each visible GPU. `rdma_device` is as for `connect`.
 
     Raises Unsupported if CUDA cannot be used, and InvalidArgument.
     """

@@ -9,17 +9,17 @@ from holdfast._gpu.tiles import Tiles
 from holdfast_native import crc32c
 
 _ONE = 1 << 31
-"""The lowest bit comes first."""
+"""The polynomial 1 in the reflected bit order of CRC-32C."""
 
 
 def steps() -> npt.NDArray[np.uint32]:
-    """uint32[4, 256]: the remainder of each byte with 0 to 3 zeros behind it."""
+    """Returns uint32[4, 256]: the CRC remainder of each byte followed by 0 to 3 zero bytes."""
     rows = [[_shifted(byte, 1 + zeros) for byte in range(256)] for zeros in range(4)]
     return np.array(rows, np.uint32)
 
 
 def factors(tiles: Tiles) -> npt.NDArray[np.uint32]:
-    """uint32[tiles]: x to the number of bits that a block has behind each of them."""
+    """Returns for each tile x^n mod the CRC polynomial, where n bits of the block follow it."""
     found = [_ONE]
     for nbytes in tiles["nbytes"][:0:-1].tolist():
         found.append(_shifted(found[-1], nbytes))
@@ -27,7 +27,7 @@ def factors(tiles: Tiles) -> npt.NDArray[np.uint32]:
 
 
 def _shifted(register: int, nbytes: int) -> int:
-    """What a CRC's register holds after so many zeros: the remainder of its own bytes in their
-    place, and those of them that were not shifted out."""
+    """Returns the CRC register after `nbytes` zero bytes. That is the remainder of the register's
+    own bytes, combined with those that were not shifted out."""
     data = register.to_bytes(4, "little").ljust(nbytes, b"\0")[:nbytes]
     return crc32c(data) ^ crc32c(bytes(nbytes)) ^ (register >> 8 * nbytes)

@@ -29,17 +29,17 @@ from holdfast.errors import ForkedError, InvalidArgument, Unavailable, Unsupport
 from holdfast_native import crc32c
 
 BLOCKS_MAX = 256
-"""Blocks of one kernel launch, as in paged_copy.cu."""
+"""The most blocks that one kernel launch handles. It must match paged_copy.cu."""
 INDEX_MAX = 2**31 - 1
-"""The kernels number blocks with 32 bits."""
+"""The largest block index, because the kernels use 32-bit indices."""
 UNREGISTERED_MEMORY, DEVICE_MEMORY = 0, 2
-"""Of `cudaMemoryType`."""
+"""Values of CUDA's enum `cudaMemoryType`."""
 _SOURCE = Path(__file__).with_name("paged_copy.cu")
 _THREADS = 256
 _THREAD_BLOCKS = 16
-"""With tiles of 2 KiB, 256 KiB in flight fill the bus and leave most processors alone."""
+"""With 2 KiB tiles, this keeps 256 KiB in flight, which fills the bus and leaves most SMs free."""
 _MOVES = np.dtype([("block", np.int32, (BLOCKS_MAX,)), ("slot", np.int32, (BLOCKS_MAX,))])
-"""As `Moves` in paged_copy.cu."""
+"""The layout of the struct `Moves` in paged_copy.cu."""
 _PORTABLE_AND_MAPPED = 3
 _INFER_DIRECTION = 4
 """cudaMemcpyDefault."""
@@ -51,7 +51,7 @@ _SLEEPING_WITHOUT_TIMING = 3
 """cudaEventBlockingSync and cudaEventDisableTiming."""
 _INITIALIZATION_ERROR = 3
 _LAYOUTS_MAX = 1_024
-"""Layouts whose tables one stream keeps on the GPU."""
+"""The number of layouts whose tables one stream caches on the GPU."""
 
 Numbers = Sequence[int] | npt.NDArray[np.int64]
 T = TypeVar("T")
@@ -59,16 +59,16 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Slots:
-    """Places for blocks in pinned host memory."""
+    """Slots for blocks in pinned host memory."""
 
     address: int
-    """Of slot 0, as the GPU addresses it."""
+    """The address of slot 0, as the GPU sees it."""
     slot_bytes: int
     numbers: Numbers
 
 
 class Mark:
-    """A position in a stream."""
+    """A CUDA event that marks a position in a stream."""
 
     def __init__(self, device: CudaDevice, stream: int) -> None:
         """Marks the work that `stream` has been given so far. The GPU must be the current one."""
@@ -83,14 +83,14 @@ class Mark:
 
     @property
     def done(self) -> bool:
-        """Whether that work has ended. On a GPU that has failed, it never does."""
+        """Whether the work before the mark has completed. Always false on a failed GPU."""
         with contextlib.suppress(Unsupported), self._device.current():
             return bool(self._device.cupy.cuda.runtime.eventQuery(self.event) == 0)
         return False
 
 
 class CudaDevice:
-    """One GPU. A caller's stream is only ever given events to record."""
+    """One GPU and its kernels. It never queues anything but events in a caller's stream."""
 
     def __init__(self, cupy: Any, index: int) -> None:
         self.cupy = cupy
@@ -102,21 +102,21 @@ class CudaDevice:
                 module = cupy.RawModule(code=_SOURCE.read_text(), options=("--std=c++14",))
                 self.copy_kernel = module.get_function("paged_copy")
                 self.checksum_kernel = module.get_function("paged_sum")
-                # Not the program's pool, whose free memory its streams may still use.
+                # The program's streams may still use the free memory of CuPy's default pool.
                 self.pool = cupy.cuda.MemoryPool()
                 self.control = CudaStream(self)
-                """For the work that callers' threads wait for."""
-            except Exception as error:  # The compiler, driver and runtime each have their own.
+                """The stream for work that a caller's thread waits for."""
+            except Exception as error:  # The compiler, driver and runtime share no error type.
                 raise Unsupported(
                     f"CuPy failed to prepare the copy kernel for GPU {index}: {error}"
                 ) from error
 
     def current(self) -> contextlib.AbstractContextManager[None]:
-        """See `on_gpu`."""
+        """Returns a context in which this thread can make CUDA calls on this GPU."""
         return on_gpu(self.cupy, self.index)
 
     def mark(self, arrays: Iterable[Any] = (), stream: int | None = None) -> Mark:
-        """Returns a mark behind the work so far in `stream`, or else in the arrays' streams."""
+        """Returns a mark after the work queued in `stream`, or else in the arrays' streams."""
         runtime = self.cupy.cuda.runtime
         try:
             with self.current():
@@ -169,8 +169,8 @@ class CudaDevice:
 
 
 class CudaStream:
-    """A non-blocking stream. Every method sleeps until its work has ended, and may raise CuPy's
-    errors. None of them waits for a caller's stream: see `CudaDevice.mark`."""
+    """A non-blocking CUDA stream. Every method blocks until its work has completed, and may raise
+    CuPy's errors. No method waits for a caller's stream; use `CudaDevice.mark` for that."""
 
     def __init__(self, device: CudaDevice) -> None:
         self.device = device
@@ -204,7 +204,7 @@ class CudaStream:
             self._copy_bytes(self._checksums.ptr, found.ctypes.data, found.nbytes)
             tables = (np.int64(it.ptr) for it in (self._steps, factors, self._checksums))
             self._launch(self.device.checksum_kernel, *self._blocks(layout, blocks, ()), *tables)
-            self._synchronize()  # The copy would spin instead.
+            self._synchronize()  # Sleep here, because the copy below would busy-wait.
             self._copy_bytes(found.ctypes.data, self._checksums.ptr, found.nbytes)
         return list(found.tolist())
 
@@ -214,14 +214,12 @@ class CudaStream:
             return self.device.pool.malloc(nbytes)
 
     def read(self, address: int, nbytes: int) -> bytes:
-        """Returns bytes of the GPU's memory."""
         found = np.empty(nbytes, np.uint8)
         with self._completed():
             self._copy_bytes(found.ctypes.data, address, nbytes)
         return found.tobytes()
 
     def write(self, address: int, data: bytes | memoryview) -> None:
-        """Writes bytes to the GPU's memory."""
         source = np.frombuffer(data, np.uint8)
         with self._completed():
             self._copy_bytes(address, source.ctypes.data, len(source))
@@ -235,7 +233,7 @@ class CudaStream:
 
     @contextlib.contextmanager
     def _completed(self) -> Iterator[None]:
-        """Waits at the end for the work that the stream was given."""
+        """Locks the stream, and waits on exit until its queued work has completed."""
         with self._lock, self.device.current():
             try:
                 yield
@@ -250,7 +248,7 @@ class CudaStream:
         kernel((_THREAD_BLOCKS,), (_THREADS,), arguments, stream=self)
 
     def _copy_bytes(self, target: int, source: int, nbytes: int) -> None:
-        """CUDA has read or written pageable memory by the time that this returns."""
+        """Queues a copy. CUDA has finished with any pageable memory when this returns."""
         self._runtime.memcpyAsync(target, source, nbytes, _INFER_DIRECTION, self.ptr)
 
     def _blocks(self, layout: Layout, blocks: Numbers, slots: Numbers) -> tuple[Any, ...]:
@@ -278,9 +276,9 @@ class CudaStream:
 
 @contextlib.contextmanager
 def on_gpu(cupy: Any, index: int | None) -> Iterator[None]:
-    """Prepares this thread for calls of CUDA on a GPU, and then leaves it as it was.
+    """Prepares this thread for CUDA calls on GPU `index`, and restores its state on exit.
 
-    index: None keeps the current GPU. Raises ForkedError or Unsupported if CUDA cannot be used.
+    None keeps the current GPU. Raises ForkedError or Unsupported if CUDA cannot be used.
     """
     runtime = cupy.cuda.runtime
     try:
@@ -311,7 +309,7 @@ def off_thread(call: Callable[[], T]) -> T:
 
 @contextlib.contextmanager
 def temporary_stream(cupy: Any) -> Iterator[int]:
-    """Yields a new stream of the current GPU. Its work goes on after the end."""
+    """Yields a new stream of the current GPU. Work queued in it continues after the exit."""
     stream = cupy.cuda.runtime.streamCreateWithFlags(_NON_BLOCKING)
     try:
         yield stream
@@ -320,14 +318,14 @@ def temporary_stream(cupy: Any) -> Iterator[int]:
 
 
 def cuda_device(index: int) -> CudaDevice:
-    """Returns the GPU with this number. Raises ForkedError, or Unsupported with what to do."""
+    """Returns the GPU with this number. Raises ForkedError or Unsupported."""
     return _opened(load_cupy(), index, os.getpid())
 
 
 def locate(cupy: Any, address: int, index: int | None = None) -> tuple[int, int]:
     """Returns the GPU that an address belongs to and its `cudaMemoryType`. Raises Unsupported.
 
-    index: the GPU that it is said to be on.
+    `index` is the GPU that the array claims to be on, if it names one.
     """
     if index is None:
         with on_gpu(cupy, None):
@@ -346,12 +344,12 @@ def locate(cupy: Any, address: int, index: int | None = None) -> tuple[int, int]
 
 @cache
 def _opened(cupy: Any, index: int, _process: int) -> CudaDevice:
-    """A forked child must not use its parent's streams."""
+    """Opens a GPU once per process id, because a forked child cannot use its parent's streams."""
     return off_thread(lambda: CudaDevice(cupy, index))
 
 
 def _load_compiler() -> None:
-    """CuPy 13 finds NVRTC in a wheel only once it is loaded. If this fails, CuPy says why."""
+    """Preloads NVRTC, without which CuPy 13 cannot find it in a wheel. CuPy reports any failure."""
     with contextlib.suppress(ImportError, RuntimeError):
         from cuda.pathfinder import load_nvidia_dynamic_lib
 
@@ -359,7 +357,7 @@ def _load_compiler() -> None:
 
 
 def load_cupy() -> Any:
-    """Returns CuPy. Raises Unsupported, with what to install."""
+    """Imports and returns CuPy. Raises Unsupported if it is not installed."""
     try:
         import cupy
     except ImportError as error:

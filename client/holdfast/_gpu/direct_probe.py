@@ -12,26 +12,26 @@ from holdfast._rdma.verbs import load_verbs
 from holdfast.errors import Unsupported
 
 _SCRATCH_BYTES = 2 << 20
-"""A whole page of the GPU."""
+"""The size of one GPU memory page."""
 _PROBE_BYTES = 4096
 _BLOCKED = "check that the IOMMU and PCIe ACS allow peer-to-peer traffic"
 
 
 @dataclass(frozen=True, slots=True)
 class DirectReach:
-    """What the test of GPUDirect found."""
+    """The result of the GPUDirect test."""
 
     mechanism: str
-    """How the NICs that passed registered the memory. It is empty if none did."""
+    """How the working NICs registered the GPU memory. It is empty if no NIC works."""
     failures: dict[str, str]
-    """By RDMA device, why it failed."""
+    """The cause of each failure, by the name of the RDMA device."""
     cause: str
-    """All failures, or why there was no port to test."""
+    """A message that lists all failures, or says why there was no port to test."""
 
 
 def probe_gpu_direct(device: CudaDevice, choice: str) -> DirectReach:
-    """Has every port that `choice` selects read and write scratch memory on the GPU. That a NIC
-    registers memory does not mean that the bus lets it get there."""
+    """Makes every port that `choice` selects read and write scratch memory on the GPU. Registering
+    is not a sufficient test, because the PCIe bus may still block the access."""
     try:
         ports = usable_ports(choice)
     except Unsupported as error:
@@ -55,7 +55,7 @@ def _probe(pair: Loopback, device: CudaDevice, address: int) -> str:
     first, second = os.urandom(_PROBE_BYTES), os.urandom(_PROBE_BYTES)
     registered, mechanism = pair.device.register_gpu_memory(address, _SCRATCH_BYTES, readonly=False)
     with contextlib.closing(registered):
-        # Read first: a NIC that gets somewhere else must not write there.
+        # Read first, so that a NIC whose accesses reach the wrong memory never writes to it.
         device.control.write(address, first)
         if pair.read(address, registered.rkey, _PROBE_BYTES) != first:
             raise Unsupported(f"the NIC read different bytes than the GPU holds; {_BLOCKED}")

@@ -85,7 +85,7 @@ class Gpu:
         self._direct = direct
         self._stream_wait_s = stream_wait_s
         self._probes: dict[str, DirectReach] = {}
-        """By the choice of ports."""
+        """The results of the GPUDirect test, by the `rdma_device` setting that was tested."""
         self._process = os.getpid()
         self._probe_lock = Lock()
         self._is_closed = False
@@ -237,12 +237,12 @@ def register_array(
 ) -> ArrayRegion:
     """Registers a device array with `gpu`, or else with the shared object of its GPU.
 
-    A transient region serves one call, which is not worth a registration with the NICs.
+    A `transient` region serves only one call, so it is staged and not registered with the NICs.
     """
     cupy = gpu._device.cupy if gpu else load_cupy()
     named = cuda_index(array)
     if named is None:
-        tensor = device_tensor(array, LEGACY_STREAM)  # It is not exported through DLPack.
+        tensor = device_tensor(array, LEGACY_STREAM)  # Not a DLPack export: no stream is used.
     else:
         with on_gpu(cupy, named), temporary_stream(cupy) as unused:
             tensor = device_tensor(array, unused)

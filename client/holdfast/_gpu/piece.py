@@ -20,7 +20,7 @@ _GOOD = (KeyStatus.HIT, KeyStatus.STORED, KeyStatus.PRESENT)
 _NO_RESPONSE = (KeyStatus.TIMED_OUT, KeyStatus.UNREACHABLE, KeyStatus.UNKNOWN)
 _UNSETTLED = 255
 _ON_ANY_PATH = frozenset({"absent", "busy", "cancelled"})
-"""Reasons that staging would not change."""
+"""The failure reasons for which a retry through staging memory would not help."""
 _PAUSE_S = 1.0
 
 
@@ -32,17 +32,17 @@ class DirectPath:
 
     @property
     def is_paused(self) -> bool:
-        """Whether blocks are staged at once."""
+        """Whether blocks skip GPUDirect and go straight to staging."""
         return time.monotonic() < self._retry_at_s
 
     def pause(self) -> None:
-        """Records a failure."""
+        """Pauses GPUDirect after a failure."""
         self._retry_at_s = time.monotonic() + _PAUSE_S
 
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """What the pieces of one direction share."""
+    """The resources that all pieces of one direction (gets or puts) share."""
 
     stream: CudaStream
     staging: Staging
@@ -56,7 +56,7 @@ class WaitForStream:
 
 @dataclass(frozen=True, slots=True)
 class CallCluster:
-    """Asks the queue to make a call, and to resume the piece after its end."""
+    """Asks the queue to start a get or put, and to resume the piece when it has completed."""
 
     places: Places
     segments: Segments
@@ -66,10 +66,10 @@ Step = WaitForStream | CallCluster
 
 
 class Piece:
-    """Consecutive blocks of a transfer, which have a range of the staging memory.
+    """A run of consecutive blocks of a transfer, with its range of the staging memory.
 
-    `steps` yields whatever it has to wait for, except for its own kernels. Only a staged get
-    has pieces before the caller's earlier work has ended: it fills the staging memory first.
+    The generator `steps` yields each thing that the piece waits for, except its own kernels. Only a
+    staged get starts before the caller's earlier GPU work ends, as it fills staging memory first.
     """
 
     def __init__(self, transfer: Transfer, count: int, route: Route, offset: int) -> None:
@@ -80,11 +80,11 @@ class Piece:
         self.reasons: Counter[str] = Counter()
         self.direct_blocks = 0
         self.call: NetworkCall | None = None
-        """The latest call."""
+        """The piece's most recent get or put."""
         self.is_running = False
         """Whether the queue's thread is inside `steps`, where the GPU may use the memory."""
         self.is_parked = False
-        """Whether it waits for the caller's stream."""
+        """Whether the piece is waiting for the caller's stream."""
         self.has_ended = False
         self.steps = self._steps()
         self._route = route
@@ -93,17 +93,17 @@ class Piece:
 
     @property
     def good_blocks(self) -> int:
-        """The number of blocks that were read or kept."""
+        """The number of blocks that were read, stored or already present."""
         return int(np.isin(self.statuses, _GOOD).sum())
 
     def unanswered(self) -> Failure | None:
-        """Returns the failure of a piece none of whose blocks got a response."""
+        """Returns the failure if none of the piece's blocks got a response, and otherwise None."""
         if self.reasons and np.isin(self.statuses, _NO_RESPONSE).all():
             return Failure(int(self.statuses[0]), self.reasons.most_common(1)[0][0])
         return None
 
     def discard(self) -> None:
-        """Forgets the statuses so far."""
+        """Resets the statuses of all blocks to unsettled."""
         self.statuses[:] = _UNSETTLED
         self.reasons.clear()
         self.direct_blocks = 0
@@ -124,7 +124,7 @@ class Piece:
             yield from self._stage(rest)
 
     def _move_in_place(self) -> Generator[Step, None, None]:
-        """Leaves unsettled the blocks that found no way by RDMA or do not match their checksum."""
+        """Moves the blocks by GPUDirect. Blocks that a staged retry may fix are left unsettled."""
         stream, layout = self._route.stream, self.transfer.layout
         pages = Segments(NativeSegments(self._request.segments.parts, self._blocks.data))
         if self._request.is_put:
@@ -150,7 +150,7 @@ class Piece:
             self.statuses[good] = statuses[good]
 
     def _stage(self, rest: Places) -> Generator[Step, None, None]:
-        """rest: the blocks to move, counted within this piece. Each uses the slot of its number."""
+        """Moves the blocks at the positions `rest` of this piece, each through its own slot."""
         staging, block_bytes = self._route.staging, self._request.segments.block_bytes
         slots = (staging.region._native, self.offset, slot_bytes_of(block_bytes), 1, 0, block_bytes)
         if self._request.is_put:

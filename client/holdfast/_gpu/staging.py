@@ -10,10 +10,10 @@ from holdfast._rdma.topology import Topology
 from holdfast.errors import Unavailable, Unsupported
 
 CLOSE_S = 10.0
-"""How long calls are waited for that still use memory which is being released."""
+"""How long closing a region waits for the calls that still use it."""
 _ALIGN_BYTES = 256
 _PIECES_AT_ONCE = 4
-"""Pieces that share the memory: while one is copied, the others are on the wire."""
+"""How many pieces share the memory: while one is copied, the others are on the network."""
 
 
 def slot_bytes_of(block_bytes: int) -> int:
@@ -22,15 +22,15 @@ def slot_bytes_of(block_bytes: int) -> int:
 
 
 class Staging:
-    """The memory of one direction, on the GPU's NUMA node. It is allocated in ranges by first fit,
-    and is not thread-safe."""
+    """The staging memory for either gets or puts, on the GPU's NUMA node. It allocates ranges by
+    first fit, and is not thread-safe."""
 
     def __init__(self, device: CudaDevice, nbytes: int) -> None:
         """Raises Unsupported if the memory cannot be allocated or pinned."""
         self.nbytes = nbytes
         self._device = device
         self._taken: list[tuple[int, int]] = []
-        """The start and end of each range in use, in order."""
+        """The start and end of each range in use, sorted."""
         try:
             # Allocated, not merely registered, so that data nodes on this host can map it.
             self.region = Region.allocated(
@@ -40,7 +40,7 @@ class Staging:
             raise Unsupported(f"staging_bytes exceeds the available memory: {error}") from error
         try:
             self.address = device.pin(self.region._native.address, nbytes)
-            """Of the first byte, as the GPU addresses it."""
+            """The address of the memory, as the GPU sees it."""
         except BaseException:
             self.region.close()
             raise
@@ -59,8 +59,8 @@ class Staging:
     def take(self, nbytes: int, *, is_early: bool) -> int | None:
         """Reserves a range and returns its offset, or None if there is no room at present.
 
-        An early range is held for as long as a caller's stream is busy. Those lie in the first
-        half, so that the second keeps serving other calls.
+        An `is_early` range stays reserved for as long as its caller's stream is busy. Such ranges
+        are confined to the first half, so that the second half keeps serving other calls.
         """
         offset = 0
         for start, end in self._taken:

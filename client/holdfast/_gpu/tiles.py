@@ -9,15 +9,15 @@ import numpy as np
 import numpy.typing as npt
 
 TILE_BYTES_MAX = 2_048
-"""Small enough to spread one block over all threads, large enough for each to have work."""
+"""Small enough to spread a block over all GPU threads, but large enough to keep each one busy."""
 TILE = np.dtype(
     [("address", np.int64), ("stride", np.int64), ("place", np.int64), ("nbytes", np.int64)]
 )
-"""As `Tile` in paged_copy.cu: block i has its `nbytes` bytes at `address` + i * `stride` in the
-pages, and at `place` after the start of its slot."""
+"""The struct `Tile` of paged_copy.cu. The tile's `nbytes` bytes of block i are at `address` + i *
+`stride` in the GPU's pages, and at offset `place` in the block's staging slot."""
 
 Tiles = npt.NDArray[Any]
-"""TILE[tiles]: all of a block, in the order of its bytes."""
+"""An array of TILE records that covers one block, in the order of its bytes."""
 
 
 class Runs(NamedTuple):

@@ -57,7 +57,7 @@ class NetworkCall(Protocol):
         """Waits for the call and returns its results."""
 
     def cancel(self) -> None:
-        """Ends the call, after which it does not touch its memory."""
+        """Cancels the call, after which it does not touch its memory."""
 
     def add_done_callback(self, callback: Callable[[Any], object]) -> None:
         """Calls `callback` when the call has ended."""
@@ -65,14 +65,14 @@ class NetworkCall(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What a transfer is to do."""
+    """The arguments of a transfer."""
 
     segments: DeviceSegments
     is_put: bool
     may_go_direct: bool
     deadline_s: float
     start_call: Callable[[Places, Segments, float], NetworkCall]
-    """Starts the call for the keys at some places, given their memory and a deadline."""
+    """Starts a network call for the keys at the given positions, with memory and a deadline."""
 
 
 def layout_of(segments: DeviceSegments) -> Layout:
@@ -84,20 +84,20 @@ def layout_of(segments: DeviceSegments) -> Layout:
 
 
 class Transfer:
-    """A call that proceeds in pieces. Until it has ended, its queue's lock guards it."""
+    """A get or put that proceeds in pieces. Its queue's lock guards it until it has ended."""
 
     def __init__(self, request: Request, mark: Mark, piece_blocks: int) -> None:
-        """mark: behind the work that the caller had given the GPU before the call."""
+        """`mark` follows the GPU work that the caller had queued before this call."""
         self.request = request
         self.layout = layout_of(request.segments)
         self.piece_blocks = piece_blocks
         self.statuses = np.zeros(request.segments.blocks, np.uint8)
         self.reasons: Counter[str] = Counter()
         self.error: HoldfastError | None = None
-        """What the call raises instead of returning results."""
+        """If set, the call raises this error instead of returning results."""
         self.stopped: Failure | None = None
         self.begun = 0
-        """The blocks before this place are or were in a piece, or were given up."""
+        """The number of leading blocks that were assigned to a piece or given up."""
         self.direct_blocks = 0
         self.staged_blocks = 0
         self.ended = Event()
@@ -109,12 +109,12 @@ class Transfer:
 
     @property
     def left(self) -> int:
-        """The number of blocks that wait for a piece."""
+        """The number of blocks that are not assigned to a piece yet."""
         return len(self.statuses) - self.begun
 
     @property
     def is_early(self) -> bool:
-        """Whether `is_ready` has yet to return True. Unlike that, it does not call CUDA."""
+        """Whether `is_ready` has not returned True yet. This property does not call CUDA."""
         return self._mark is not None
 
     def is_ready(self) -> bool:
@@ -129,7 +129,7 @@ class Transfer:
             self._stalled_since_s = time.monotonic()
 
     def resume(self) -> None:
-        """Ends what `stall` began."""
+        """Restarts the deadline's clock after `stall`."""
         self._stalled_s, self._stalled_since_s = self.stalled_s(), None
 
     def stalled_s(self) -> float:
@@ -142,7 +142,7 @@ class Transfer:
         return self._began_s + self.request.deadline_s + self.stalled_s() - time.monotonic()
 
     def give_up_rest(self, failure: Failure) -> None:
-        """Gives up the blocks that wait for a piece."""
+        """Fails the blocks that are not assigned to a piece yet."""
         if self.left:
             self.statuses[self.begun :] = failure.status
             self.reasons[failure.reason] += self.left

@@ -26,18 +26,18 @@ from holdfast_native import NativeError
 
 _LOG = logging.getLogger("holdfast")
 KERNEL_S_MAX = 30.0
-"""How long a kernel is waited for. It cannot be taken back, and takes milliseconds."""
+"""How long to wait for a kernel, which cannot be cancelled and normally takes milliseconds."""
 STREAM_POLL_S = 0.0005
 _DEADLINE_POLL_S = 0.01
 _TRANSFERS_MAX = 4_096
 
 
 class TransferQueue:
-    """Transfers take turns, a piece at a time, so that a large one does not delay the others.
+    """Runs transfers round-robin, a piece at a time, so that a large one does not delay the others.
 
-    Callers never wait here. A worker thread runs the steps of pieces, and blocks only on its own
-    kernels, outside the lock. A timer thread watches deadlines and polls callers' streams, so that
-    a busy stream holds up no other transfer and its own can still be cancelled.
+    Starting a transfer never blocks. A worker thread runs the steps of pieces, and waits only for
+    its own kernels, outside the lock. A timer thread checks deadlines and polls callers' streams,
+    so that a busy stream blocks no other transfer and its own transfer can still be cancelled.
     """
 
     def __init__(self, name: str, route: Route, stream_wait_s: float, stop_at_miss: bool) -> None:
@@ -52,13 +52,13 @@ class TransferQueue:
         self._transfers: dict[Transfer, list[Piece]] = {}
         """The transfers that have not ended, each with its pieces in flight."""
         self._waiting: dict[Transfer, None] = {}
-        """Those that wait for staging memory, in the order of their turns."""
+        """The transfers that wait for staging memory, in round-robin order."""
         self._stalled: set[Transfer] = set()
-        """Those that wait for their caller's stream."""
+        """The transfers that wait for their caller's stream."""
         self._callbacks: list[Callable[[], object]] = []
-        """Those that are due once the lock is released."""
+        """The done-callbacks to run once the lock is released."""
         self._runnable: SimpleQueue[Piece | None] = SimpleQueue()
-        """The staging memory bounds the number of pieces."""
+        """The pieces that can take their next step. The staging memory bounds their number."""
         self._wake_timer = Event()
         self._is_closed = False
         self._has_warned = False
@@ -130,7 +130,7 @@ class TransferQueue:
     def _work(self) -> None:
         while (piece := self._runnable.get()) is not None:
             self._advance(piece)
-            del piece  # It would keep the caller's memory allocated while this thread is idle.
+            del piece  # Otherwise this idle thread would keep the caller's memory alive.
 
     def _advance(self, piece: Piece) -> None:
         with self._lock:
@@ -142,7 +142,7 @@ class TransferQueue:
             with self._changing():
                 self._take_step(piece, step)
                 piece.is_running = False
-        except Exception as error:  # CuPy has several trees of errors.
+        except Exception as error:  # CuPy's errors have no common base class.
             with self._changing():
                 self._fail(piece, error)
 
@@ -168,7 +168,7 @@ class TransferQueue:
 
     @contextlib.contextmanager
     def _changing(self, *, wakes_timer: bool = True) -> Iterator[None]:
-        """Takes the lock. Afterwards it starts the pieces that fit, and makes the due callbacks."""
+        """Holds the lock. On exit, it starts the pieces that fit, and runs pending callbacks."""
         with self._lock:
             yield
             self._take_turns()
@@ -188,7 +188,7 @@ class TransferQueue:
                 self._stall(transfer)
                 continue
             if offset is None:
-                return  # The next in turn gets a whole piece: many small ones would cost more.
+                return  # Wait until a whole piece fits, as many small ones would cost more.
             piece = Piece(transfer, count, self._route, offset)
             self._transfers[transfer].append(piece)
             transfer.begun += count
@@ -258,7 +258,7 @@ class TransferQueue:
         transfer = piece.transfer
         if failure is not None:
             piece.give_up(failure)
-        # Dropping both breaks the reference cycles that would keep the caller's memory allocated.
+        # The generator and the call form reference cycles that keep the caller's memory alive.
         piece.steps.close()
         piece.has_ended, piece.call = True, None
         self.staging.give_back(piece.offset)
@@ -269,7 +269,7 @@ class TransferQueue:
         transfer.direct_blocks += piece.direct_blocks
         transfer.staged_blocks += good_blocks - piece.direct_blocks
         if self._stop_at_miss and good_blocks < len(piece.places):
-            # After an outage the rest inherits its reason, so that the call still reads as one.
+            # If the piece got no response, the remaining blocks report the same outage.
             transfer.give_up_rest(piece.unanswered() or NOT_TRIED)
         self._end_if_settled(transfer)
 

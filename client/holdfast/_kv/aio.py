@@ -103,7 +103,8 @@ class SpaceAio:
             if _is_running(loop):
                 _set(ended)
             else:
-                with contextlib.suppress(RuntimeError):  # it was closed: nobody waits any more
+                # The loop is closed, so no task is waiting.
+                with contextlib.suppress(RuntimeError):
                     loop.call_soon_threadsafe(_set, ended)
 
         if isinstance(call, ArrayCall):

@@ -13,31 +13,30 @@ from holdfast_native import Client, NativeError, Operation, Segments
 R = TypeVar("R")
 
 Arguments = tuple[int, int, NativeKeys, Segments | None, int, int]
-"""What native code takes: kind, space, keys, segments, argument, deadline in milliseconds."""
+"""The arguments of a native call: kind, space, keys, segments, argument and deadline in ms."""
 
 
 @dataclass(slots=True)
 class Call(Generic[R]):
-    """What to ask and how to read the answer. Never changed; not frozen, because making a frozen
-    value takes a microsecond, once a call."""
+    """A native call's arguments, and the conversion of its outcome. It is never modified, but is
+    not frozen, because creating a frozen dataclass would add a microsecond to every call."""
 
     native: Client
     arguments: Arguments
     result_of: Callable[..., R]
-    """The public result of the outcome that native code answers."""
+    """Converts the native outcome to the public result."""
     observe: Callable[[Mapping[str, int]], None]
-    """Told why keys were not served."""
+    """Called with the counts of the reasons why keys were not served."""
 
     def start(self, notify: bool) -> Operation:
-        """Starts it; `notify` asks for a notice at the event descriptor when it has ended.
-        Raises public errors."""
+        """Starts the call. With `notify`, its completion signals the event descriptor."""
         try:
             return self.native.start(*self.arguments, notify)
         except NativeError as error:
             raise translated(error) from error
 
     def run(self) -> R:
-        """The blocking form. An interrupt cancels the call before it is raised."""
+        """Runs the call and waits for it. An interrupt cancels the call before it is raised."""
         try:
             outcome = self.native.run(*self.arguments)
         except NativeError as error:
@@ -45,9 +44,9 @@ class Call(Generic[R]):
         return self._read(outcome)
 
     def finish(self, operation: Operation) -> R:
-        """Waits until `operation` has ended and answers what became of it.
+        """Waits until `operation` has ended, and returns its result.
 
-        Nothing touches the call's memory any more when this returns or raises.
+        Nothing touches the call's memory after this method returns or raises.
         """
         try:
             outcome = operation.finish(self.arguments[-1])

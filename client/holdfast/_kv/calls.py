@@ -32,12 +32,12 @@ R = TypeVar("R")
 _UINT32_MAX = 2**32 - 1
 _RETAIN_MS_MAX = 3_600_000
 _TOUCHES, _PREFETCHES, _MATCHES = 1, 2, 3
-"""The arguments of a lookup in the block protocol, which say what a node does besides."""
+"""The modes of a lookup in the block protocol, which select its side effect on the data node."""
 
 
 class SpaceCalls:
-    """Makes a `Call` of each operation. Every method raises Closed, ForkedError, NotFound (the
-    space was deleted) and InvalidArgument before anything is sent."""
+    """Builds the `Call` for each operation of `Space`. Every method may raise Closed, ForkedError,
+    NotFound (the space was deleted) or InvalidArgument, before anything is sent."""
 
     def __init__(self, session: Session, binding: SpaceBinding) -> None:
         self._session = session
@@ -47,28 +47,23 @@ class SpaceCalls:
         self._block_bytes = binding.block_bytes
         self._observe = session.observe
         self.get_ms = _milliseconds("get_s", session.timeouts.get_s)
-        """Time of reads that state none, milliseconds."""
+        """The default deadline of reads, in milliseconds."""
         self._put_ms = _milliseconds("put_s", session.timeouts.put_s)
 
     def match(self, keys: Keys, prefetch: bool, deadline: float | None) -> Call[int]:
-        """Counts the stored keys before the first that is not."""
         mode = _MATCHES if prefetch else 0
         return self._read_call(OperationKind.EXISTS, keys, deadline, _prefix, mode)
 
     def exists(self, keys: Keys, deadline: float | None) -> Call[ExistsResult]:
-        """Asks which keys are stored."""
         return self._read_call(OperationKind.EXISTS, keys, deadline, ExistsResult)
 
     def touch(self, keys: Keys, deadline: float | None) -> Call[ExistsResult]:
-        """Records a use of blocks."""
         return self._read_call(OperationKind.EXISTS, keys, deadline, ExistsResult, _TOUCHES)
 
     def prefetch(self, keys: Keys, deadline: float | None) -> Call[ExistsResult]:
-        """Records a use of blocks, and starts reading them from flash."""
         return self._read_call(OperationKind.EXISTS, keys, deadline, ExistsResult, _PREFETCHES)
 
     def get(self, keys: Keys, memory: BlockMemory, deadline: float | None) -> Call[GetResult]:
-        """Reads blocks into `memory`."""
         ready = self._prepared(keys)
         segments = self._checked(len(ready), memory)
         deadline_ms = _deadline_ms(deadline, self.get_ms)
@@ -80,7 +75,6 @@ class SpaceCalls:
     def put(
         self, keys: Keys, memory: BlockMemory, first_position: int, deadline: float | None
     ) -> Call[PutResult]:
-        """Writes blocks out of `memory`."""
         ready = self._prepared(keys)
         segments = self._checked(len(ready), memory)
         check_integer("first_position", first_position, 0, _UINT32_MAX - len(ready))
@@ -92,30 +86,25 @@ class SpaceCalls:
         return call
 
     def pin(self, keys: Keys, seconds: float, deadline: float | None) -> Call[PinResult]:
-        """Keeps blocks from eviction for `seconds`."""
         return self._pin_call(keys, _milliseconds("seconds", seconds), 0, deadline)
 
     def retain(
         self, keys: Keys, seconds: float, holder: str, deadline: float | None
     ) -> Call[PinResult]:
-        """Keeps blocks in memory for a holder."""
         duration_ms = max(1, checked_ms("seconds", seconds, _RETAIN_MS_MAX))
         if not seconds:
             raise InvalidArgument("seconds is 0, it must be above 0: `release` ends a retention")
         return self._pin_call(keys, duration_ms, _holder_number(holder), deadline)
 
     def release(self, keys: Keys, holder: str, deadline: float | None) -> Call[PinResult]:
-        """Ends a holder's retention."""
         return self._pin_call(keys, 0, _holder_number(holder), deadline)
 
     def delete(self, keys: Keys, deadline: float | None) -> Call[DeleteResult]:
-        """Removes blocks."""
         ready = self._prepared(keys)
         deadline_ms = _deadline_ms(deadline, self._put_ms)
         return self._call(OperationKind.DELETE, ready, None, 0, deadline_ms, DeleteResult)
 
     def stat(self, keys: Keys, deadline: float | None) -> Call[StatResult]:
-        """Asks for facts about blocks."""
         return self._read_call(OperationKind.STAT, keys, deadline, _stat_result)
 
     def _read_call(
@@ -151,7 +140,7 @@ class SpaceCalls:
         return Call(self._native, arguments, result_of, self._observe)
 
     def _on_arrays(self, call: Call[R], segments: DeviceSegments) -> Call[R] | None:
-        """Returns None for memory of `Region.on_device`, which the native client moves alone."""
+        """Wraps `call` for device arrays, or returns None for memory of `Region.on_device`."""
         if not (regions := array_regions(segments)):
             return None
         is_cut = self._binding.redundancy.is_cut
@@ -200,13 +189,13 @@ def _deadline_ms(deadline: float | None, default_ms: int) -> int:
 
 
 def _milliseconds(what: str, seconds: float) -> int:
-    """At least one: none would be no time at all, and end a pin."""
+    """Converts seconds to at least 1 ms, because 0 would expire a call at once, or end a pin."""
     check_deadline(what, seconds)
     return max(1, int(seconds * 1000))
 
 
 def _holder_number(holder: str) -> int:
-    """Returns the 32 bits by which nodes know a holder. They are never 0, which is a plain pin."""
+    """Returns a holder's 32-bit id. It is never 0, which stands for a plain pin."""
     if not isinstance(holder, str):
         raise InvalidArgument(f"holder is a {type(holder).__name__}, it must be a str")
     digest = hashlib.blake2s(holder.encode(errors="surrogatepass"), digest_size=4).digest()

@@ -28,8 +28,8 @@ R = TypeVar("R")
 
 
 class ArrayCall(Call[R]):
-    """A call on device arrays. Its GPU divides it into ordinary calls, each of which names either
-    staging memory or, for GPUDirect, the arrays themselves."""
+    """A get or put on device arrays. The `Gpu` divides it into ordinary calls, each of which uses
+    either staging memory or, with GPUDirect, the arrays themselves."""
 
     __slots__ = ("_may_go_direct", "_regions", "_segments", "_session")
 
@@ -46,21 +46,20 @@ class ArrayCall(Call[R]):
         self._session = session
         self._segments = segments
         self._regions = regions
-        # Erasure coding needs the processor to read the bytes.
+        # Erasure coding runs on the CPU, so its blocks are always staged.
         self._may_go_direct = not is_erasure_coded and all(it.may_go_direct for it in regions)
 
     def run(self) -> R:
-        """The blocking form."""
         return self.pending().result()
 
     def pending(self) -> Pending[R]:
-        """Starts the call, behind the work that the caller's stream has been given so far."""
+        """Starts the call, ordered after the work that is queued in the caller's stream."""
         kind, _, keys, _, _, deadline_ms = self.arguments
         self._session.check_usable()
         is_put, gpu, rdma = kind == OperationKind.PUT, self._regions[0].gpu, self._session.rdma
         if not is_put and any(region.readonly for region in self._regions):
             raise InvalidArgument("the array is read-only, so a get cannot write to it")
-        # A copy, because the caller may change its keys while pieces have yet to start.
+        # Copy the keys, because the caller may change them before all pieces have started.
         own_keys = np.array(keys) if isinstance(keys, memoryview) else list(keys)
 
         def start_call(places: Places, segments: Segments, deadline_s: float) -> Pending[Any]:
@@ -86,7 +85,7 @@ class ArrayCall(Call[R]):
 
 
 class ArrayPending(Pending[R]):
-    """A call on device arrays in flight. See `Pending`."""
+    """The `Pending` of a get or put on device arrays."""
 
     def __init__(
         self, queue: TransferQueue, transfer: Transfer, result_of: Callable[..., R]
@@ -134,7 +133,7 @@ class ArrayPending(Pending[R]):
 
 
 def verified(call: Call[GetResult], segments: DeviceSegments, session: Session) -> Call[GetResult]:
-    """Returns a get into memory of `Region.on_device` that compares the checksums of its hits."""
+    """Wraps a get into `Region.on_device` memory, so that it verifies the checksums of its hits."""
 
     def result_of(raw: bytes, reasons: Mapping[str, int]) -> GetResult:
         statuses = np.frombuffer(raw, np.uint8).copy()

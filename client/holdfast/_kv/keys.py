@@ -31,7 +31,7 @@ class PackedKeys:
     def __post_init__(self) -> None:
         try:
             view = memoryview(self.data)
-        except (TypeError, ValueError, BufferError):  # ValueError: a view that was released
+        except (TypeError, ValueError, BufferError):  # A released view raises ValueError.
             raise InvalidArgument(
                 f"the data of PackedKeys is a {type(self.data).__name__}, which is not a buffer: "
                 "pass bytes, or pass keys of different lengths as a list"
@@ -64,13 +64,13 @@ both fast, or a sequence of bytes of any lengths.
 _BYTE = np.dtype(np.uint8)
 
 NativeKeys = memoryview | Sequence[bytes]
-"""uint8[keys, key_bytes], contiguous, or keys one by one."""
+"""Keys for the native client: a contiguous uint8[keys, key_bytes], or a sequence of bytes."""
 
 
 def native_keys(keys: Keys) -> NativeKeys:
-    """`keys` in a form that the native client takes, checked.
+    """Validates `keys`, and returns them in a form that the native client accepts.
 
-    Raises InvalidArgument for anything that is not keys, or too many of them.
+    Raises InvalidArgument if they have the wrong type or length, or if there are too many.
     """
     checked: NativeKeys
     if isinstance(keys, np.ndarray):

@@ -108,7 +108,7 @@ def check_timeout(timeout_s: float) -> None:
     """Raises InvalidArgument unless `Pending.result` accepts the timeout."""
     try:
         possible = 0 <= timeout_s <= TIMEOUT_S_MAX
-    except (TypeError, ValueError):  # an array has no single truth
+    except (TypeError, ValueError):  # Comparing a NumPy array raises ValueError.
         possible = False
     if not possible:
         raise InvalidArgument(
@@ -125,7 +125,7 @@ def check_callback(callback: object) -> None:
 
 
 def still_in_flight(timeout_s: float) -> DeadlineExceeded:
-    """Returns the error of a wait that ended before its call."""
+    """Returns the error for a wait that timed out while its call was in flight."""
     return DeadlineExceeded(
         f"the call is still in flight after {timeout_s} s: wait longer, or cancel it"
     )

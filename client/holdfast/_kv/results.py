@@ -16,21 +16,20 @@ class Status(IntEnum):
     """The outcome of one key, as stored in the `statuses` array of a result."""
 
     MISS = 0
-    """get, exists: the key is not stored."""
+    """In a get or exists, the key is not stored."""
     HIT = 1
-    """get: the block was read and verified. exists, pin, delete: the key was found."""
+    """A get read and verified the block, or an exists, pin or delete found the key."""
     STORED = 2
-    """put: this call stored the block."""
+    """This put stored the block."""
     PRESENT = 3
-    """put: the key was already stored, so no payload was sent."""
+    """The key was already stored, so the put sent no payload."""
     BUSY = 4
-    """put: another put of the key is in flight, or there is no free space at the moment. Some
-    replicas may hold the block anyway.
-    """
+    """Another put of the key is in flight, or there is no free space at the moment. Some replicas
+    may hold the block anyway."""
     REFUSED = 5
-    """put: the block exceeds a quota or size limit, or a durable key holds different bytes."""
+    """The put exceeds a quota or size limit, or a durable key holds different bytes."""
     UNKNOWN = 6
-    """put: the block may or may not have been stored."""
+    """The put may or may not have stored the block."""
     CORRUPT = 7
     """The bytes did not match their checksum and were discarded."""
     NOT_OWNER = 8
@@ -42,9 +41,8 @@ class Status(IntEnum):
     CANCELLED = 11
     """The call was cancelled before this key was done."""
     FULL = 12
-    """put: durable storage is full. Retrying does not help until blocks are deleted or nodes are
-    added. `Cluster.node_errors` has the details.
-    """
+    """The put failed because durable storage is full. Retrying does not help until blocks are
+    deleted or nodes are added. `Cluster.node_errors` has the details."""
 
 
 _HIT = bytes([Status.HIT])
@@ -84,7 +82,7 @@ class KeyResults:
         return np.equal(self.statuses, status)
 
     def __repr__(self) -> str:
-        """Counts only, such as "GetResult(3 keys: 2 hit, 1 miss; absent 1)"."""
+        """Summarizes the counts, as in "GetResult(3 keys: 2 hit, 1 miss; absent 1)"."""
         counts = [(status.name.lower(), self.count_of(status)) for status in _SHOWN]
         summary = ", ".join(f"{count} {name}" for name, count in counts if count)
         why = ", ".join(f"{reason} {count}" for reason, count in self.reasons.items() if count)

@@ -93,7 +93,7 @@ class Space:
         return self._binding.fault_tolerance
 
     survival = fault_tolerance
-    """The name in earlier releases."""
+    """The name of `fault_tolerance` in earlier releases."""
 
     @property
     def ttl(self) -> int:
@@ -230,8 +230,8 @@ class Space:
             deadline: Seconds after which the remaining keys time out.
         """
         if deadline is None and type(segments) is Segments and self._binding.failure is None:
-            # Most gets are plain ones. The checks of others take 15 us where the processor has just
-            # waited for a node and forgotten them: a tenth of a small block's time.
+            # The fast path for a plain get. The general path's checks take 15 us with cold CPU
+            # caches, which is a tenth of the time to get a small block.
             outcome = self._get_plain(self._number, keys, segments._native, self._get_ms)
             if isinstance(outcome, int):
                 return all_hits(outcome)

@@ -74,9 +74,9 @@ def flush_remote_writes(index: int) -> None:
 
 @contextlib.contextmanager
 def relaxed_capture_mode() -> Iterator[None]:
-    """Lets this thread allocate and wait while the program captures a CUDA graph. In the default
-    mode, such a call would fail and invalidate the capture."""
-    # The driver and the runtime have the same function.
+    """Lets this thread allocate and synchronize while the program captures a CUDA graph. In the
+    default mode, those calls would fail and invalidate the capture."""
+    # If the driver lacks this function, use the CUDA runtime's equivalent.
     exchange = getattr(library(), "cuThreadExchangeStreamCaptureMode", None)
     exchange = exchange or ctypes.CDLL(None).cudaThreadExchangeStreamCaptureMode
     mode = c_int(_CAPTURE_MODE_RELAXED)

@@ -48,7 +48,8 @@ def cuda_index(source: Any) -> int | None:
 def device_tensor(source: Any, stream: int) -> Tensor:
     """Returns the memory of a device array. Raises InvalidArgument or Unsupported.
 
-    Its library may make `stream` wait. DLPack has -1 for no stream, but JAX takes that for one.
+    The array's library may make `stream` wait. A real stream is required, because JAX mistakes
+    DLPack's -1 (no stream) for a stream handle.
     """
     if not is_device_array(source):
         raise InvalidArgument(
@@ -69,8 +70,8 @@ def device_tensor(source: Any, stream: int) -> Tensor:
 def order_behind(source: Any, stream: int) -> int | None:
     """Asks the library of a device array to make `stream` wait for its work on the array.
 
-    Without DLPack, the array's own stream is returned instead, if it has one. The array's GPU must
-    be the current one.
+    If DLPack is not used, this returns the array's own stream (if any) for the caller to wait on.
+    The array's GPU must be the current one.
     """
     if _is_of_torch(source):
         return stream_handle(sys.modules["torch"].cuda.current_stream(source.device))
@@ -100,7 +101,7 @@ def stream_handle(stream: Any) -> int:
 
 
 def _is_of_torch(source: Any) -> bool:
-    """A subclass, such as DTensor, may have no memory of its own, so it is left to DLPack."""
+    """Whether `source` is a plain CUDA tensor. A subclass such as DTensor may own no memory."""
     torch = sys.modules.get("torch")
     if torch is None or type(source).__module__.partition(".")[0] != "torch":
         return False
@@ -133,7 +134,7 @@ def _not_contiguous(shape: tuple[int, ...], strides: Any) -> InvalidArgument:
 
 
 def _exported(source: Any, stream: int) -> Tensor | None:
-    """Returns None if `__cuda_array_interface__` has to be used instead of DLPack."""
+    """Exports `source` through DLPack, or returns None if only its array interface works."""
     if not hasattr(source, "__dlpack_device__"):
         return None
     try:
@@ -160,7 +161,7 @@ def _from_interface(source: Any) -> Tensor:
     try:
         address, readonly = interface["data"]
         shape, strides = tuple(interface["shape"]), interface.get("strides")
-        # Not through NumPy, which knows neither bfloat16 nor float8.
+        # The size is parsed by hand, because NumPy knows neither bfloat16 nor float8.
         item_bytes = int(interface["typestr"][2:].partition("[")[0])
     except (KeyError, TypeError, ValueError) as error:
         raise InvalidArgument(

@@ -1,7 +1,7 @@
 """Reads the location of a DLPack tensor of any element type, including bfloat16 and float8.
 
-The capsule is kept, not consumed: it holds the tensor, and its own destructor lets it go.
-Structures: https://dmlc.github.io/dlpack/latest/c_api.html
+The capsule is kept, not consumed, so it keeps the tensor alive until its own destructor runs. The
+structures are defined at https://dmlc.github.io/dlpack/latest/c_api.html
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from typing import Any
 from holdfast.errors import InvalidArgument, Unsupported
 
 _HOST_DEVICES = (1, 3, 11)
-"""kDLCPU, kDLCUDAHost, kDLROCMHost: memory that this process reads and writes directly."""
+"""The DLPack device types that the CPU accesses directly: kDLCPU, kDLCUDAHost and kDLROCMHost."""
 CUDA_DEVICES = (2, 13)
-"""kDLCUDA, kDLCUDAManaged."""
+"""The DLPack device types of CUDA memory: kDLCUDA and kDLCUDAManaged."""
 _DEVICE_NAMES = {2: "CUDA", 7: "Vulkan", 8: "Metal", 10: "ROCm", 13: "CUDA managed", 14: "oneAPI"}
 _READ_ONLY = 1
 _VERSION_MAX = (1, 0)
@@ -97,7 +97,7 @@ def _open(capsule: object) -> tuple[_Tensor, bool]:
             )
         return head.tensor, bool(head.flags & _READ_ONLY)
     if is_valid(capsule, b"dltensor"):
-        # The form without version cannot say whether it is read-only; by custom it is not.
+        # An unversioned capsule has no read-only flag, and is writable by convention.
         return _Tensor.from_address(get_pointer(capsule, b"dltensor")), False
     raise InvalidArgument(f"__dlpack__ returned {capsule!r}, which is not a DLPack capsule")
 

@@ -51,20 +51,20 @@ class _Get(Protocol):
 
 
 class PendingGets:
-    """Gets into memory of `Region.on_device`. Reading a get's result verifies it, which needs the
-    memory, so the region reads them all before it closes."""
+    """The outstanding gets into a region of `Region.on_device`. A get is verified against the
+    memory when its result is read, so the region reads all results before it closes."""
 
     def __init__(self) -> None:
         self._lock = Lock()
         self._gets: WeakSet[_Get] = WeakSet()
 
     def add(self, get: _Get) -> None:
-        """Remembers `get` for as long as its caller does."""
+        """Tracks `get` through a weak reference."""
         with self._lock:
             self._gets.add(get)
 
     def read(self, seconds: float) -> float:
-        """Reads the results that come within `seconds`, and returns the seconds that are left."""
+        """Waits up to `seconds` for all results, and returns the seconds that remain."""
         until = time.monotonic() + seconds
         with self._lock:
             gets = list(self._gets)
@@ -83,7 +83,7 @@ class Region:
     _is_on_device = False
     _gets: PendingGets | None = None
     _reader: _Closable | None = None
-    """What reads memory of `on_device` back to verify it. It is closed with the region."""
+    """Reads back the memory of `on_device` to verify gets. It is closed with the region."""
 
     def __init__(
         self,
@@ -199,7 +199,7 @@ class Region:
             Closed: The region is closed.
         """
         size = self._block_bytes if block_bytes is None else block_bytes
-        # The checks below take longer than the rest of a small get's time in Python.
+        # Try the native fast path, as the checks below would dominate a small get's Python time.
         plain = NativeSegments.plain(self._native, size, indices, offset_bytes)
         if plain is not None and not self._is_on_device:
             return Segments(plain)
@@ -231,7 +231,7 @@ class Region:
         check_deadline("deadline", seconds)
         forked = os.getpid() != self._process
         left = seconds if forked or self._gets is None else self._gets.read(seconds)
-        # In a child nobody ends the parent's calls: waiting for them is of no use.
+        # A forked child does not wait, because the parent's calls never complete in it.
         closed = self._native.close(0 if forked else int(left * 1000))
         if not closed and not forked and deadline is None:
             closed = self._close_once_pinned()
@@ -300,8 +300,8 @@ def native_region(source: Any) -> NativeRegion:
     if "O" in view.format and np.asarray(view).dtype.hasobject:
         raise InvalidArgument(_OBJECTS)
     if view.ndim == 0:
-        # Its buffer has no shape, which the native side needs; its bytes have one, whatever their
-        # format, and hold it.
+        # Native code needs a buffer with a shape, which a 0-d array lacks. Its byte view has a
+        # shape, and keeps the array alive.
         return NativeRegion(np.frombuffer(view, dtype=np.uint8).data)
     return NativeRegion(source)
 
@@ -313,7 +313,7 @@ def _without_buffer_protocol(source: Any) -> NativeRegion:
     if hasattr(source, "__dlpack__") and hasattr(source, "__dlpack_device__"):
         try:
             tensor = export(source)
-        except BufferError as error:  # DLPack's word for a tensor that cannot be handed out
+        except BufferError as error:  # DLPack raises this if it cannot export the tensor.
             raise InvalidArgument(
                 f"{type(source).__name__} failed to export its memory through DLPack: {error}"
             ) from error
@@ -327,7 +327,7 @@ def _without_buffer_protocol(source: Any) -> NativeRegion:
 
 
 def _from_array_interface(source: Any, interface: dict[str, Any]) -> NativeRegion:
-    """https://numpy.org/doc/stable/reference/arrays.interface.html, version 3."""
+    """Follows version 3 of https://numpy.org/doc/stable/reference/arrays.interface.html."""
     data = interface.get("data")
     if not isinstance(data, tuple):
         raise InvalidArgument(f"__array_interface__ of {type(source).__name__} has no data address")

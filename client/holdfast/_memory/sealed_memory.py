@@ -16,16 +16,16 @@ from holdfast_kvstore.runtime.memory_room import room_for_memory
 from holdfast_kvstore.runtime.numa import prefer_for_range
 
 _LOG = logging.getLogger("holdfast")
-_MADV_POPULATE_WRITE = 23  # Linux 5.14; not named by the standard library
+_MADV_POPULATE_WRITE = 23  # Added in Linux 5.14. The `mmap` module lacks the constant.
 _POPULATE_BYTES = 64 << 20
-"""Populated at a time: `mmap` keeps other threads from running meanwhile."""
+"""The bytes populated per call, because `mmap.madvise` blocks other Python threads."""
 
 
 class SealedMemory:
-    """An anonymous file of fixed size, mapped, every page present.
+    """A memfd of fixed size, mapped and prefaulted.
 
-    Sealed against shrinking and growing: a process that maps it never meets a missing page, also
-    when its owner exits (F_SEAL_SHRINK; without it a truncation raises SIGBUS there).
+    The seals forbid shrinking and growing, so another process that maps the file never finds a page
+    missing, even after the owner exits. Without F_SEAL_SHRINK, a truncation would raise SIGBUS.
     """
 
     def __init__(self, nbytes: int, numa_node: int | None = None) -> None:
@@ -58,7 +58,7 @@ class SealedMemory:
             _LOG.info("memory is not placed on NUMA node %d: %s", numa_node, error)
 
     def _populate(self) -> None:
-        with contextlib.suppress(OSError):  # kernels without huge pages for shared memory
+        with contextlib.suppress(OSError):  # The kernel may lack huge pages for shared memory.
             self.map.madvise(mmap.MADV_HUGEPAGE)
         nbytes = len(self.map)
         for start in range(0, nbytes, _POPULATE_BYTES):
@@ -67,13 +67,13 @@ class SealedMemory:
                 self.map.madvise(_MADV_POPULATE_WRITE, start, end - start)
             except OSError as error:
                 if error.errno != errno.EINVAL:
-                    return  # the remaining pages come at first touch
+                    return  # The remaining pages are faulted in at first use.
                 # The kernel does not know this advice, so each page is written instead.
                 for page in range(start, end, mmap.PAGESIZE):
                     self.map[page] = 0
 
     def close(self) -> None:
-        """Lets descriptor and mapping go; the mapping stays while arrays still look into it."""
+        """Closes the descriptor, and the mapping unless arrays still refer to it."""
         self._close_descriptor()
         self.descriptor = -1
         with contextlib.suppress(BufferError):
@@ -81,8 +81,8 @@ class SealedMemory:
 
 
 def _check_available(nbytes: int) -> None:
-    """Raises Unavailable for more than there is: the kernel does not refuse such memory, but kills
-    the process that touches it."""
+    """Raises Unavailable if `nbytes` exceeds the free memory. The kernel would grant the
+    allocation, and then kill the process when it touches the pages."""
     free_bytes = room_for_memory()
     if free_bytes is not None and nbytes > free_bytes:
         raise Unavailable(

@@ -25,7 +25,7 @@ _Part = tuple[NativeRegion, int, int, int, int, int]
 
 @dataclass(frozen=True, slots=True)
 class GpuReport:
-    """How a call on device arrays moved the blocks that it read or kept."""
+    """How a get or put on device arrays moved its successful blocks."""
 
     direct_blocks: int
     """The number of blocks that went by GPUDirect RDMA."""
@@ -123,7 +123,7 @@ class Segments:
 
 
 class DeviceSegments(Segments):
-    """Segments with planes in GPU memory. They keep their layout, which kernels need too."""
+    """Segments with planes in GPU memory. They keep their layout for the copy kernels."""
 
     __slots__ = ("_stream_owner", "indices", "parts", "regions", "report", "stream")
 
@@ -141,11 +141,10 @@ class DeviceSegments(Segments):
         """The `Region` of each plane, without repetitions."""
         self.stream: int | None = None
         self._stream_owner: object = None
-        """A library destroys its stream with the last reference."""
+        """Keeps the stream object alive, because its library destroys an unreferenced stream."""
         self.report: GpuReport | None = None
 
     def on_stream(self, stream: Any) -> Segments:
-        """See `Segments.on_stream`."""
         if any(region.memory is None for region in self.regions):
             return super().on_stream(stream)
         ordered = DeviceSegments(self._native, self.parts, self.indices, self.regions)
@@ -153,7 +152,6 @@ class DeviceSegments(Segments):
         return ordered
 
     def gpu_report(self) -> GpuReport | None:
-        """See `Segments.gpu_report`."""
         return self.report
 
 

@@ -39,7 +39,7 @@ from holdfast_proto import meta_pb2 as pb
 DEADLINE_S = TIMES.metadata_deadline_ms / 1000
 _UINT32_MAX, _UINT64_MAX = 2**32 - 1, 2**64 - 1
 _OTHERS_S = 2.0
-"""How long the other members are asked for a leader that the first one does not know."""
+"""How long to ask the other members for the leader, if the first member knows none."""
 
 
 def _leader_in(status: pb.StatusReply) -> str:
@@ -99,12 +99,12 @@ class AdminClient:
 
     @property
     def sites(self) -> SiteAdmin:
-        """Pairs this cluster with others, and links tenants."""
+        """The calls that pair this cluster with other sites, and link tenants."""
         return SiteAdmin(self._call)
 
     @property
     def policies(self) -> PolicyAdmin:
-        """Says at which sites data may be stored, cached and read."""
+        """The calls that control at which sites data may be stored, cached and read."""
         return PolicyAdmin(self._call)
 
     def status(self, *, with_jobs: bool = False) -> pb.StatusReply:
@@ -114,7 +114,7 @@ class AdminClient:
             with_jobs: Also fill `daemon_jobs`, with the background jobs of every daemon.
         """
         found, is_leaders = self._from_leader_or_not()
-        # A follower knows who leads, but not how far the others are.
+        # Ask the leader, because a follower does not know the other members' progress.
         if is_leaders and not with_jobs:
             return found
         return self._call(methods.STATUS, pb.StatusRequest(with_jobs=with_jobs))
@@ -155,7 +155,7 @@ class AdminClient:
         return found, leader in ("", asked)
 
     def _ask_others_for_leader(self, asked: str) -> str:
-        """A member that is cut off, or out of Raft, knows no leader although there may be one."""
+        """Returns the leader that other members name, as `asked` may be isolated or removed."""
         members, end_s = self._metadata.members, time.monotonic() + _OTHERS_S
         for address in (it for it in members.all() if it != asked):
             members.prefer(address)
@@ -394,8 +394,8 @@ class AdminClient:
         return BackupAdmin(self._call)
 
     def weak_data(self) -> reencoding_pb2.WeakData:
-        """Names volumes and topics that tolerate fewer failures than a new one would, and those
-        whose redundancy is being changed."""
+        """Returns the volumes and topics that tolerate fewer failures than a new one would, and
+        those whose redundancy is being changed."""
         return self._call(methods.FIND_WEAK_DATA, reencoding_pb2.WeakDataRequest())
 
     def scan(self, timeout_s: float = 86_400, *, accepts_last: bool = False) -> ScanReport:
@@ -415,9 +415,9 @@ class AdminClient:
         self._call(methods.APPROVE_ORPHANS, recovery_pb2.ApproveOrphansRequest())
 
     def confirm_time(self, unix_ms: int | None = None) -> clock_pb2.ConfirmTimeReply:
-        """Vouches for a time, by default this machine's. It needs the cluster secret.
+        """Confirms that a time is correct, by default this machine's. It needs the cluster secret.
 
-        Raises FailedPrecondition unless that is the cluster's time or the leader's time of day.
+        Raises FailedPrecondition unless the time matches the cluster's or the leader's wall clock.
         """
         unix_ms = time.time_ns() // 1_000_000 if unix_ms is None else unix_ms
         check_integer("unix_ms", unix_ms, 0, _UINT64_MAX)
@@ -466,7 +466,7 @@ def _member(member: int) -> pb.MemberRequest:
 
 
 def _check_weight(weight: float) -> None:
-    # That it is whole is the cluster's to check.
+    # The cluster checks that the weight is a whole number.
     try:
         possible = 0 <= weight <= _UINT32_MAX
     except (TypeError, ValueError):

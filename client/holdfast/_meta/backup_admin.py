@@ -27,7 +27,7 @@ class Call(Protocol):
 
 
 class BackupAdmin:
-    """`AdminClient.backups`. `AdminClient.status().backups` lists those that are kept."""
+    """The type of `AdminClient.backups`. `AdminClient.status().backups` lists the kept backups."""
 
     def __init__(self, call: Call) -> None:
         self._call = call
@@ -62,7 +62,7 @@ class BackupAdmin:
         return self._call(methods.RELEASE_BACKUP, pb.ReleaseBackupRequest(id=backup_id))
 
     def finish_recovery(self) -> pb.RecoveryRecord:
-        """Ends recovery mode. A cluster that still waits for data nodes only stops waiting."""
+        """Ends recovery mode, or only the wait for data nodes if the cluster is still waiting."""
         return self._call(methods.FINISH_RECOVERY, pb.FinishRecoveryRequest())
 
     def revoke_restored_keys(self) -> pb.RecoveryRecord:
@@ -70,7 +70,7 @@ class BackupAdmin:
         return self._call(methods.REVOKE_RESTORED_KEYS, pb.RevokeRestoredKeysRequest())
 
     def _download(self, backup_id: int, file: BinaryIO) -> pb.BackupManifest:
-        """Each piece has its own deadline and retries. The backup's expiry ends the loop."""
+        """Downloads a backup in pieces, each with its own deadline. Its expiry bounds the loop."""
         request = pb.ReadBackupRequest(id=backup_id)
         while True:
             piece = self._call(methods.READ_BACKUP, request)
@@ -89,7 +89,7 @@ class ScanReport:
 
     summary: pb.ScanSummary
     lost: list[pb.LostFile]
-    """At most 1,048,576. `summary.lost_files` counts all."""
+    """Up to 1,048,576 lost files. `summary.lost_files` has the full count."""
 
 
 def scan(call: Call, timeout_s: float, *, accepts_last: bool) -> ScanReport:

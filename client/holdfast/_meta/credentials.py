@@ -34,7 +34,7 @@ _REFERENCES = ("file:", "env:")
 
 
 def checked_key(key: str) -> str:
-    """The key itself, without the white space around it. Never repeated in an error."""
+    """Resolves and validates a key, and strips white space. Errors never include the key."""
     if not isinstance(key, str):
         raise InvalidArgument(
             f"key is of type {type(key).__name__}, it must be text: the API key, "
@@ -71,10 +71,9 @@ def _protocol(name: str) -> Headers:
 class TenantCredential:
     """A tenant's name and API key.
 
-    key: the key itself, or where it lies: "file:PATH" or "env:NAME". White space around it, such
-    as the line break at the end of a file, is dropped. Raises InvalidArgument for what is no key
-    or no name, ConfigInvalid for a file or variable that cannot be read. It is None until a token
-    has been exchanged for one.
+    `key` is the key itself, "file:PATH" or "env:NAME", or None until a token has been exchanged for
+    a key. White space around it is dropped. Raises InvalidArgument for a malformed key or name, and
+    ConfigInvalid for a file or variable that cannot be read.
     """
 
     def __init__(
@@ -100,11 +99,11 @@ class TenantCredential:
         self.key = key
 
     def headers(self, method: str, body: bytes) -> Headers:
-        """The same for every call, apart from the client that it is made for."""
+        """Returns the tenant and key headers, followed by `client_headers`."""
         return self._headers + _client_address(self._gateway_token)
 
     def client_headers(self) -> Headers:
-        """Those that name the client that a call is made for, and vouch for it."""
+        """Returns the headers with the address of a gateway's client, and the gateway token."""
         return _client_address(self._gateway_token)
 
     def __repr__(self) -> str:
@@ -119,19 +118,19 @@ class TokenCredential:
         self._headers = ((AUTHORIZATION, f"Bearer {checked_key(token)}"), *_protocol(protocol))
 
     def headers(self, method: str, body: bytes) -> Headers:
-        """The same for every call, apart from the client that it is made for."""
+        """Returns the token's header, and those that identify a gateway's client."""
         return self._headers + _client_address(self._gateway_token)
 
 
 class ClusterCredential:
-    """A signature of each request, made with the cluster's secret: for operators, over gRPC."""
+    """Signs each gRPC request of an operator with the cluster secret."""
 
     def __init__(self, secret: Secret, now_s: Callable[[], float] = time.time) -> None:
         self._secret = secret
         self._now_s = now_s
 
     def headers(self, method: str, body: bytes) -> Headers:
-        """A fresh signature; it opens this one request, once."""
+        """Returns a new signature, which is valid only for this request and only once."""
         nonce = os.urandom(NONCE_BYTES)
         digest = b"" if method == SIGNED_NAME else body_digest(body)
         text = sign(self._secret, method, digest, int(self._now_s()), nonce)
@@ -139,11 +138,10 @@ class ClusterCredential:
 
 
 class BearerCredential:
-    """A token that `token` returns for each call."""
+    """Authenticates each call with the bearer token that the function `token` returns."""
 
     def __init__(self, token: Callable[[], str]) -> None:
         self._token = token
 
     def headers(self, method: str, body: bytes) -> Headers:
-        """Returns the `authorization` header."""
         return ((AUTHORIZATION, f"Bearer {self._token()}"), *_client_address())

@@ -52,7 +52,7 @@ class GatewayClient:
         self._deadline_s = deadline_s
 
     def find_access_keys(self, key_ids: Iterable[str]) -> set[str]:
-        """Returns those of up to 256 ids that belong to valid access keys."""
+        """Returns the ids among `key_ids` (at most 256) that belong to valid access keys."""
         request = pb.AccessKeyIds(ids=key_ids)
         return set(self._metadata.call(methods.FIND_ACCESS_KEYS, request, self._deadline_s).ids)
 
@@ -71,11 +71,11 @@ class GatewayClient:
         self._metadata.call(methods.REPORT_REFUSALS, request, self._deadline_s)
 
     def announce(self, announcement: pb.GatewayAnnouncement) -> pb.GatewayList:
-        """Lists this gateway for one lease, and returns the running gateways of its protocol."""
+        """Renews this gateway's lease, and returns the running gateways of its protocol."""
         request = pb.GatewayAnnouncement(version=VERSION)
         request.MergeFrom(announcement)
         if request.jobs:
-            with suppress(InvalidArgument):  # Before 0.3.0, an announcement has at most 512 bytes.
+            with suppress(InvalidArgument):  # Before 0.3.0, announcements are limited to 512 bytes.
                 return self._metadata.call(methods.ANNOUNCE_GATEWAY, request, self._deadline_s)
             request.ClearField("jobs")
         return self._metadata.call(methods.ANNOUNCE_GATEWAY, request, self._deadline_s)
@@ -86,7 +86,7 @@ class GatewayClient:
         return topic if topic.id else None
 
     def report_table(self, report: streams_pb2.TableReport) -> None:
-        """Says how far a claimed table has come."""
+        """Reports the progress of a table that this gateway has claimed."""
         self._metadata.call(methods.REPORT_TABLE, report, self._deadline_s)
 
     def close(self) -> None:

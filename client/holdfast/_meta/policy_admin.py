@@ -14,7 +14,7 @@ Selectors = str | Sequence[str]
 
 
 class PolicyAdmin:
-    """`AdminClient.policies` returns it. Use it at the home of the volumes concerned.
+    """Manages residency policies, as `AdminClient.policies`. Call it at the volumes' home site.
 
     admin.policies.set("team-a", "records", store="region=eu", read="region=uk")
     """

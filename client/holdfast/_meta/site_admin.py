@@ -43,7 +43,7 @@ class SiteAdmin:
     def add(self, token: str, *, address: str = "", labels: Labels = None) -> pb.SiteList:
         """Pairs this site with the one that made `token`. Both site gateways must be running.
 
-        The other site has `labels` here. `address` overrides the one that it has for itself.
+        `labels` are the labels that this site gives the peer. `address` overrides the peer's own.
         """
         check_text("token", token)
         request = _request("", address, labels)
@@ -51,7 +51,7 @@ class SiteAdmin:
         return self._call(methods.ADD_SITE, request)
 
     def update(self, name: str, *, address: str = "", labels: Labels = None) -> pb.SiteList:
-        """Changes what this site has noted of itself or a peer. An empty value removes a label."""
+        """Changes the address or labels of this site or a peer. An empty value removes a label."""
         return self._call(methods.UPDATE_SITE, _request(name, address, labels))
 
     def remove(self, name: str, *, force: bool = False) -> pb.SiteList:
@@ -59,11 +59,11 @@ class SiteAdmin:
         return self._call(methods.REMOVE_SITE, _request(name, force=force))
 
     def forget(self, name: str) -> pb.SiteList:
-        """Ends the purges that wait for a removed site. You vouch that its copies are gone."""
+        """Completes the purges that wait for a removed site, asserting that its copies are gone."""
         return self._call(methods.FORGET_SITE, _request(name))
 
     def link(self, tenant: str, site: str) -> pb.SiteList:
-        """Lets a tenant share volumes with its namesake at a peer. Both sites must do this."""
+        """Lets a tenant share volumes with a peer's tenant of that name. Call it at both sites."""
         return self._call(methods.LINK_TENANT, _request(site, tenant=tenant))
 
     def unlink(self, tenant: str, site: str, *, force: bool = False) -> pb.SiteList:

@@ -47,7 +47,7 @@ class FaultTolerance:
 
 
 Survival = FaultTolerance
-"""The name in earlier releases."""
+"""The name of `FaultTolerance` in earlier releases."""
 
 
 @dataclass(slots=True)
@@ -56,47 +56,44 @@ class SpaceBinding:
 
     info: SpaceInfo
     fault_tolerance: FaultTolerance | None = None
-    """What its blocks survive, if it was created by this opening."""
+    """The space's fault tolerance, if this open call created the space."""
     failure: HoldfastError | None = None
     """Set by the background thread once the space is gone; every later call raises it."""
 
     @property
     def name(self) -> str:
-        """Its name."""
         return self.info.name
 
     @property
     def number(self) -> int:
-        """Its number, never used again."""
+        """The space's number, which is never reused."""
         return self.info.number
 
     @property
     def block_bytes(self) -> int:
-        """Bytes of every block."""
         return self.info.block_bytes
 
     @property
     def storage_class(self) -> str:
-        """ "cache" or "durable"; older metadata members do not say it: they have cache spaces."""
+        """Either "cache" or "durable". Older metadata nodes omit it, as they have only caches."""
         return self.info.storage_class or CACHE
 
     @property
     def redundancy(self) -> Redundancy:
-        """Whole copies, or shards and parity."""
         return Redundancy.parse(self.info.redundancy)
 
     @property
     def owners(self) -> int:
-        """Nodes that hold something of each block."""
+        """The number of nodes that hold a replica or shard of each block."""
         return self.redundancy.owners
 
     @property
     def data(self) -> int:
-        """Owners that are needed to read a block."""
+        """The number of owners that are needed to read a block."""
         return self.redundancy.data
 
     def check_usable(self) -> None:
         """Raises NotFound once the space was deleted."""
         if self.failure is not None:
-            # A new error each time: the same one would gather the traces of all callers.
+            # Raise a copy, because a shared exception would accumulate all callers' tracebacks.
             raise type(self.failure)(self.failure.message, **self.failure.details)

@@ -39,7 +39,7 @@ _BACKOFF = Backoff(0.1, 2.0, jitter=0.5)
 _RENEWALS_MAX = 8
 _AWS_ACCOUNT = re.compile(r"(arn:[a-z-]+:iam::)?[0-9]+[:/]")
 _CURABLE = (Reason.ISSUER_DOWN, Reason.TOKEN_EXPIRED, Reason.TOKEN_INVALID, Reason.NOT_TRUSTED)
-"""A token file or a role can be replaced. A revocation is final."""
+"""The refusals that a new token file or a changed role can fix. A revocation is final."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,7 @@ class WebIdentity:
 
     def check_token_file(self) -> None:
         """Raises ConfigInvalid unless the file has a token, and can be read more than once."""
-        with suppress(OSError):  # `read_token` names that cause.
+        with suppress(OSError):  # `read_token` below reports this error.
             if self.token_file.is_fifo():
                 raise ConfigInvalid(
                     f"token file {self.token_file} is a pipe, which a renewal cannot read again"
@@ -105,7 +105,8 @@ class WebIdentity:
 
 
 class RoleClient(MetadataClient):
-    """Renewals keep the key's id, and concurrent ones return the same key. So none takes a lock."""
+    """A metadata client that obtains and renews a role's access key. Renewals need no lock, because
+    they keep the key's id, and concurrent ones return the same key."""
 
     def __init__(
         self,
@@ -123,12 +124,12 @@ class RoleClient(MetadataClient):
     def call(
         self, method: Method[Reply], request: Any, deadline_s: float, cancelled: Event | None = None
     ) -> Reply:
-        """As in the base class. A call whose key is refused is repeated after a renewal."""
+        """Makes the call. If the cluster refuses the key, renews the key and retries."""
         end_s = monotonic() + deadline_s
         if not self.credential.key:
             self._wait_for_key(end_s, (Reason.ISSUER_DOWN,))
         elif method.path == AUTHENTICATE.path and monotonic() >= self._renew_at_s:
-            # The background thread makes this call for its ticket, so no caller waits for this.
+            # The background thread renews the ticket with this call, so no user waits here.
             try:
                 self._renew(deadline_s)
             except Closed:
@@ -140,12 +141,14 @@ class RoleClient(MetadataClient):
                 return super().call(method, request, deadline_s, cancelled)
             except Unauthenticated as error:
                 if error.reason is Reason.NOT_APPLIED and hasattr(request, "sequence"):
-                    request.sequence += 1  # The cluster keeps the refusal as the command's result.
+                    # The cluster has recorded the refusal as the result of this sequence number.
+                    request.sequence += 1
             self._wait_for_key(end_s, _CURABLE)
         raise Unavailable(f"the keys of role {self._identity.role} keep ending before their use")
 
     def _wait_for_key(self, end_s: float, curable: tuple[Reason, ...]) -> None:
-        """Treats a curable refusal as an outage, during which a mount keeps its accepted writes."""
+        """Retries the renewal until `end_s`. A `curable` refusal is reported as Unavailable, so
+        that a mount keeps the writes that it has accepted."""
         for pause_s in _BACKOFF.pauses():
             try:
                 self._renew(max(ATTEMPT_S, end_s - monotonic()))

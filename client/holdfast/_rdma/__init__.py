@@ -1,8 +1,8 @@
 """The client's side of RDMA, over pyverbs (docs/operations/rdma.md).
 
-`RdmaDriver` is one thread of a cluster object. It does what the native client asks for (queue
-pairs, registered memory, messages) and hands on what arrives. Payload is moved by the NIC,
-as data nodes tell it.
+Each cluster object has one `RdmaDriver` thread. It creates queue pairs, registers memory and sends
+messages for the native client, and forwards the messages that arrive. Data nodes move the payload
+with one-sided reads and writes.
 """
 
 from holdfast._rdma.driver import RdmaDriver

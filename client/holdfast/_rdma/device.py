@@ -15,10 +15,10 @@ from holdfast.errors import Unsupported
 from holdfast_native import RdmaDomain, RdmaRegistration
 
 COMPLETIONS_MAX = 32_767
-"""Entries of its completion queue, which all queue pairs share: 682 of them."""
+"""The size of a device's completion queue, which up to 682 queue pairs share."""
 _BATCH = 64
 _opening = Lock()
-"""Held while a channel's descriptor is looked for."""
+"""Held during `open_channel`, which must identify the file descriptor that it has just opened."""
 PEER_MEMORY_MODULE = Path("/sys/module/nvidia_peermem")
 _NO_SUPPORT = "the kernel (Linux 5.12 or later) or the NIC's driver does not support it"
 _BAR_FULL = "check that the GPU's BAR1 is as large as the memory (`nvidia-smi -q`)"
@@ -39,10 +39,10 @@ os.register_at_fork(after_in_child=_free_lock_in_child)
 
 
 class Device:
-    """An opened device. Only the driver's thread calls it, but for registrations."""
+    """An open RDMA device. Only the driver's thread uses it, except to register memory."""
 
     def __init__(self, verbs: Verbs, name: str, number: int) -> None:
-        """Raises Unsupported, or what pyverbs raises, when it cannot be opened."""
+        """Opens the device. Raises Unsupported or a pyverbs error."""
         self.name = name
         self.number = number
         self.context = verbs.device.Context(name=name)
@@ -59,37 +59,37 @@ class Device:
         self.completions.req_notify()
 
     def reserve(self, completions: int) -> bool:
-        """Takes room for so many ends that nobody has looked at; False when there is none: ends
-        beyond it would be lost."""
+        """Reserves completion queue entries, or returns False if the queue could then overflow and
+        lose completions."""
         if self._reserved + completions > self._completions_max:
             return False
         self._reserved += completions
         return True
 
     def give_back(self, completions: int) -> None:
-        """Ends what `reserve` began."""
+        """Releases completion queue entries that `reserve` has reserved."""
         self._reserved -= completions
 
     def register(self, address: int, nbytes: int, *, readonly: bool) -> RdmaRegistration:
-        """Opens memory to data nodes; other threads run meanwhile. Raises OSError."""
+        """Registers host memory for data nodes to access. It releases the GIL. Raises OSError."""
         return self._borrowed.register(address, nbytes, readonly)
 
     def register_gpu_memory(
         self, address: int, nbytes: int, *, readonly: bool
     ) -> tuple[RdmaRegistration, str]:
-        """The same for GPU memory, and also returns the mechanism. Raises Unsupported."""
+        """Registers GPU memory, and also returns the mechanism used. Raises Unsupported."""
         return register_gpu_memory(self._borrowed, address, nbytes, readonly=readonly)
 
     def take(self) -> list[Any]:
-        """What has ended since the last call, after the descriptor became readable."""
-        with contextlib.suppress(Exception):  # pyverbs' word for: there is no event any more
+        """Returns the new work completions. Call it when the channel's descriptor is readable."""
+        with contextlib.suppress(Exception):  # pyverbs raises when no event is left.
             while True:
                 self._channel.get_cq_event(self.completions)
                 self._taken += 1
         if self._taken:
             self.completions.ack_events(self._taken)
             self._taken = 0
-        # Before the look: what ends after it makes the descriptor readable again.
+        # Re-arm before polling, so that any later completion makes the descriptor readable.
         self.completions.req_notify()
         ended: list[Any] = []
         while True:
@@ -99,7 +99,7 @@ class Device:
                 return ended
 
     def close(self) -> None:
-        """Closes it; registrations that somebody holds go with it."""
+        """Closes the device, including the memory registrations that are still in use."""
         for part in (self._borrowed, self.completions, self._channel, self.domain, self.context):
             part.close()
 

@@ -26,32 +26,31 @@ from holdfast_native import Client, NativeError, RdmaLink, Region
 _LOOK_S = 0.5
 _LOG = logging.getLogger("holdfast")
 _POLL_S = 1.0
-"""How often it looks around without being told."""
+"""The longest time that the driver's thread sleeps without an event."""
 _DRAIN_S = 1.0
-"""How long a queue pair that has failed may take to tell of its receives."""
+"""How long to wait for a failed queue pair to flush its posted receives."""
 _LOCK_MORE = ": raise the locked memory limit (`ulimit -l`)"
 _ADVICE: dict[int | None, str] = {
     errno.ENOMEM: _LOCK_MORE,
     errno.EPERM: _LOCK_MORE,
     errno.EFAULT: ": the kernel cannot pin this kind of memory, which includes most mapped files",
 }
-"""For a registration that has failed, by its errno."""
+"""The advice for a failed memory registration, by errno."""
 _NUMBERS = itertools.count(1)
-"""Numbers devices over the whole process: a region knows its keys by them, and may be used with
-several cluster objects, each of which opens devices of its own."""
+"""Process-wide device numbers. A region looks up its RDMA keys by device number, and may be used
+with several cluster objects, each of which opens its own devices."""
 
 
 class Watchdog:
-    """Keeps calls from waiting for a driver that stands still (docs/decisions/0024).
+    """Resets closing queue pairs if the driver's thread is stalled (docs/decisions/0024).
 
-    It resets queue pairs that the driver has not closed between two looks. A get that ends early
-    waits for that, and the driver's thread runs whatever the application has put into finalizers
-    and log handlers, which may wait for that very get. The collector runs on one thread at a time,
-    so it never holds both.
+    A get that ends early waits for its queue pair to close. The driver's thread may be running an
+    application's finalizer or log handler that waits for that same get, which would deadlock. The
+    garbage collector runs on one thread at a time, so it cannot stall both threads.
     """
 
     def __init__(self, link: RdmaLink, pairs: Mapping[int, QueuePair]) -> None:
-        """pairs: the driver's, by the client's numbers."""
+        """`pairs` are the driver's queue pairs, by the native client's id for each."""
         self._link = link
         self._pairs = pairs
         self._stop = Event()
@@ -59,23 +58,23 @@ class Watchdog:
         self._thread.start()
 
     def stop(self) -> None:
-        """Returns at once; its thread ends."""
+        """Tells the thread to exit, without waiting for it."""
         self._stop.set()
 
     def _run(self) -> None:
         before: set[int] = set()
-        with contextlib.suppress(NativeError):  # A forked child: nothing here is its own.
+        with contextlib.suppress(NativeError):  # Raised in a forked child, which owns nothing here.
             while not self._stop.wait(_LOOK_S):
                 closing = set(self._link.closing())
                 for pair in closing & before:
                     self._reset(pair)
                 before = closing
-                # Not by the driver: answers would wait while memory is unpinned.
+                # Unpinning memory is slow, and would delay responses on the driver's thread.
                 self._link.release_dropped()
 
     def _reset(self, pair: int) -> None:
         if queue_pair := self._pairs.get(pair):
-            with contextlib.suppress(Exception):  # The device is gone, and writes no more.
+            with contextlib.suppress(Exception):  # A removed device cannot write any more.
                 queue_pair.reset()
         self._link.closed(pair)
 
@@ -85,18 +84,18 @@ class CompletionBatch:
     """The completions that all devices reported in one iteration of the loop."""
 
     wakes: list[int] = field(default_factory=list)
-    """Of each device that had any: how many sends and receives have ended."""
+    """The number of completions of each device that woke the driver."""
     messages: list[tuple[int, bytes]] = field(default_factory=list)
     failures: dict[int, str] = field(default_factory=dict)
-    """By queue pair. They count after the messages that came before them."""
+    """The error of each failed queue pair. Failures are reported after the batch's messages."""
 
 
 class RdmaDriver:
-    """Does what the native client asks of RDMA devices, until that is closed and every queue pair
-    has ended. One that fails costs its lane nothing but speed."""
+    """Runs the native client's commands on RDMA devices, until the client and all queue pairs are
+    closed. If a queue pair fails, its connection keeps working without RDMA."""
 
     def __init__(self, native: Client, verbs: Verbs, deadline_s: float, ports: PortChooser) -> None:
-        """deadline_s: of most calls."""
+        """`deadline_s` is the typical deadline of a call."""
         self._link = RdmaLink(native)
         self._verbs = verbs
         self._deadline_s = deadline_s
@@ -104,33 +103,33 @@ class RdmaDriver:
         self._turns = itertools.count()
         self._ports = ports
         self._routes: dict[int, Route] = {}
-        """By queue pair."""
+        """The route of each queue pair."""
         self._unproven: set[int] = set()
         """Queue pairs that have received nothing yet."""
         self._kept_from: frozenset[tuple[str, int]] = frozenset()
-        """Devices, each with a GPU whose memory it must not register."""
+        """Pairs of a device name and a GPU whose memory that device must not register."""
         self._searches = Searches()
         self._poller = select.epoll()
         self._poller.register(self._link.event_fd(), select.EPOLLIN)
         self._poller.register(self._searches.descriptor, select.EPOLLIN)
         self._registered = Condition()
         self._devices_lock = Lock()
-        """Guards the next two: callers of `register` open devices, too."""
+        """Guards the two dictionaries below, because callers of `register` also open devices."""
         self._devices: dict[str, Device] = {}
         self._by_descriptor: dict[int, Device] = {}
         self._pairs: dict[int, QueuePair] = {}
         self._numbers: dict[tuple[int, int], int] = {}
-        """Device and queue pair's number there, to the client's."""
+        """Maps a device number and a queue pair number (QPN) to the native client's id."""
         self._draining: dict[int, float] = {}
-        """Failed queue pairs, and until when they may tell of their receives."""
+        """The deadline by which each failed queue pair should have flushed its receives."""
         self._warned = False
         self._watchdog = Watchdog(self._link, self._pairs)
         self._thread = Thread(target=self._run, name="holdfast-rdma", daemon=True)
         self._thread.start()
 
     def register(self, region: Region, *, wait: bool) -> None:
-        """Registers memory with the devices that lead to data nodes. Until that is done, or if it
-        fails, its payload takes streams."""
+        """Registers memory with the devices that reach data nodes. Until that succeeds, the
+        memory's payload is sent over TCP."""
         with contextlib.suppress(NativeError):
             numbers = list(self._open_routed())
 
@@ -144,13 +143,13 @@ class RdmaDriver:
     def _open_routed(self) -> set[int]:
         numbers = set()
         for route in self._link.routes():
-            with contextlib.suppress(Exception):  # no port, or errors of pyverbs' own
+            with contextlib.suppress(Exception):  # The route has no port, or pyverbs failed.
                 ports = self._ports.ports_for(Route(*route))
                 numbers |= {self._device(port[0]).number for port in ports}
         return numbers
 
     def keep_from_gpu(self, index: int, devices: Collection[str]) -> None:
-        """Keeps devices from a GPU's memory, and moves their queue pairs if other ports fit."""
+        """Bars `devices` from a GPU's memory, and moves their queue pairs if another port fits."""
         new = {(name, index) for name in devices} - self._kept_from
         if not new:
             return
@@ -165,8 +164,8 @@ class RdmaDriver:
                     )
 
     def join(self, deadline_s: float) -> None:
-        """Waits for its end, which follows that of the native client."""
-        if self._thread is not current_thread():  # where a finalizer may close its cluster object
+        """Waits for the driver's thread, which exits after the native client has closed."""
+        if self._thread is not current_thread():  # A finalizer may call this on that thread.
             self._thread.join(deadline_s)
 
     def _run(self) -> None:
@@ -174,7 +173,7 @@ class RdmaDriver:
             while self._pairs or not self._link.over:
                 self._turn()
         except NativeError:
-            return  # A forked child: nothing here is its own.
+            return  # Raised in a forked child, which owns nothing here.
         self._watchdog.stop()
         with self._devices_lock:
             for device in self._devices.values():
@@ -183,7 +182,7 @@ class RdmaDriver:
         self._searches.close()
 
     def _turn(self) -> None:
-        """Waits for news and deals with it."""
+        """Waits for completions and commands, and handles them."""
         ready = self._poller.poll(_DRAIN_S / 8 if self._draining else _POLL_S)
         batch = CompletionBatch()
         for descriptor, events in ready:
@@ -191,7 +190,7 @@ class RdmaDriver:
                 self._take_searches()
             elif device := self._by_descriptor.get(descriptor):
                 self._take_or_lose(device, events, batch)
-        # In one call: each gives the interpreter's lock away, and a busy thread keeps it for 5 ms.
+        # Make one native call only: each releases the GIL, which a busy thread keeps for 5 ms.
         for command in self._link.exchange(batch.wakes, batch.messages):
             self._do(*command)
         for pair, why in batch.failures.items():
@@ -208,8 +207,8 @@ class RdmaDriver:
             self._lose(device, str(error), batch)
 
     def _lose(self, device: Device, why: str, batch: CompletionBatch) -> None:
-        """Gives up a device that does not tell what it has done, and every queue pair on it. The
-        next queue pair opens it anew."""
+        """Abandons a device whose completions cannot be read, and fails all its queue pairs. The
+        next queue pair reopens the device."""
         self._poller.unregister(device.descriptor)
         with self._devices_lock:
             del self._devices[device.name], self._by_descriptor[device.descriptor]
@@ -287,7 +286,7 @@ class RdmaDriver:
             return known
 
     def _connect(self, pair: int, peer: Endpoint, *, is_found: bool) -> None:
-        """is_found: whether the kernel knows the way there, as it does a stream's."""
+        """`is_found` says that the kernel has resolved the peer's address, as for the TCP route."""
         queue_pair = self._pairs.get(pair)
         if queue_pair is None or pair in self._draining:
             return
@@ -309,12 +308,12 @@ class RdmaDriver:
                 self._connect(pair, peer, is_found=True)
 
     def _begin_to_register(self, domain: int, *memory: Any) -> None:
-        """On a thread of its own, because answers arrive meanwhile."""
+        """Registers memory on a new thread, so that this one keeps handling responses."""
         try:
             Thread(
                 target=self._register, args=(domain, *memory), name="holdfast-rdma-pin", daemon=True
             ).start()
-        except RuntimeError:  # The process may have no more threads.
+        except RuntimeError:  # The process has reached its limit of threads.
             self._register(domain, *memory)
 
     def _register(
@@ -351,7 +350,7 @@ class RdmaDriver:
     def _close(self, pair: int) -> None:
         queue_pair = self._pairs.get(pair)
         if queue_pair is None:
-            self._link.closed(pair)  # It was never made.
+            self._link.closed(pair)  # The queue pair was never created.
             return
         if pair in self._unproven:
             self._unproven.remove(pair)
@@ -368,7 +367,7 @@ class RdmaDriver:
         self._warned = True
         _LOG.log(level, "RDMA is temporarily unavailable: %s", why)
 
-    # ------------------------------------------------------------------------ what has ended
+    # ------------------------------------------------------------------------ completions
 
     def _take(self, device: Device, batch: CompletionBatch) -> None:
         ended = device.take()
@@ -380,11 +379,11 @@ class RdmaDriver:
             queue_pair = self._pairs[pair]
             is_receive = entry.wr_id < SEND_ID
             if pair in self._draining:
-                # Not posted again after a last message: not every device would flush it.
+                # Do not repost the receive, because some devices would never flush it.
                 queue_pair.posted -= is_receive
             elif entry.status == STATUS_FLUSHED:
                 queue_pair.posted -= is_receive
-                # Where a request of the node's has made it fail, nothing else is told.
+                # If a data node's request broke the queue pair, the flush is the only sign.
                 batch.failures.setdefault(pair, "the queue pair has failed")
             elif entry.status != 0:
                 queue_pair.posted -= is_receive
@@ -394,7 +393,7 @@ class RdmaDriver:
                 batch.messages.append((pair, queue_pair.received(entry.wr_id, entry.byte_len)))
                 try:
                     queue_pair.await_next(entry.wr_id)
-                except Exception as error:  # The watchdog may have reset it; the device is sound.
+                except Exception as error:  # The watchdog may have reset the queue pair.
                     queue_pair.posted -= 1
                     batch.failures.setdefault(pair, f"failed to await an RDMA message: {error}")
 
@@ -407,7 +406,7 @@ class RdmaDriver:
             del self._numbers[queue_pair.device.number, queue_pair.number]
             try:
                 queue_pair.close()
-            except Exception as error:  # It takes nothing in any case since it was made to fail.
+            except Exception as error:  # It is in the error state, so it accepts no writes anyway.
                 _LOG.warning("failed to close a queue pair: %s", error)
             queue_pair.device.give_back(COMPLETIONS)
             self._link.closed(pair)

@@ -1,4 +1,4 @@
-"""A queue pair that is connected to itself: what a NIC does to memory, without a data node."""
+"""A queue pair connected to itself, through which a NIC accesses memory without a data node."""
 
 from __future__ import annotations
 
@@ -16,23 +16,23 @@ from holdfast_native import rdma_ports
 
 TRANSFER_BYTES_MAX = MESSAGE_BYTES
 _DEADLINE_S = 20.0
-"""Of one transfer; a NIC gives up by itself within half of it."""
+"""The timeout of one transfer. A NIC's own retries end within half of this time."""
 
 
 class Loopback(QueuePair):
-    """Reads and writes registered memory of this process as a data node would, 16 KiB at most.
+    """Reads and writes up to 16 KiB of this process's registered memory, as a data node would.
 
-    Both raise Unavailable when the NIC refuses, and DeadlineExceeded when it says nothing.
+    Both methods raise Unavailable if the transfer fails, and DeadlineExceeded if it times out.
     """
 
     def read(self, address: int, key: int, nbytes: int) -> bytes:
-        """The bytes at `address` of the memory that `key` opens."""
+        """Reads the bytes at `address` with an RDMA read, using the rkey `key`."""
         self._memory[:nbytes] = bytes(nbytes)
         self._transfer(v.WR_READ, address, key, nbytes)
         return self._memory[:nbytes]
 
     def write(self, address: int, key: int, data: bytes) -> None:
-        """Puts `data` there."""
+        """Writes `data` to `address` with an RDMA write, using the rkey `key`."""
         self._memory[: len(data)] = data
         self._transfer(v.WR_WRITE, address, key, len(data))
 
@@ -66,7 +66,7 @@ def usable_ports(rdma_device: str = "") -> list[Port]:
 
 @contextlib.contextmanager
 def loopback(verbs: v.Verbs, port: Port) -> Iterator[Loopback]:
-    """One on `port`. Raises what pyverbs raises."""
+    """Yields a connected loopback queue pair on `port`. Raises pyverbs errors."""
     with (
         contextlib.closing(Device(verbs, port[0], 0)) as device,
         contextlib.closing(Loopback(verbs, device, port)) as pair,

@@ -22,18 +22,19 @@ Subnet = tuple[IPv4Address | IPv6Address, int]
 PortName = tuple[str, int]
 """A device and the number of one of its ports."""
 _PORTS_S = 1.0
-"""How long ports are remembered: their tables are thousands of files, and lanes open in bursts."""
+"""How long port lists are cached. A listing reads thousands of sysfs files, and connections open
+in bursts."""
 _AVOIDED_S = 300.0
 _AVOIDED_MAX = 65_536
 
 
 class Route(NamedTuple):
-    """The two ends of a connection's stream."""
+    """The local and remote addresses of a TCP connection to a data node."""
 
     local: str
     remote: str
     is_standby: bool
-    """Whether the node has an address in a nearer subnet."""
+    """Whether this route is a fallback, because the node also has an address in a nearer subnet."""
 
 
 def gpu_addresses(gpu: GpuChoice) -> list[str]:
@@ -52,7 +53,7 @@ def gpu_addresses(gpu: GpuChoice) -> list[str]:
 
 
 def mapped_ports(rdma_device: str, gpu: str, topology: Topology) -> list[Port]:
-    """Returns the active ports that a map gives the GPU with this PCI address."""
+    """Returns the active ports that `rdma_device` maps to the GPU with this PCI address."""
     by_gpu = ports_by_gpu(rdma_device)
     number = topology.gpus.index(gpu) if gpu in topology.gpus else gpu
     choice = by_gpu.get(gpu) or by_gpu.get(number)
@@ -70,10 +71,10 @@ def ranked_ports(rdma_device: str, gpu: str, topology: Topology) -> list[list[Po
 
 
 class PortChooser:
-    """The order of the ports is fixed when it is created. Their addresses may change."""
+    """Selects RDMA ports for routes. It ranks the ports once, but rereads their addresses."""
 
     def __init__(self, rdma_device: str = "", gpus: Sequence[str] = ()) -> None:
-        """rdma_device: as for `connect`. gpus: PCI addresses."""
+        """`rdma_device` is as for `connect`, and `gpus` holds PCI addresses."""
         self.choice = all_ports_of(rdma_device)
         self.unfit: frozenset[str] = frozenset()
         """Devices that cannot access a GPU's memory. They are used only if no other fits."""
@@ -87,12 +88,12 @@ class PortChooser:
         self._mapped = {it[:2] for gpu in gpus for it in mapped_ports(rdma_device, gpu, topology)}
         self._subnets = {port[:2]: rdma_subnets(port) for tier in tiers for port in tier}
         self._ports: dict[str | None, tuple[float, list[Port]]] = {}
-        """By local address: until when they count, and the ports."""
+        """A cache of the ports for each local address, with its expiry time."""
         self._avoided_until: LruCache[tuple[PortName, str], float] = LruCache(_AVOIDED_MAX)
 
     @property
     def follows_routes(self) -> bool:
-        """Whether every connection gets the port of its route."""
+        """Whether every connection uses the RDMA port that has its TCP route's local address."""
         return not self.choice and len(self._subnets) < 2
 
     def near_subnets(self) -> list[list[Subnet]]:
@@ -107,12 +108,12 @@ class PortChooser:
         return self._read(route.local)
 
     def avoid(self, port: Port, route: Route) -> None:
-        """Notes that nothing came back through a port, so that the next one gets its turn."""
+        """Avoids `port` for this node for a while, because it has received no response."""
         self._avoided_until.put((port[:2], route.remote), time.monotonic() + _AVOIDED_S)
 
     def _candidates(self, route: Route) -> Iterator[list[Port]]:
         preferred = [self._mapped, *({*self._on_link(tier, route)} for tier in self._tiers)]
-        # Ports that an operator has named are meant to reach the nodes, also through routers.
+        # Ports that an operator has named are tried even if the node is in another subnet.
         for names in () if route.is_standby else preferred + (self._tiers if self.choice else []):
             yield [
                 port

@@ -9,7 +9,7 @@ from holdfast_kvstore.checks import check_text
 from holdfast_native import rdma_devices
 
 _GPU = re.compile(r"([0-9]{1,4})|(?:0{4})?([0-9a-f]{4}:[0-9a-f]{2}:[0-9a-f]{2}\.[0-7])")
-"""A number, or a PCI address. `nvidia-smi` writes the domain with eight digits."""
+"""Matches a GPU's number or PCI address, including the eight-digit domain of `nvidia-smi`."""
 
 
 def ports_by_gpu(rdma_device: str) -> dict[int | str, str]:

@@ -1,4 +1,4 @@
-"""One queue pair to one data node: messages out of and into memory of its own."""
+"""A queue pair to one data node, with its own buffers for sending and receiving messages."""
 
 from __future__ import annotations
 
@@ -13,35 +13,36 @@ from holdfast._rdma import verbs as v
 from holdfast._rdma.device import Device
 
 Port = tuple[str, int, int, bytes]
-"""Device, port, index of a GID, and that GID, as `holdfast_native.rdma_ports` names them."""
+"""A device name, port number, GID index and GID, as `holdfast_native.rdma_ports` returns them."""
 MESSAGES = 16
-"""Messages that the node may have under way to this side."""
+"""The number of receive buffers, which limits the data node's messages in flight."""
 MESSAGE_BYTES = 16 << 10
 _SENDS = 2 * MESSAGES
-"""Places that messages are sent from, in turn. Half of them at most are unanswered."""
+"""The number of send buffers, used round-robin. At most half of them await a response."""
 SIGNAL_EVERY = 256
-"""Of so many sends the end of one is told. Answers say as much, but verbs give places of a send
-queue back only then."""
+"""One send in this many is signaled. A response also proves that a send has completed, but only a
+signaled completion frees the entries of the send queue."""
 SEND_ID = 1 << 32
-"""Numbers of sends begin here, those of receives below."""
+"""The first work request id of sends. Receives have lower ids."""
 COMPLETIONS = MESSAGES + _SENDS
-"""Ends that nobody may have looked at."""
+"""The most completions that one queue pair can have waiting in the completion queue."""
 _ACK_UNIT_S = 4.096e-6
 _ACK_TIMEOUT_MIN, _ACK_TIMEOUT_MAX = 14, 18
-"""67 ms, which a busy network takes, to 1.1 s: a lost packet holds its transfer up for as long."""
+"""The range of `ack_timeout_for`: from 67 ms, which a busy network needs, to 1.1 s, because a lost
+packet stalls its transfer for the whole timeout."""
 _RETRIES = 6
 _RNR_TIMER = 12
 
 
 def ack_timeout_for(deadline_s: float) -> int:
-    """When a packet without answer is sent again, as the n of 4.096 us x 2^n: so that all tries
-    take half of a call's deadline at most. The other half is left for the way over TCP."""
+    """Returns the retransmission timeout as the n in 4.096 us x 2^n. All tries together take at
+    most half of a call's deadline, which leaves the other half for a fallback to TCP."""
     fitting = math.floor(math.log2(deadline_s / 2 / (1 + _RETRIES) / _ACK_UNIT_S))
     return min(max(fitting, _ACK_TIMEOUT_MIN), _ACK_TIMEOUT_MAX)
 
 
 class Endpoint(NamedTuple):
-    """One side of a queue pair, as docs/reference/formats.md draws it."""
+    """The connection parameters of one side of a queue pair (docs/reference/formats.md)."""
 
     queue_pair: int
     first_packet: int
@@ -57,11 +58,11 @@ class Endpoint(NamedTuple):
 
 
 class QueuePair:
-    """A reliable connection. Data nodes read and write memory of this process through it, as far as
-    it is registered; messages say which."""
+    """A reliable connection (RC) through which a data node reads and writes this process's
+    registered memory. The client's messages tell the node which addresses to use."""
 
     def __init__(self, verbs: v.Verbs, device: Device, port: Port) -> None:
-        """Raises what pyverbs raises."""
+        """Creates the queue pair and its buffers. Raises pyverbs errors."""
         self.device = device
         self.port = port
         self._verbs = verbs
@@ -70,7 +71,7 @@ class QueuePair:
             max_send_wr=SIGNAL_EVERY + _SENDS, max_recv_wr=MESSAGES, max_send_sge=1, max_recv_sge=1
         )
         queues = {"scq": device.completions, "rcq": device.completions}
-        # Of its own accord pyverbs asks for the end of every send.
+        # By default, pyverbs would signal a completion for every send.
         attributes = verbs.qp.QPInitAttr(qp_type=v.QP_TYPE_RC, cap=cap, sq_sig_all=0, **queues)
         self._pair = verbs.qp.QP(device.domain, attributes)
         self._memory = mmap.mmap(-1, COMPLETIONS * MESSAGE_BYTES)
@@ -83,14 +84,14 @@ class QueuePair:
         self._sends = [self._send(slot) for slot in range(_SENDS)]
         self._sent = 0
         self._lock = Lock()
-        """Keeps `reset` from meeting `close`: pyverbs crashes on a closed queue pair."""
+        """Serializes `reset` and `close`, because pyverbs crashes on a closed queue pair."""
         self._is_closed = False
         self.posted = 0
-        """Receives that have not ended."""
+        """The number of posted receives that have not completed."""
 
     @property
     def number(self) -> int:
-        """Its number on its device."""
+        """The queue pair number (QPN) on its device."""
         return int(self._pair.qp_num)
 
     def _piece(self, place: int) -> Any:
@@ -100,7 +101,7 @@ class QueuePair:
     def _receive(self, slot: int) -> Any:
         piece = self._piece(slot)
         request = self._verbs.wr.RecvWR(wr_id=slot, num_sge=1, sg=[piece])
-        piece.close()  # the request has a copy
+        piece.close()  # The request has its own copy of the SGE.
         return request
 
     def _send(self, slot: int) -> tuple[Any, Any]:
@@ -108,13 +109,13 @@ class QueuePair:
         request = self._verbs.wr.SendWR(
             wr_id=SEND_ID + slot, opcode=v.WR_SEND, num_sge=1, sg=[piece], send_flags=0
         )
-        request.close()  # It has a copy of the piece.
-        # From here on it has the piece itself, so that a length can be set in it.
+        request.close()  # This frees the request's copy of the SGE.
+        # Give the request the SGE itself, so that `send` can set its length.
         request.sg_list = piece
         return request, piece
 
     def open(self, deadline_s: float) -> Endpoint:
-        """Awaits messages; this side as the node needs it. deadline_s: of the calls it carries."""
+        """Posts the receives, and returns this side's endpoint. `deadline_s` is that of calls."""
         self._ack_timeout = ack_timeout_for(deadline_s)
         attributes = self._attributes_for(v.STATE_INIT)
         attributes.qp_access_flags = v.ACCESS_REMOTE_READ | v.ACCESS_REMOTE_WRITE
@@ -139,7 +140,7 @@ class QueuePair:
         )
 
     def connect(self, peer: Endpoint) -> None:
-        """Connects it to the node's side. Raises what pyverbs raises."""
+        """Connects to the data node's endpoint. Raises pyverbs errors."""
         addr = self._verbs.addr
         words = ":".join(peer.gid[at : at + 2].hex() for at in range(0, 16, 2))
         route = addr.GlobalRoute(
@@ -171,7 +172,7 @@ class QueuePair:
         self._pair.modify(attributes, v.MASK_STATE | tries | v.MASK_SQ_PSN | v.MASK_RD_ATOMIC)
 
     def send(self, message: bytes) -> None:
-        """Sends a message, of which the native client has as many unanswered as the node awaits."""
+        """Sends a message. The native client never has more in flight than the node can receive."""
         slot = self._sent % _SENDS
         place = (MESSAGES + slot) * MESSAGE_BYTES
         self._memory[place : place + len(message)] = message
@@ -182,21 +183,21 @@ class QueuePair:
         self._pair.post_send(request)
 
     def received(self, slot: int, nbytes: int) -> bytes:
-        """The message that has arrived in a slot."""
+        """Returns the message that has arrived in a receive buffer."""
         place = slot * MESSAGE_BYTES
         return self._memory[place : place + nbytes]
 
     def await_next(self, slot: int) -> None:
-        """Uses a slot again, whose message was taken."""
+        """Posts a receive buffer again, after its message was read."""
         self._pair.post_recv(self._receives[slot])
 
     def fail(self) -> None:
-        """From here on nothing that arrives is taken; receives under way end as flushed."""
+        """Enters the error state, which drops all incoming traffic and flushes posted receives."""
         self._pair.modify(self._attributes_for(v.STATE_ERR), v.MASK_STATE)
 
     def reset(self) -> None:
-        """Once this returns nothing reaches this process's memory through it, and nothing more is
-        told of it. Any thread may call this."""
+        """Enters the reset state, after which the queue pair neither accesses this process's memory
+        nor reports completions. Any thread may call this."""
         attributes = self._attributes_for(v.STATE_RESET)
         with self._lock:
             if not self._is_closed:
@@ -208,7 +209,7 @@ class QueuePair:
         return attributes
 
     def close(self) -> None:
-        """Ends it. Once this returns nothing reaches this process's memory through it."""
+        """Destroys the queue pair, after which it cannot access this process's memory."""
         with self._lock:
             self._is_closed = True
         self._pair.close()
@@ -216,6 +217,6 @@ class QueuePair:
         for request in self._receives:
             request.close()
         for request, _ in self._sends:
-            request.close()  # and with it the piece, which it has taken over
+            request.close()  # This also frees the SGE, which the request owns.
         del self._exported
         self._memory.close()

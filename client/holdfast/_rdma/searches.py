@@ -1,4 +1,4 @@
-"""Looks for the way to data nodes' ports where no stream has shown that there is one."""
+"""Resolves the RDMA addresses of data nodes that no TCP connection has shown to be reachable."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from holdfast_native import RdmaResolver
 
 
 class Searches:
-    """The kernel waits a second for a next hop that does not answer, and pyverbs would hold the
-    interpreter's lock meanwhile. So each queue pair has a thread ask first."""
+    """Resolves each peer's address on a thread before its queue pair connects. The kernel waits a
+    second for a next hop that does not respond, and pyverbs would hold the GIL meanwhile."""
 
     def __init__(self) -> None:
         self.descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        """Readable when there is something to `take`."""
+        """An eventfd that is readable when `take` has results."""
         self._resolvers: dict[str, RdmaResolver] = {}
         self._lock = Lock()
         self._ended: list[tuple[int, Endpoint, str]] = []
         self._closed = False
 
     def begin(self, pair: int, port: Port, peer: Endpoint) -> None:
-        """Raises OSError for a device that cannot be opened, RuntimeError without a thread."""
+        """Starts a search. Raises OSError (no device) or RuntimeError (no thread)."""
         resolver = self._resolvers.get(port[0]) or RdmaResolver(port[0])
         self._resolvers[port[0]] = resolver
 
@@ -42,7 +42,7 @@ class Searches:
         Thread(target=search, name="holdfast-rdma-search", daemon=True).start()
 
     def take(self) -> list[tuple[int, Endpoint, str]]:
-        """Those that have ended: queue pair, the node's side, and why there is no way, if so."""
+        """Returns the finished searches as (queue pair, peer, error), with "" for no error."""
         with self._lock:
             with contextlib.suppress(BlockingIOError):
                 os.eventfd_read(self.descriptor)
@@ -50,7 +50,7 @@ class Searches:
         return ended
 
     def close(self) -> None:
-        """Those under way end unheard."""
+        """Closes the descriptor. The results of unfinished searches are discarded."""
         with self._lock:
             self._closed = True
             os.close(self.descriptor)

@@ -14,14 +14,14 @@ from holdfast.errors import Unsupported
 SYSFS = Path("/sys")
 _NVIDIA = "0x10de"
 _DISPLAY_CONTROLLER = "0x03"
-"""The base class of GPUs. NVSwitches and audio functions have others."""
+"""The PCI base class of GPUs, which excludes NVSwitches and audio functions."""
 
 
 class Distance(NamedTuple):
     """How far an RDMA device is from a GPU. Lower is nearer."""
 
     minus_shared: int
-    """The negated number of PCI bridges above both, counting their root complex as one."""
+    """The negated number of PCI bridges that both share, counting their root complex as one."""
     crosses_numa_nodes: bool
 
     def __str__(self) -> str:
@@ -31,7 +31,7 @@ class Distance(NamedTuple):
 
 
 class Topology:
-    """GPUs are named by their PCI addresses. What sysfs does not say counts as equally far."""
+    """The host's PCI topology. GPUs are named by PCI address, and unknown distances are equal."""
 
     def __init__(self) -> None:
         self._pci = SYSFS / "bus/pci/devices"
@@ -40,8 +40,8 @@ class Topology:
 
     @cached_property
     def gpus(self) -> list[str]:
-        """All GPUs of the host, also those that this process cannot see, as `nvidia-smi` numbers
-        them."""
+        """The PCI addresses of all the host's GPUs in the order of `nvidia-smi`, including those
+        that are hidden from this process."""
         return [
             folder.name
             for folder in sorted(self._pci.glob("*"))
@@ -67,7 +67,7 @@ class Topology:
     def tiers(self, gpu: str, devices: Sequence[str]) -> list[list[str]]:
         """Returns the RDMA devices in tiers, from the nearest to the farthest.
 
-        GPUs that are equally far from the same devices divide those, and each prefers its share.
+        If several GPUs are equally near to the same devices, each GPU prefers a different share.
         """
         groups = {each: self._groups(each, devices) for each in sorted({gpu, *self.gpus})}
         tiers = []

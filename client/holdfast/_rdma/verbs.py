@@ -1,8 +1,7 @@
-"""pyverbs, in the two versions that are met: 44 of Debian 12, and 59 of PyPI.
+"""Loads pyverbs, and hides the differences between its versions 44 (Debian 12) and 59 (PyPI).
 
-Their enumerations have other names, so numbers of libibverbs' stable interface stand here. The
-descriptor of a completion channel is hidden in version 44, the address of a protection domain in
-both.
+The versions name their enums differently, so this module defines libibverbs' stable values. Version
+44 hides a completion channel's descriptor, and both hide a protection domain's address.
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ STATUS_FLUSHED = 5
 
 _DESCRIPTORS = Path("/proc/self/fd")
 _TRIES = 16
-"""Channels that are opened until the descriptor of one is known."""
+"""How often `open_channel` tries to identify a new channel's descriptor."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,9 +62,9 @@ class Verbs:
 
 
 def find_verbs(*, required: bool) -> Verbs | None:
-    """pyverbs, or None where this machine has no RDMA device or no pyverbs.
+    """Returns pyverbs, or None if it is missing or this machine has no RDMA device.
 
-    required: raise Unsupported instead.
+    With `required`, it raises Unsupported instead of returning None.
     """
     try:
         if rdma_devices():
@@ -83,8 +82,8 @@ def find_verbs(*, required: bool) -> Verbs | None:
 
 
 def load_verbs() -> Verbs:
-    """pyverbs. Raises Unsupported when it cannot be used, with what to install."""
-    # It calls logging.basicConfig when it is imported, which does nothing where there is a handler.
+    """Imports pyverbs. Raises Unsupported, with installation advice, if that fails."""
+    # Importing pyverbs calls logging.basicConfig. A temporary root handler makes that a no-op.
     shield = logging.NullHandler()
     logging.root.addHandler(shield)
     try:
@@ -103,8 +102,8 @@ def load_verbs() -> Verbs:
 
 
 def borrow_domain(verbs: Verbs, context: Any, domain: Any) -> RdmaDomain:
-    """`domain` for native code, which registers memory without the interpreter's lock
-    (docs/decisions/0023). Raises Unsupported for a pyverbs that is built differently."""
+    """Wraps the protection domain for native code, which registers memory without the GIL
+    (docs/decisions/0023). Raises Unsupported for an incompatible build of pyverbs."""
     theirs, ours = (
         ctypes.cast(ctypes.CDLL(name).ibv_reg_mr, ctypes.c_void_p).value
         for name in (verbs.mr.__file__, "libibverbs.so.1")
@@ -119,8 +118,8 @@ def borrow_domain(verbs: Verbs, context: Any, domain: Any) -> RdmaDomain:
 
 
 def domain_address(context: Any, domain: Any) -> int | None:
-    """Of the `ibv_pd`, the first field of `PD` in pyverbs' `pd.pxd`. None unless what lies there
-    has the domain's handle and leads to the context's descriptor (`infiniband/verbs.h`)."""
+    """Returns the `ibv_pd` pointer, the first field of `PD` in pyverbs' `pd.pxd`, or None unless
+    the struct (`infiniband/verbs.h`) has the domain's handle and the context's descriptor."""
     try:
         (address,) = _peek(id(domain) + type(domain).__mro__[1].__basicsize__, "P")
         context_address, handle = _peek(address, "PI")
@@ -131,7 +130,7 @@ def domain_address(context: Any, domain: Any) -> int | None:
 
 
 def _peek(address: int, layout: str) -> tuple[int, ...]:
-    """Reads through the kernel, so that a wrong address is an OSError and no crash."""
+    """Reads memory through a pipe, so that a bad address raises OSError instead of crashing."""
     nbytes = struct.calcsize(layout)
     reader, writer = os.pipe()
     try:
@@ -143,8 +142,8 @@ def _peek(address: int, layout: str) -> tuple[int, ...]:
 
 
 def open_channel(verbs: Verbs, context: Any) -> tuple[Any, int]:
-    """A completion channel that does not block, and its descriptor. Raises Busy when that cannot be
-    told from others'."""
+    """Returns a non-blocking completion channel and its file descriptor. Raises Busy if the
+    descriptor cannot be identified."""
     for _ in range(_TRIES):
         before = _event_descriptors()
         channel = verbs.cq.CompChannel(context)
@@ -153,7 +152,7 @@ def open_channel(verbs: Verbs, context: Any) -> tuple[Any, int]:
         if len(found) == 1:
             os.set_blocking(min(found), False)
             return channel, min(found)
-        # Drivers open channels one at a time, but another library has opened or closed a device.
+        # Another library opened or closed a device meanwhile; our own threads take a lock.
         channel.close()
     raise Busy(
         "failed to identify the RDMA device's descriptor, because other libraries in this "
@@ -167,7 +166,7 @@ def _event_descriptors() -> set[int]:
         try:
             target = entry.readlink()
         except OSError:
-            continue  # closed meanwhile
+            continue  # The descriptor was closed meanwhile.
         if "infinibandevent" in str(target):
             found.add(int(entry.name))
     return found

@@ -9,7 +9,7 @@ _EXPORTS = {
     ".layout": "LocalLayout",
     ".local_cluster": "LocalCluster local",
 }
-"""What is imported at its first use. Type checkers read the same names below."""
+"""The names that are imported at first use, by module. Type checkers read the imports below."""
 
 if TYPE_CHECKING:
     from holdfast.local_cluster.daemon_process import DaemonProcess

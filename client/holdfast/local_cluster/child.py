@@ -1,11 +1,11 @@
-"""Runs a daemon so that it ends when the process that started it does.
+"""Runs a daemon so that it exits when the process that started it does.
 
     python -P child.py DESCRIPTOR MODULE [ARGUMENT ...]
 
-DESCRIPTOR is the read end of a pipe whose write end only the parent has. The daemon begins with
-the first byte: until then it only loads its code, so that many load theirs at the same time. The
-pipe ends with the parent, however that dies. (PR_SET_PDEATHSIG is tied to the thread that started
-the child, not to the process, so that a pool's worker would take its daemons with it.)
+DESCRIPTOR is the read end of a pipe whose write end only the parent has. The daemon imports its
+code and then waits for a byte from the pipe, so that many daemons can import in parallel. The pipe
+closes whenever the parent dies. (PR_SET_PDEATHSIG is tied to the thread that started the child, so
+the exit of a pool's worker thread would kill its daemons.)
 
 A local cluster calls `run` in a forked process. The script starts a daemon in a new interpreter,
 which may be in another network namespace or have another release's packages.
@@ -30,7 +30,7 @@ def main() -> None:
 
 
 def run(module: str, arguments: list[str], descriptor: int) -> None:
-    """Watches the parent on a thread and becomes the daemon on this one."""
+    """Runs the daemon on this thread, while another thread watches for the parent's exit."""
     # Modules are never garbage. Not scanning them, here or at exit, saves a third of the CPU time
     # that starting and stopping takes.
     gc.disable()
@@ -50,7 +50,7 @@ def _end_with_parent(descriptor: int) -> None:
     while os.read(descriptor, 1):
         pass
     os.kill(os.getpid(), signal.SIGTERM)
-    # The rest of the daemon must not outlive its parent even if it does not listen.
+    # Force the exit if the daemon does not stop after SIGTERM.
     threading.Event().wait(STOP_DEADLINE_S)
     os._exit(1)
 

@@ -22,7 +22,7 @@ DURABLE_FLASH_MIB = 8 << 10
 
 
 def loopback(port: int) -> str:
-    """`host:port` on this machine."""
+    """Returns the loopback address with this port, as `host:port`."""
     return f"127.0.0.1:{port}"
 
 
@@ -72,7 +72,7 @@ def data_node_config(
 ) -> Path:
     """Writes the configuration of data node `node`, counted from 1.
 
-    Each node is a host of its own to placement, so that copies go to different processes.
+    Each node gets its own host name, so that placement puts replicas in different processes.
     """
     name = f"data-{node}"
     folder = directory.daemon(name)
@@ -82,7 +82,7 @@ def data_node_config(
     elif layout.durable_flash:
         size_mib = prepare_flash(folder, layout.data_nodes)
         flash = {"path": str(folder / "flash"), "size_mib": size_mib, "durable_only": True}
-    # No NIC has a loopback address, and RDMA would keep the arena locked in memory.
+    # RDMA is off by default: no NIC has a loopback address, and it would pin the whole arena.
     rdma = {"enabled": bool(layout.rdma_device), "device": layout.rdma_device}
     security = encryption_settings(directory.path)
     if layout.tls:
@@ -119,7 +119,7 @@ def gateway_config(directory: ClusterDirectory, ports: Ports, gateway: str) -> P
         "members": ",".join(map(loopback, ports.metadata)),
         "listen": loopback(ports.gateways[gateway]),
         "secret": f"file:{directory.secret_path}",
-        # The daemons share the machine with whatever uses them.
+        # A long timeout, because the daemons share the machine with their clients.
         "metadata_s": 20.0,
         "options": {
             f"{name}_url": GATEWAYS[name].url(loopback(ports.gateways[name]))

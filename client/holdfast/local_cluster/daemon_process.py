@@ -62,7 +62,8 @@ class DaemonProcess:
         if self._began or not self.running:
             self.load()
         self._began = True
-        with contextlib.suppress(BrokenPipeError):  # it has ended, as whoever waits for it will see
+        # Waiting callers will notice that it has exited.
+        with contextlib.suppress(BrokenPipeError):
             os.write(self._lifeline, b"\n")
 
     def load(self) -> None:
@@ -82,7 +83,7 @@ class DaemonProcess:
             os.close(theirs)
 
     def _spawn(self, lifeline: int, log: int) -> ForkedProcess | subprocess.Popen[bytes]:
-        """The daemon gets its own session, so that Ctrl-C reaches only this process."""
+        """Forks the daemon in its own session, so that Ctrl-C reaches only this process."""
         modules = [child.__name__, f"{self._module}.daemon"]
         if self._module.startswith("holdfast_gateways."):
             modules += [f"{self._module}.command", "holdfast_gateways.runtime.workers"]
@@ -93,7 +94,7 @@ class DaemonProcess:
                 [lifeline],
                 modules=modules,
                 output=(log, log),
-                # Daemons multiply no matrices, and numpy would start a spinning thread a core.
+                # OpenBLAS would start a spinning thread per core, and daemons never use it.
                 environment={**os.environ, "OPENBLAS_NUM_THREADS": "1"},
             )
         except OSError as error:
@@ -163,17 +164,18 @@ class DaemonProcess:
 
     def _signal(self, number: signal.Signals) -> None:
         if self._process is not None and self._process.poll() is None:
-            # A daemon stops its own workers in order, but cannot pass the other signals on.
+            # A daemon stops its workers itself on SIGTERM. Other signals go to its process group.
             with contextlib.suppress(ProcessLookupError):
                 (os.kill if number == signal.SIGTERM else os.killpg)(self._process.pid, number)
 
     def _is_paused(self) -> bool:
         states = set()
         for thread in Path(f"/proc/{self.pid}/task").iterdir():
-            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # It has just ended.
+            # The thread has exited.
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
                 states.add((thread / "stat").read_bytes().rpartition(b")")[2].split()[0])
-        # A thread in an uninterruptible wait stops before it runs again, and the wait may last as
-        # long as the pause. A mount's thread can wait for a request that the mount has to answer.
+        # A thread in uninterruptible sleep (D) counts as paused, as it stops before it runs again.
+        # It may sleep for the whole pause, such as a mount's thread that waits for its own mount.
         return states != {b"D"} and states <= {b"T", b"t", b"D"}
 
     def _close_lifeline(self) -> None:

@@ -1,4 +1,4 @@
-"""Where a local cluster keeps its files, and what it must find again after a restart."""
+"""The folder of a local cluster, with the ports and credentials that survive a restart."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ SOCKET_PATH_BYTES_MAX = 100
 SECRET_BYTES = 32
 _PREFIX = "holdfast-"
 _TEMPORARY = "temporary"
-"""Lies in temporary folders, from when they are locked: not locked any more, their maker died."""
+"""The marker file of a temporary folder. If such a folder is not locked, its creator has died."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ports:
-    """Ports on the loopback, kept over restarts so that members find each other again."""
+    """The daemons' loopback ports, which are kept across restarts so that they find each other."""
 
     metadata: tuple[int, ...]
     data: tuple[int, ...]
     gateways: dict[str, int] = field(default_factory=dict)
-    """By name, also of gateways that ran only at an earlier start."""
+    """The port of each gateway by name, including those that ran only at an earlier start."""
 
     def extended_for(self, layout: LocalLayout) -> Ports:
         """Returns these ports, and free ones for the daemons of `layout` that have none."""
@@ -49,9 +49,9 @@ class Ports:
 
 
 class ClusterDirectory:
-    """One folder: cluster.json, the cluster's secret, the tenant's key, a folder for each daemon.
+    """A cluster's folder, with cluster.json, the secret, the tenant's key and a folder per daemon.
 
-    Without a path it is a temporary one that `remove` deletes.
+    If `path` is None, the folder is temporary, and `remove` deletes it.
     """
 
     def __init__(self, path: Path | None) -> None:
@@ -66,17 +66,17 @@ class ClusterDirectory:
 
     @property
     def secret_path(self) -> Path:
-        """The cluster's secret."""
+        """The file with the cluster secret."""
         return self.path / "cluster.secret"
 
     @property
     def key_path(self) -> Path:
-        """The tenant's API key."""
+        """The file with the tenant's API key."""
         return self.path / "tenant.key"
 
     def lock(self) -> None:
-        """Keeps others from starting a cluster here until `remove`, or until this process ends.
-        Raises FailedPrecondition while one runs."""
+        """Locks the folder against other clusters until `remove` or this process's exit. Raises
+        FailedPrecondition if a cluster is already running in it."""
         descriptor = _locked(self.path)
         if descriptor is None:
             raise FailedPrecondition(
@@ -91,7 +91,7 @@ class ClusterDirectory:
         return not (self.path / "cluster.json").exists()
 
     def create(self, layout: LocalLayout) -> Ports:
-        """Chooses ports, draws the secret and notes what the cluster consists of."""
+        """Chooses ports, generates the secret, and writes the layout to cluster.json."""
         ports = Ports((), ()).extended_for(layout)
         if not self.secret_path.exists():
             write_private(self.secret_path, secrets.token_hex(SECRET_BYTES))
@@ -99,10 +99,10 @@ class ClusterDirectory:
         return ports
 
     def reopen(self, layout: LocalLayout) -> Ports:
-        """The ports of a cluster that was started here before; data nodes may be more or fewer.
+        """Returns the ports of an existing cluster, with new ones for any added daemons.
 
-        Raises FailedPrecondition for another number of metadata members or another tenant than
-        the one whose key lies here, ConfigInvalid for a file that is not as it was written.
+        Raises FailedPrecondition if the number of metadata nodes or the tenant has changed, and
+        ConfigInvalid if cluster.json is malformed.
         """
         path = self.path / "cluster.json"
         try:
@@ -134,13 +134,13 @@ class ClusterDirectory:
         return ports
 
     def daemon(self, name: str) -> Path:
-        """The folder of one daemon."""
+        """Returns the folder of one daemon, creating it if necessary."""
         path = self.path / name
         path.mkdir(exist_ok=True)
         return path
 
     def socket_path(self, name: str) -> Path:
-        """Where a data node's Unix socket lies; elsewhere if the folder's name is too long."""
+        """Returns a data node's socket path, in a temporary folder if it would be too long here."""
         path = self.path / f"{name}.sock"
         if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:
             return path
@@ -149,19 +149,19 @@ class ClusterDirectory:
         return self._socket_folder / f"{name}.sock"
 
     def remove(self) -> None:
-        """Deletes what is temporary, and lets others start a cluster here."""
+        """Deletes the temporary folders, and releases the lock."""
         if self._socket_folder is not None:
             shutil.rmtree(self._socket_folder, ignore_errors=True)
         if self.temporary:
             shutil.rmtree(self.path, ignore_errors=True)
         if self._lock >= 0:
-            # Not only closed: a process forked meanwhile has the descriptor, too.
+            # Unlock explicitly, because a forked child may still have the descriptor open.
             fcntl.flock(self._lock, fcntl.LOCK_UN)
             os.close(self._lock)
             self._lock = -1
 
     def let_go(self) -> None:
-        """In a forked child: the parent alone keeps others from starting a cluster here."""
+        """In a forked child, closes the inherited lock so that only the parent holds it."""
         if self._lock >= 0:
             os.close(self._lock)
             self._lock = -1
@@ -174,7 +174,7 @@ class ClusterDirectory:
 
 
 def _locked(folder: Path) -> int | None:
-    """The descriptor that holds the lock of a cluster's folder; None while another one does."""
+    """Locks a cluster's folder and returns the descriptor, or None if it is already locked."""
     descriptor = os.open(folder / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -185,9 +185,9 @@ def _locked(folder: Path) -> int | None:
 
 
 def _sweep(parent: Path) -> None:
-    """Deletes this user's temporary folders whose makers were killed: they hold secrets."""
+    """Deletes this user's temporary folders whose creators were killed, as they hold secrets."""
     for folder in parent.glob(f"{_PREFIX}*"):
-        with contextlib.suppress(OSError):  # it went meanwhile
+        with contextlib.suppress(OSError):  # The folder was deleted meanwhile.
             own = folder.lstat().st_uid == os.getuid() and not folder.is_symlink()
             if not own or not (folder / _TEMPORARY).exists():
                 continue

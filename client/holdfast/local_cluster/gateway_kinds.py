@@ -1,4 +1,4 @@
-"""The table of gateways, which `up`, `env`, `gateway` and `init` read.
+"""The table of gateways that the commands `up`, `env`, `gateway` and `init` use.
 
 Everything else about the gateway NAME is in the package `holdfast_gateways.NAME`.
 """
@@ -30,7 +30,7 @@ class GatewayKind:
     scheme: str = ""
     """The scheme of its URL without TLS. Empty if clients take `host:port`."""
     extra: str = ""
-    """The optional dependencies that it needs."""
+    """The name of the package extra that has the gateway's dependencies, if it needs one."""
     token: Literal["unused", "optional", "required"] = "optional"
     """Whether it takes a gateway token. An optional one only serves the audit log."""
     needs: tuple[str, ...] = ()
@@ -53,7 +53,7 @@ class GatewayKind:
 
 
 SITE_GATEWAY = GatewayKind("site", 7380, token="unused", in_all=False)
-"""It serves no clients. A cluster has one, which takes the cluster secret and no certificate."""
+"""The gateway between sites. A cluster has one, which takes the secret and no certificate."""
 _KINDS = (
     GatewayKind("grpc", 7310, is_stateless=True),
     GatewayKind("s3", 7320, "http", token="required", is_stateless=True),

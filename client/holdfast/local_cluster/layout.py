@@ -27,10 +27,10 @@ PORT_MIN = 10_000
 PORT_END = 1 << 16
 PORTS_TRIED = 1_000
 _HANDED_OUT = Path("/proc/sys/net/ipv4/ip_local_port_range")
-"""First and last port that connections and listeners get that ask for any."""
+"""The file with the kernel's range of ephemeral ports."""
 _CLAIMS_MAX = 128
 _claims: deque[int] = deque()
-"""Descriptors that claim the ports which this process chose last."""
+"""The descriptors of the abstract sockets that claim this process's most recently chosen ports."""
 
 
 @dataclass(frozen=True, slots=True)

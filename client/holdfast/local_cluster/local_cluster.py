@@ -128,7 +128,7 @@ class LocalCluster:
         self._admin: AdminClient | None = None
         self._interruptible: Callable[[], AbstractContextManager[None]] = contextlib.nullcontext
 
-    # ------------------------------------------------------------------------ how to reach it
+    # ------------------------------------------------------------------------ addresses and keys
 
     @property
     def address(self) -> str:
@@ -198,7 +198,7 @@ class LocalCluster:
             rdma_device=self.layout.rdma_device,
         )
 
-    # ------------------------------------------------------------------------ its life
+    # ------------------------------------------------------------------------ start and stop
 
     def start(
         self,
@@ -232,7 +232,7 @@ class LocalCluster:
 
     def _start_members(self, say: Callable[[str], None]) -> bool:
         """Starts the metadata nodes. Returns True if the cluster is new."""
-        self.members.clear()  # of an earlier life of this object
+        self.members.clear()  # Forget the daemons of an earlier start.
         self.data_nodes.clear()
         self._directory = directory = ClusterDirectory(self._where)
         _running.add(self)
@@ -263,7 +263,7 @@ class LocalCluster:
         with self._interruptible():
             wait_for_start("election of a metadata leader", self._has_leader, lambda: self.members)
             found = self.admin.status()
-            if found.level < found.level_max:  # started here before by an older build
+            if found.level < found.level_max:  # An older release created this cluster.
                 self.admin.raise_level(found.level_max)
         return new
 
@@ -286,7 +286,7 @@ class LocalCluster:
             try:
                 self._key = self.admin.create_tenant(self.layout.tenant).api_key
             except AlreadyExists:
-                # The folder lost its key file: the cluster gives another key.
+                # The tenant exists but its key file is lost, so issue another key.
                 self._key = self.admin.rotate_key(self.layout.tenant).api_key
         write_private(path, self._key)
 
@@ -296,7 +296,7 @@ class LocalCluster:
         for daemon in self.data_nodes:
             daemon.start()
             if new and daemon is not self.data_nodes[-1]:
-                # Ids are given in the order of joins: data-2 is to be node 2.
+                # Node ids follow the order of joining, and data-2 should become node 2.
                 self._wait_for(daemon, has_joined)
         with self._interruptible():
             self.wait_for_nodes(len(self.data_nodes))
@@ -343,7 +343,7 @@ class LocalCluster:
                 return False
             seen[:] = listed.nodes
             settled = all(is_settled(node, listed.epoch) for node in seen)
-            # Until it is missed, the leader takes a node that was killed for the one that it was.
+            # Check the ready files too, as the leader lists a killed node as up until it times out.
             ready = sum(map(is_ready, self.data_nodes))
             return min(ready, sum(map(is_responsive, seen))) >= count and settled
 

@@ -1,4 +1,4 @@
-"""Tells when the daemons of a local cluster serve, and waits for that."""
+"""Checks whether the daemons of a local cluster are serving, and waits until they are."""
 
 from __future__ import annotations
 

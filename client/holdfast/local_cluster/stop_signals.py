@@ -1,4 +1,4 @@
-"""Signals that end a cluster, taken only where nothing is half made."""
+"""Defers stop signals to points where no process or folder is half created."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ _NUMBERS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 
 class StopSignals:
-    """SIGTERM, SIGINT and SIGHUP raise KeyboardInterrupt, once, in or before the next wait.
+    """Turns SIGTERM, SIGINT and SIGHUP into one KeyboardInterrupt, inside `interruptible`.
 
-    Elsewhere they are kept: raised between the start of a process and the note of its id, or the
-    making of a folder and the note of its path, the exception would leave it behind.
+    Elsewhere a signal is only recorded. An exception between creating a process or folder and
+    recording it would leak that process or folder.
     """
 
     def __init__(self) -> None:
@@ -23,9 +23,9 @@ class StopSignals:
 
     @contextmanager
     def installed(self) -> Iterator[None]:
-        """Takes the signals, and gives them back at the end. On the main thread only."""
+        """Installs the signal handlers, and restores the old ones on exit. Main thread only."""
         before = {number: signal.getsignal(number) for number in _NUMBERS}
-        if before[signal.SIGHUP] is signal.SIG_IGN:  # `nohup`: the terminal may close
+        if before[signal.SIGHUP] is signal.SIG_IGN:  # Under `nohup`, SIGHUP must stay ignored.
             del before[signal.SIGHUP]
         for number in before:
             signal.signal(number, self._note)
@@ -37,7 +37,7 @@ class StopSignals:
 
     @contextmanager
     def interruptible(self) -> Iterator[None]:
-        """A wait that a signal ends. Raises KeyboardInterrupt."""
+        """Encloses a wait that a stop signal, even an earlier one, ends with KeyboardInterrupt."""
         self._raises = True
         try:
             if self._arrived:
@@ -49,6 +49,6 @@ class StopSignals:
     def _note(self, number: int, frame: FrameType | None) -> None:
         self._arrived = True
         if self._raises:
-            # Once: what cleans up behind the wait is not interrupted.
+            # Raise only once, so that a second signal does not interrupt the cleanup.
             self._raises = False
             raise KeyboardInterrupt

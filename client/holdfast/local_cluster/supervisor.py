@@ -1,4 +1,4 @@
-"""Starts daemons again that end, each by itself: one that keeps failing stops no other."""
+"""Restarts the daemons that exit. One that keeps failing does not stop the others."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from holdfast.errors import Unavailable
 from holdfast.local_cluster.daemon_process import DaemonProcess
 
 RESTARTS_MAX = 5
-"""Restarts of one daemon within `RESTART_WINDOW_S` before it is left as it is."""
+"""The most restarts of one daemon within `RESTART_WINDOW_S`. After that, it stays stopped."""
 RESTART_WINDOW_S = 60.0
 EXIT_REMOVED = 3
-"""Of a data node that an operator removed (docs/operations/data-nodes.md)."""
+"""The exit code of a data node that an operator has removed (docs/operations/data-nodes.md)."""
 
 
 class Supervisor:
-    """Looks after the daemons of one cluster. `report` is told what it does."""
+    """Restarts the daemons of one cluster, and describes each action to `report`."""
 
     def __init__(
         self,
@@ -35,7 +35,7 @@ class Supervisor:
         self._left: set[str] = set()
 
     def look(self) -> None:
-        """Starts again what has ended. Raises Unavailable once no metadata member can run."""
+        """Restarts the daemons that have exited. Raises Unavailable if no metadata node can run."""
         for daemon in (*self._members, *self._data_nodes, *self._gateways):
             if daemon.running:
                 self._left.discard(daemon.name)
@@ -69,5 +69,5 @@ class Supervisor:
             self._report(f"{daemon.name} exited with status {daemon.exit_code}: restarting it")
             try:
                 daemon.start()
-            except Unavailable as error:  # The next look tries again.
+            except Unavailable as error:  # The next call of `look` tries again.
                 self._report(error.message)

@@ -16,9 +16,9 @@ _BACKOFF = Backoff(0.02, 0.1, growth=1.1)
 
 
 def wait_for(what: str, condition: Callable[[], T | None], deadline_s: float) -> T:
-    """Asks `condition` again and again until it answers something true.
+    """Polls `condition` until it returns a true value, and returns that value.
 
-    Raises DeadlineExceeded that names `what` after `deadline_s`.
+    Raises DeadlineExceeded, with `what` in the message, after `deadline_s`.
     """
     pause, pauses = Event(), _BACKOFF.pauses()
     end = time.monotonic() + deadline_s

@@ -226,7 +226,7 @@ class AuditLog:
         for name, value in values.items():
             check_text(name, value)
         request = pb.AuditStatement(**{k: v[:STATEMENT_CHARACTERS_SENT] for k, v in values.items()})
-        with suppress(VersionSkew):  # While a member lacks the call, no tenant can have opted in.
+        with suppress(VersionSkew):  # No tenant can have opted in while a member lacks this call.
             self._call("RecordStatement", pb.AuditAck, request)
 
     def _settings(self, name: str, request: pb.AuditSettingsRequest) -> AuditSettings:

@@ -40,6 +40,6 @@ def on_behalf_of(address: str, *, hops: int = 0) -> Iterator[None]:
     try:
         yield
     finally:
-        # Not `reset`, which fails if a generator is closed in another thread.
+        # `ContextVar.reset` would fail if a generator is closed in another thread.
         CLIENT_ADDRESS.set(previous)
         CLIENT_HOPS.set(previous_hops)

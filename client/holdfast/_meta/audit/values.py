@@ -10,18 +10,18 @@ _Value = TypeVar("_Value", "AuditRecord", "AuditRetention", "AuditSettings", "Au
 
 @dataclass(frozen=True, slots=True)
 class AuditRecord:
-    """One act, or a number of equal refusals. What does not apply is empty or 0."""
+    """One audited action, or several identical refusals. Unused fields are empty or 0."""
 
     position: int
-    """Orders all records of the cluster. It has gaps."""
+    """The record's position among all records of the cluster. Positions have gaps."""
     sequence: int
-    """Its number in the log of its tenant and category."""
+    """The record's number in the log of its tenant and category."""
     time_ms: int
     tenant: str
     category: str
     """One of operator, admin, write, read, refusal, authentication and query."""
     actor: str
-    """Such as `tenant:NAME`, `key:ID`, `admin-token:ID`, `cluster` or `unauthenticated`."""
+    """The caller, e.g. `tenant:NAME`, `key:ID`, `admin-token:ID`, `cluster`, `unauthenticated`."""
     key: str
     """The id of the key or token that was presented."""
     action: str
@@ -38,11 +38,11 @@ class AuditRecord:
     code: str
     """The `code` of the error."""
     protocol: str
-    """The caller's own statement, unless `gateway` or `node` is set."""
+    """The call's protocol. It is only the caller's claim, unless `gateway` or `node` is set."""
     address: str
     """The caller's IP address, as a daemon or an authenticated gateway observed it."""
     claimed_address: str
-    """For whom the caller said it acts. Nothing verifies it."""
+    """The address of the client for which the caller claimed to act. It is not verified."""
     gateway: str
     """The address of the authenticated gateway that relayed the call."""
     node: int
@@ -61,9 +61,9 @@ class AuditPage:
 
     records: list[AuditRecord]
     cursor: int
-    """Pass it to get the next page."""
+    """The `cursor` argument for the next page."""
     more: bool
-    """Whether the search continues. It can, even after an empty page."""
+    """Whether more records may follow. It can be true even if this page is empty."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,11 +72,11 @@ class AuditRetention:
 
     max_age_s: int
     max_log_bytes: int
-    """Of one log in the metadata store. A log has the records of one tenant and category."""
+    """The size limit of one log (one tenant and category) in the metadata store."""
     max_total_bytes: int
-    """Beyond it, logs that have more than an equal share of it stop growing in the store."""
+    """When all logs in the store exceed this size, those above an equal share stop growing."""
     max_archive_bytes: int = 0
-    """Of one log on the data nodes. 0 stands for a share of the cluster's flash."""
+    """The size limit of one log on the data nodes. 0 stands for a share of the cluster's flash."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,17 +98,17 @@ class AuditUsage:
     category: str
     last_sequence: int
     used_bytes: int
-    """In the metadata store."""
+    """The size of the log in the metadata store."""
     expired: int
     """Records that were dropped because of their age."""
     evicted: int
     """Records that were dropped early, for lack of room."""
     evicted_until_ms: int
-    """The time of the newest of those."""
+    """The time of the newest evicted record."""
     archived: int = 0
     """Records that are on the data nodes."""
     archived_bytes: int = 0
-    """Their compressed size, without redundancy."""
+    """The compressed size of the archived records, without redundancy."""
     omitted: int = 0
     """Refusals that were counted but not stored, for lack of room."""
 
@@ -120,7 +120,7 @@ class AuditReport:
     records: int
     logs: list[AuditUsage]
     problems: list[str]
-    """Each changed, missing or added record. It is empty if the logs are intact."""
+    """A message for each changed, missing or added record. It is empty if the logs are intact."""
     warnings: list[str]
     """Records that were evicted early, and parts of the checkpoint that are too old to check."""
     checkpoint: str

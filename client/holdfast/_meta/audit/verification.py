@@ -21,7 +21,7 @@ _Read = Callable[[pb.AuditReadRequest], pb.AuditReadReply]
 
 
 def parse_checkpoint(text: str) -> dict[str, _Anchor]:
-    """Returns the heads by "tenant number/category". Raises InvalidArgument."""
+    """Returns a checkpoint's log heads by "tenant number/category". Raises InvalidArgument."""
     try:
         document = json.loads(text.removeprefix("\ufeff"))
         if document["format"] == _CHECKPOINT_FORMAT:
@@ -67,13 +67,13 @@ class _Chain:
         if saved is not None:
             self._anchors["the checkpoint"] = saved
         self._sequence, self._hash = 0, b""
-        """Of the last record that was seen."""
+        """The sequence number and hash of the last record that was read."""
         self._is_checkpoint_dropped = False
         self.records = 0
         self.problems: list[str] = []
 
     def check(self, read: _Read) -> None:
-        """Fills in `records` and `problems`."""
+        """Verifies the log's hash chain, and fills in `records` and `problems`."""
         head = self._head
         request = pb.AuditReadRequest(tenant_number=head.tenant_number, category=head.category)
         while len(self.problems) < _PROBLEMS_PER_LOG_MAX:
@@ -86,11 +86,11 @@ class _Chain:
                 self._check_end(page.head)
                 return
             if self._sequence >= max(sequence for sequence, _ in self._anchors.values()):
-                return  # The rest was appended meanwhile.
+                return  # Any further records were appended during this check.
         self.problems[_PROBLEMS_PER_LOG_MAX:] = ["the rest was not checked"]
 
     def warnings(self) -> list[str]:
-        """Returns what a reader should know, although it is no damage."""
+        """Returns notices about records that could not be checked, although nothing is damaged."""
         found = []
         if self._head.evicted:
             until = datetime.fromtimestamp(self._head.evicted_until_ms // 1000, UTC)
