@@ -79,13 +79,13 @@ class Completions:
         def settle() -> None:
             with self._lock:
                 self._callbacks_open -= 1
-            _called(callback)
+            run_callback(callback)
 
         try:
             # In a forked child, `done` raises, so the child never waits for a parent's thread. The
             # parent does not read `done`, which would run pending transfers on this thread.
             if os.getpid() != self._process and operation.done:
-                _called(callback)
+                run_callback(callback)
                 return
             with self._lock:
                 watched = operation.notify()
@@ -97,7 +97,7 @@ class Completions:
         except NativeError as error:
             raise translated(error) from error
         if not watched:
-            _called(callback)
+            run_callback(callback)
 
     def give_way(self, operation: Operation, timeout_s: float) -> None:
         """Suspends a call that runs on an event loop until `operation` has ended."""
@@ -173,7 +173,8 @@ def _settle_all(ready: Sequence[Callable[[], None]]) -> None:
         raise failure
 
 
-def _called(callback: Callable[[], object]) -> None:
+def run_callback(callback: Callable[[], object]) -> None:
+    """Calls a done-callback, and logs its exception instead of raising it."""
     try:
         callback()
     except Exception:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from queue import SimpleQueue
 from threading import Event, RLock, Thread
 
+from holdfast._completions import run_callback
 from holdfast._gpu.piece import CallCluster, Piece, Route, Step
 from holdfast._gpu.staging import slot_bytes_of
 from holdfast._gpu.transfer import (
@@ -93,7 +94,7 @@ class TransferQueue:
             if not transfer.ended.is_set():
                 transfer.callbacks.append(callback)
                 return
-        _call_back(callback)
+        run_callback(callback)
 
     def cancel(self, transfer: Transfer) -> None:
         """Ends a transfer, and waits for its kernel if one is running. Raises DeadlineExceeded."""
@@ -176,7 +177,7 @@ class TransferQueue:
                 self._wake_timer.set()
             callbacks, self._callbacks = self._callbacks, []
         for callback in callbacks:
-            _call_back(callback)
+            run_callback(callback)
 
     def _take_turns(self) -> None:
         while (transfer := next(iter(self._waiting), None)) is not None:
@@ -285,10 +286,3 @@ class TransferQueue:
             transfer.end()
             self._callbacks += transfer.callbacks
             transfer.callbacks.clear()
-
-
-def _call_back(callback: Callable[[], object]) -> None:
-    try:
-        callback()
-    except Exception:
-        _LOG.exception("a done-callback failed")

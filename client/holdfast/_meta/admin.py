@@ -428,8 +428,7 @@ class AdminClient:
 
         Raises FailedPrecondition while tickets signed by the key to be dropped may still be valid.
         """
-        request = pb.RotateSigningKeyRequest()
-        return self._call(methods.ROTATE_SIGNING_KEY, request)
+        return self._call(methods.ROTATE_SIGNING_KEY, pb.RotateSigningKeyRequest())
 
     def close(self) -> None:
         """Closes every connection."""

@@ -7,23 +7,15 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import BinaryIO, Protocol
-
-from google.protobuf.message import Message
+from typing import BinaryIO
 
 from holdfast._meta import metadata_methods as methods
+from holdfast._meta.audit.log import Call
 from holdfast_kvstore import backup_file
 from holdfast_kvstore.errors import AlreadyExists, DeadlineExceeded, HoldfastError, InvalidArgument
-from holdfast_kvstore.metadata.calls import Method, Reply
 from holdfast_proto import recovery_pb2 as pb
 
 KEEP_S = 7 * 86_400
-
-
-class Call(Protocol):
-    """Calls the metadata leader as an operator."""
-
-    def __call__(self, method: Method[Reply], request: Message) -> Reply: ...
 
 
 class BackupAdmin:

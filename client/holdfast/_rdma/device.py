@@ -54,7 +54,6 @@ class Device:
             self._channel, self.descriptor = open_channel(verbs, self.context)
         self._completions_max = min(COMPLETIONS_MAX, attributes.max_cqe)
         self.completions = verbs.cq.CQ(self.context, self._completions_max, None, self._channel, 0)
-        self._taken = 0
         self._reserved = 0
         self.completions.req_notify()
 
@@ -82,13 +81,13 @@ class Device:
 
     def take(self) -> list[Any]:
         """Returns the new work completions. Call it when the channel's descriptor is readable."""
+        events = 0
         with contextlib.suppress(Exception):  # pyverbs raises when no event is left.
             while True:
                 self._channel.get_cq_event(self.completions)
-                self._taken += 1
-        if self._taken:
-            self.completions.ack_events(self._taken)
-            self._taken = 0
+                events += 1
+        if events:
+            self.completions.ack_events(events)
         # Re-arm before polling, so that any later completion makes the descriptor readable.
         self.completions.req_notify()
         ended: list[Any] = []

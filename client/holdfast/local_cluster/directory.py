@@ -157,8 +157,7 @@ class ClusterDirectory:
         if self._lock >= 0:
             # Unlock explicitly, because a forked child may still have the descriptor open.
             fcntl.flock(self._lock, fcntl.LOCK_UN)
-            os.close(self._lock)
-            self._lock = -1
+        self.let_go()
 
     def let_go(self) -> None:
         """In a forked child, closes the inherited lock so that only the parent holds it."""

@@ -204,18 +204,17 @@ class SpaceHandle:
         call: Callable[[Space], Pending[Any]],
     ) -> PendingCall:
         space = self._space
+        not_started = partial(PendingCall, None, len(keys), good, partial(self._count, what))
         if space is None:
-            why = "refused" if self.refused else "not_open"
-            return PendingCall(None, len(keys), good, self._counted(what), why)
+            return not_started("refused" if self.refused else "not_open")
         if not self._connection.breaker.allows():
-            return PendingCall(None, len(keys), good, self._counted(what), "outage")
+            return not_started("outage")
         try:
             pending = call(space)
-        except (NotFound, Unauthenticated) as error:
-            self._leave(space)
-            return PendingCall(None, len(keys), good, self._counted(what), reason_of(error))
         except HoldfastError as error:
-            return PendingCall(None, len(keys), good, self._counted(what), reason_of(error))
+            if isinstance(error, NotFound | Unauthenticated):
+                self._leave(space)
+            return not_started(reason_of(error))
         return PendingCall(pending, len(keys), good, partial(self._ended, what, space))
 
     def _leave(self, space: Space) -> None:
@@ -223,9 +222,6 @@ class SpaceHandle:
         if self._space is space:
             self.detach()
         self._connection.reopen()
-
-    def _counted(self, what: str) -> Callable[[Outcome], None]:
-        return lambda outcome: self._count(what, outcome)
 
     def _count(self, what: str, outcome: Outcome) -> None:
         good = int(outcome.good.sum())

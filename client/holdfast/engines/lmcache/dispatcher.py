@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from queue import Empty, SimpleQueue
@@ -184,24 +185,20 @@ class Dispatcher:
         seconds = None
         if waiting:
             seconds = 0.0 if self._stopping else max(0.0, min(waiting) - time.monotonic())
-        try:
+        with suppress(Empty):
             item = self._inbox.get(timeout=seconds)
             while True:
                 if item is not None:
                     self._unplanned.append(item)
                 item = self._inbox.get_nowait()
-        except Empty:
-            pass
 
     def _refuse_inbox(self) -> None:
-        try:
+        with suppress(Empty):
             while True:
                 item = self._inbox.get_nowait()
                 if item is not None:
                     self._count(item, "closed", len(item.names))
                     item.ended()
-        except Empty:
-            pass
 
     # ------------------------------------------------------------------------ planning
 

@@ -13,7 +13,7 @@ import numpy.typing as npt
 from holdfast import PackedKeys, Region, Segments
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.parts import part_suffixes
-from holdfast.engines._core.pending_call import PendingCall, reason_of
+from holdfast.engines._core.pending_call import PartCalls, PendingCall, reason_of
 from holdfast.engines._core.space_handle import SpaceHandle
 from holdfast.engines._identity.lazy_fields import Opening
 from holdfast.engines.sglang.page_layout import Numbers, PageLayout
@@ -242,10 +242,7 @@ class PageStore:
         handle = self._open_handle()
         if handle is None:
             return self._none(what, keys, "not_open")
-        good = np.ones(keys, np.bool_)
-        for started in start(handle):
-            good &= started.outcome().good
-        return good
+        return PartCalls(start(handle)).outcome().good
 
     def _open_handle(self) -> SpaceHandle | None:
         left_s = self._waits_until - self._clock()

@@ -57,7 +57,7 @@ def _timed(hook: H) -> H:
         try:
             return hook(self, *arguments, **named)
         finally:
-            self._spent(time.thread_time_ns() - began)
+            self._counters.add(self._hook, (time.thread_time_ns() - began) / 1e9)
 
     return cast(H, timed)
 
@@ -160,9 +160,6 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         _LOG.warning("serving goes on without Holdfast: %s", reason)
         self._counters.add("unsupported")
         self._scheduler = None
-
-    def _spent(self, nanoseconds: int) -> None:
-        self._counters.add(self._hook, nanoseconds / 1e9)
 
     # ------------------------------------------------------------------------ both sides
 

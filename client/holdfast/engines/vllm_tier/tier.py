@@ -17,7 +17,7 @@ import numpy.typing as npt
 
 from holdfast import PackedKeys, Segments
 from holdfast.engines._core.connection import Connection
-from holdfast.engines._core.pending_call import Outcome, PendingCall
+from holdfast.engines._core.pending_call import Outcome, PartCalls, PendingCall
 from holdfast.engines._core.space_handle import SpaceHandle
 from holdfast.engines.vllm_tier.lookup_cache import LookupCache, LookupState
 from holdfast.engines.vllm_tier.rows import Rows
@@ -71,7 +71,7 @@ class Tier:
         """Whether the random key salt can be replaced by the weights' digest, as no KV of earlier
         weights is left. That waits for a request, because a sleeping engine has no weights."""
         self._lookup_cache = self._empty_lookup_cache()
-        self._asked: list[tuple[list[bytes], list[PendingCall]]] = []
+        self._asked: list[tuple[list[bytes], PartCalls]] = []
         self._awaited: dict[str, list[bytes]] = {}
         """By request, the keys whose lookups returned LATER in this step."""
         self._keys_per_call = LIMITS.keys_per_batch_max
@@ -135,18 +135,16 @@ class Tier:
                 self._lookup_cache.settle(keys, [False] * len(keys), firm=False)
                 continue
             names = self._rows.names(keys, self._generation)
-            self._asked.append((keys, [handle.exists(part) for part in names]))
+            self._asked.append((keys, PartCalls([handle.exists(part) for part in names])))
 
     def _collect_lookups(self) -> None:
-        still: list[tuple[list[bytes], list[PendingCall]]] = []
+        still: list[tuple[list[bytes], PartCalls]] = []
         for keys, calls in self._asked:
-            if not all(call.done() for call in calls):
+            if not calls.done():
                 still.append((keys, calls))
                 continue
-            outcomes = [call.outcome() for call in calls]
-            found = np.logical_and.reduce([outcome.good for outcome in outcomes])
-            firm = all(_LOOKED_UP.issuperset(outcome.reasons) for outcome in outcomes)
-            self._lookup_cache.settle(keys, found, firm)
+            outcome = calls.outcome()
+            self._lookup_cache.settle(keys, outcome.good, _LOOKED_UP.issuperset(outcome.reasons))
         self._asked = still
 
     def _prefetch_hits(self) -> None:

@@ -47,21 +47,22 @@ class Lookup:
             self._started[group] = [
                 it.exists(stored_keys(it, some)) for it in handles[group] if some
             ]
+        self._calls = [call for calls in self._started.values() for call in calls]
 
     @property
     def asked(self) -> bool:
         """Whether every lookup was sent."""
-        return all(started.asked for asked in self._started.values() for started in asked)
+        return all(call.asked for call in self._calls)
 
     def done(self) -> bool:
         """Returns whether every lookup has completed or failed."""
-        return all(started.done() for asked in self._started.values() for started in asked)
+        return all(call.done() for call in self._calls)
 
     def wait(self, timeout_s: float) -> None:
         """Waits until all lookups have ended, for at most `timeout_s`."""
-        calls, ended = [it for asked in self._started.values() for it in asked], Event()
-        if calls:
-            PartCalls(calls).when_done(ended.set)
+        if self._calls:
+            ended = Event()
+            PartCalls(self._calls).when_done(ended.set)
             ended.wait(timeout_s)
 
     def found(self, group: int) -> npt.NDArray[np.bool_]:
@@ -71,6 +72,5 @@ class Lookup:
         return stored
 
     def cancel(self) -> None:
-        for asked in self._started.values():
-            for started in asked:
-                started.cancel()
+        for call in self._calls:
+            call.cancel()

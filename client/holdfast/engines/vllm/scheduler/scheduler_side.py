@@ -229,8 +229,9 @@ class SchedulerSide:
             record = self._records.get(name)
             if record is not None:
                 record.scheduled = True
-                computed = record.request.num_computed_tokens + tokens
-                self._plan_saves(record, computed, partial(table_of, name))
+                if self._may_save(record):
+                    computed = record.request.num_computed_tokens + tokens
+                    self._saves.plan(record, computed, partial(table_of, name))
         for name, offered in states.items():
             record = self._records.get(name)
             if record is not None and self._may_save(record):
@@ -446,10 +447,6 @@ class SchedulerSide:
         if not self._speculates:
             return states
         return [state for state in states if state.tokens < record.request.num_prompt_tokens]
-
-    def _plan_saves(self, record: Record, computed: int, table: Callable[[], BlockTable]) -> None:
-        if self._may_save(record):
-            self._saves.plan(record, computed, table)
 
     def _may_save(self, record: Record) -> bool:
         able = self._saving and record.stores and not record.stopped and self._holds.bound

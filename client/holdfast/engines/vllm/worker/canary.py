@@ -8,6 +8,7 @@ compressors have no such kernel, so their layout is described instead.
 from __future__ import annotations
 
 import dataclasses
+import math
 from typing import Any
 
 import torch
@@ -88,8 +89,5 @@ def _pattern(
     shape: tuple[int, ...], seed: int, dtype: torch.dtype, device: torch.device
 ) -> torch.Tensor:
     """Returns multiples of 1/64 between -2 and 2, which every key and value dtype holds exactly."""
-    count = 1
-    for size in shape:
-        count *= size
-    steps = torch.arange(count, dtype=torch.int64) * (36 + seed) % 255 - 127
+    steps = torch.arange(math.prod(shape), dtype=torch.int64) * (36 + seed) % 255 - 127
     return (steps.to(torch.float32) / 64).reshape(shape).to(dtype).to(device)

@@ -37,6 +37,10 @@ class _Loading:
     outdated: bool = False
     """Whether the load must fail, because the weights have changed or its memory was unmapped."""
 
+    def cancel(self) -> None:
+        for _, moving in self.moving:
+            moving.cancel()
+
 
 @dataclass(slots=True)
 class _Saving:
@@ -144,8 +148,7 @@ class WorkerSide:
         for name in ended & self._loading.keys():
             loading = self._loading[name]
             loading.unwanted = True
-            for _, moving in loading.moving:
-                moving.cancel()
+            loading.cancel()
         for name, loading in list(self._loading.items()):
             if all(moving.done() for _, moving in loading.moving):
                 del self._loading[name]
@@ -182,8 +185,7 @@ class WorkerSide:
     def close(self) -> None:
         """Cancels loads, waits for saves until their deadlines, and unregisters the memory."""
         for loading in self._loading.values():
-            for _, moving in loading.moving:
-                moving.cancel()
+            loading.cancel()
         for saving in self._saving:
             self._end_save(saving)
         self._saving.clear()
@@ -239,8 +241,7 @@ class WorkerSide:
         """Cancels all loads in flight, and marks their blocks as unusable."""
         for loading in self._loading.values():
             loading.outdated = True
-            for _, moving in loading.moving:
-                moving.cancel()
+            loading.cancel()
 
     def _load(self, part: Blocks) -> list[Moving]:
         return [self._moving(self._memory.load, *each, part) for each in self._handles[part.group]]
