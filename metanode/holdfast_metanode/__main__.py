@@ -13,7 +13,7 @@ from holdfast_metanode.daemon import run
 
 
 def main() -> int:
-    """Reads the arguments and runs the daemon; its exit status."""
+    """Parses the arguments, runs the daemon and returns its exit status."""
     parser = argparse.ArgumentParser(
         prog="holdfast metanode", description="One member of Holdfast's metadata cluster."
     )

@@ -1,4 +1,4 @@
-"""The leader's metrics of the KV cache, for the tenants and spaces that have series of usage."""
+"""The leader's KV cache metrics, for the tenants and spaces that also have usage metrics."""
 
 from __future__ import annotations
 

@@ -9,13 +9,13 @@ from typing import Protocol
 
 
 class Clock(Protocol):
-    """Where time comes from; simulated in tests/simulation."""
+    """A source of time, which tests/simulation replaces."""
 
     def monotonic_ms(self) -> int:
-        """Milliseconds since some moment, never backwards. For deadlines and timers."""
+        """Returns milliseconds that never run backwards, for deadlines and timers."""
 
     def unix_ms(self) -> int:
-        """Milliseconds since 1970, UTC. For stamps on commands and tickets only."""
+        """Returns the Unix time in milliseconds, only for timestamps of commands and tickets."""
 
 
 class MachineClock(Clock, Protocol):
@@ -23,7 +23,7 @@ class MachineClock(Clock, Protocol):
 
     @property
     def boot_id(self) -> str:
-        """Differs between machines, and after each reboot."""
+        """An id that differs between machines, and after each reboot."""
 
     def boot_ms(self) -> int:
         """Milliseconds since the machine booted, including those in which it was suspended."""
@@ -34,17 +34,14 @@ class SystemClock:
 
     @cached_property
     def boot_id(self) -> str:
-        """The kernel's id of this boot."""
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
     def boot_ms(self) -> int:
-        """CLOCK_BOOTTIME, milliseconds."""
         return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
 
     def monotonic_ms(self) -> int:
-        """CLOCK_BOOTTIME too, because a leader's lease must expire while its machine sleeps."""
+        """Returns CLOCK_BOOTTIME, because a leader lease must expire while the machine sleeps."""
         return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
 
     def unix_ms(self) -> int:
-        """CLOCK_REALTIME, milliseconds."""
         return time.time_ns() // 1_000_000

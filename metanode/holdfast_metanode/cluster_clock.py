@@ -1,6 +1,6 @@
-"""The cluster's time at one member: the boot clock plus an offset that one clock cannot move.
+"""The cluster's time at one member: its boot clock plus an offset that no single clock can move.
 
-The boot clock (CLOCK_BOOTTIME) is slewed by NTP and counts a suspension, but is never set. Every
+The boot clock (CLOCK_BOOTTIME) is slewed by NTP and runs during a suspend, but is never set. Every
 time in this module is an offset from it, so that readings of different ages can be compared.
 """
 
@@ -25,9 +25,9 @@ _LOG = structlog.get_logger("clock")
 JUMP_MS = TIMES.credential_skew_s * 1000
 """Clocks agree if they are at most this far apart. A larger change of the time is a jump."""
 _PRECISION_MS = 2_000
-"""Of another process's reading, which may be in whole seconds and was some time on its way."""
+"""The precision of another process's reading, which may be in whole seconds and is delayed."""
 _NOISE_MS, _ROUNDING_MS = 100, 1
-"""Differences that do not move the time: from another machine's clock, and from this one's."""
+"""The differences that are ignored: from another machine's clock, and from this machine's."""
 _READING_LIFE_MS = 10_000
 _SHORT_HOLD_MS, _LONG_HOLD_MS = 2_000, 30_000
 """For how long clocks must agree on a jump before it is made."""
@@ -72,15 +72,15 @@ class ClusterClock:
                 self._offset_ms, self._deletes_from_ms = int(offset_ms), int(deletes_from_ms)
 
     def unix_ms(self) -> int:
-        """Returns the cluster's time. In doubt it is the later of the times in question, so that
-        neither a key nor a site's fence outlasts its end."""
+        """Returns the cluster's time. While a jump is pending, it returns the later of the two
+        times, so that neither a key nor a site's fence outlives its expiry."""
         offset_ms, proposed = self._offset_ms, self._proposed
         if offset_ms is None:
             return max(self.machine.unix_ms(), self._state_ms)
         return self.machine.boot_ms() + max(offset_ms, proposed[0] if proposed else offset_ms)
 
     def plausible_ms(self, claimed_ms: int) -> int:
-        """Returns the nearest of the times that a caller with a right clock could have."""
+        """Returns the cluster's or the machine's time, whichever is closest to `claimed_ms`."""
         times = [self.unix_ms(), self.machine.unix_ms()]
         if self._offset_ms is not None:
             times.append(self.machine.boot_ms() + self._offset_ms)
@@ -93,7 +93,7 @@ class ClusterClock:
 
     @property
     def is_in_doubt(self) -> bool:
-        """Whether the time may be much later than this member has it."""
+        """Whether the cluster's time is unknown, or may be about to jump forward."""
         offset_ms, proposed = self._offset_ms, self._proposed
         return offset_ms is None or (proposed is not None and proposed[0] > offset_ms + JUMP_MS)
 
@@ -118,7 +118,7 @@ class ClusterClock:
             )
 
     def skews_ms(self) -> dict[str, int]:
-        """Returns by how much each clock that was heard lately is ahead of the cluster's time."""
+        """Returns how far each recently reported clock is ahead of the cluster's time."""
         offset_ms = self.unix_ms() - self.machine.boot_ms()
         return {name: each.offset_ms - offset_ms for name, each in self._fresh().items()}
 
@@ -137,7 +137,7 @@ class ClusterClock:
         self._move_to(unix_ms - self.machine.boot_ms())
 
     def confirm(self, operator_ms: int) -> None:
-        """Ends any doubt and any pause, on an operator's word. Raises FailedPrecondition."""
+        """Accepts the time that an operator confirms, and unpauses. Raises FailedPrecondition."""
         unix_ms = self.plausible_ms(operator_ms)
         if abs(unix_ms - operator_ms) > JUMP_MS:
             raise FailedPrecondition(
@@ -149,25 +149,25 @@ class ClusterClock:
         self._save()
 
     def review(self, clocks: int) -> None:
-        """Moves the time to where most machines have it. `clocks` counts the cluster's members
-        and data nodes, whether they are heard or not."""
+        """Moves the time toward the median of the machines' clocks. `clocks` is the number of
+        members and data nodes in the cluster, including those that have not reported."""
         self._readings = readings = self._fresh()
         now_ms, own_ms = self.machine.boot_ms(), readings[_OWN].offset_ms
         held_ms = own_ms if self._offset_ms is None else self._offset_ms
         low_ms, high_ms = _medians(readings.values())
         if self._offset_ms is None and high_ms - low_ms > JUMP_MS:
-            self._proposed = None  # Half against half, and nothing to break the tie.
+            self._proposed = None  # The clocks are split evenly, and nothing breaks the tie.
             return
         target_ms = min(max(held_ms, low_ms), high_ms)
-        # This machine's clock and the present time are exact, unlike the readings of others.
+        # Prefer this machine's clock or the current time, which are exact, to a remote reading.
         target_ms = next(
             each for each in (own_ms, held_ms, target_ms) if abs(each - target_ms) <= _PRECISION_MS
         )
         has_quorum = 2 * len(readings) > clocks
-        # A reading that was delayed looks early, so even a short step back must prove to last.
+        # A delayed reading looks like a step back, so even a short step back must persist first.
         if self.is_set and -_PRECISION_MS <= target_ms - held_ms <= JUMP_MS:
             self._has_agreed |= has_quorum
-            # This process may have stood still between reading its two clocks.
+            # This process may have been paused between reading its two clocks.
             own_noise_ms = _ROUNDING_MS + now_ms - readings[_OWN].at_ms
             noise_ms = own_noise_ms if target_ms == own_ms else _NOISE_MS
             self._move_to(target_ms if has_quorum else held_ms, noise_ms)
@@ -181,7 +181,7 @@ class ClusterClock:
             self.follow(now_ms + target_ms)
 
     def _hold_ms(self, target_ms: int, clocks: int) -> int | None:
-        """Returns for how long the clocks must agree on a jump, or None if too few are heard."""
+        """Returns how long the clocks must agree on a jump, or None if too few have reported."""
         readings = self._readings.values()
         agreeing = [each for each in readings if abs(each.offset_ms - target_ms) <= JUMP_MS]
         if not self.is_set and len(agreeing) >= clocks:
@@ -213,7 +213,7 @@ class ClusterClock:
         self._proposed = None
 
     def _save(self) -> None:
-        """The file is not synced, because it means nothing after a reboot."""
+        """Writes the offset to its file, without a sync, since it is useless after a reboot."""
         partial = self._path.with_suffix(".partial")
         content = [self.machine.boot_id, self._offset_ms, self._deletes_from_ms]
         try:

@@ -1,7 +1,7 @@
-"""Configuration of one metadata member: a TOML file, checked once, frozen.
+"""The configuration of one metadata member, which is read from a TOML file and then frozen.
 
-What all members must agree on stands under `[cluster]` and is used at bootstrap;
-the rest may differ from process to process.
+The settings under `[cluster]` must be equal on all members, and are used at bootstrap. The others
+may differ between members.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ Address = Annotated[
 ]
 """`host:port`, IPv6 in brackets."""
 PeerAddress = Annotated[Address, AfterValidator(_port_to_connect_to)]
-"""An `Address` that others connect to: clients are told of it."""
+"""An `Address` that others connect to, which therefore needs a port other than 0."""
 
 
 class MemberAddress(ConfigSection):
@@ -57,7 +57,7 @@ class MemberAddress(ConfigSection):
 
 
 class MemberSection(ConfigSection):
-    """This process."""
+    """The identity, data directory and addresses of this member."""
 
     id: int = Field(ge=1, le=MEMBER_ID_MAX)
     """The node's Raft id. Never reuse it with another disk."""
@@ -308,7 +308,7 @@ class MetanodeConfig(ConfigSection):
                 f"member.listen is {self.member.listen}: an address other than loopback requires "
                 "[tls] with certificate, key and ca_file"
             )
-        # Members register it, and each would find itself in place of the others.
+        # A wildcard address would be registered, and would connect each member to itself.
         if _is_everywhere(self.reached_at):
             raise ValueError(
                 f"{self.reached_at} is not an address that other machines can connect to: set "
@@ -327,7 +327,7 @@ class MetanodeConfig(ConfigSection):
 
     @property
     def reached_at(self) -> str:
-        """`host:port` for the others; port 0 stands for the one that this member gets."""
+        """The `host:port` at which others reach this member. Port 0 means the port it binds."""
         if self.member.advertise is not None:
             return self.member.advertise
         listen = self.member.listen
@@ -364,7 +364,7 @@ def load_config(path: Path) -> MetanodeConfig:
         values["backup"]["directory"] = resolve_path(path, text)
     resolve_key_paths(path, values)
     _resolve_issuer_paths(path, values.get("identity"))
-    # Earlier releases started these paths at the working directory.
+    # Earlier releases resolved these paths against the working directory.
     for section, field, marker in (
         ("member", "data", IDENTITY_FILE),
         ("tls", "certificate", ""),

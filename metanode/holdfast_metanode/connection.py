@@ -8,14 +8,14 @@ from dataclasses import dataclass
 
 @dataclass(slots=True, eq=False)
 class Connection:
-    """Is the `context` of each handler. A gRPC call has one of its own."""
+    """The `context` that each handler receives. Every gRPC call gets a new one."""
 
     peer: str
     """The caller's address in gRPC's form, such as `ipv4:10.0.0.1:4711`."""
     headers: Mapping[str, str]
     is_framed: bool = False
     deadline_s: float = 0.0
-    """Of the present call, on the clock of `time.monotonic`."""
+    """The deadline of the current call, on the clock of `time.monotonic`."""
     is_authenticated: bool = False
     has_tenant_key: bool = False
     signature: str = ""
@@ -23,8 +23,8 @@ class Connection:
     gateway_token: tuple[str, int] = ("", 0)
     """The last token that was valid, and the second in which it was verified."""
     identity: object = None
-    """The holder of a tenant's key, as `services.callers` has found and keeps it."""
+    """The authenticated holder of a tenant's key, which `services.callers` caches here."""
     origin: tuple[object, bytes] = (None, b"")
-    """What the commands of its writes say of their sender, and what that was made from."""
+    """A cache: what the sender of this connection's writes was encoded from, and the encoding."""
     on_request: Callable[[bytes], None] | None = None
-    """A handler of a stream may set it, to take further framed requests without its task."""
+    """A callback that a stream's handler may set, to receive framed requests outside its task."""

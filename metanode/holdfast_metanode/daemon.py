@@ -1,4 +1,4 @@
-"""The metadata daemon: the one place where its parts are made and joined."""
+"""The metadata daemon, which creates and connects all parts of a member."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ _SWITCH_INTERVAL_S = 0.0005
 _GC_ALLOCATIONS = 20_000
 _BACKGROUND_JOBS_MAX = 2
 _THREADS_MAX = 32
-"""Jobs may wait long for data nodes. In a small machine's default pool, calls queue behind them."""
+"""The size of the default thread pool. It is large, as jobs may block on data nodes for long."""
 _HAND_OVER_S = 1.0
 _AUDIT_DRAIN_S = 0.5
 _REPAIRS_MAX = 8
@@ -89,9 +89,9 @@ _REPAIRS_MAX = 8
 
 
 class Metanode:
-    """One metadata member in this process. Made and used on one event loop.
+    """One metadata member, which is created and used on one event loop.
 
-    `repaired` says what was repaired just before. Raises RepairNeededError.
+    `repaired` describes a repair that preceded this start. Raises RepairNeededError.
     """
 
     def __init__(self, config: MetanodeConfig, repaired: str = "") -> None:
@@ -125,7 +125,7 @@ class Metanode:
         self._machine = StateMachine(self._store)
         self._notifier = WatchNotifier(self._machine)
         self._appends = AppendNotifier()
-        self._driver = HostDriver(self._fatal)  # In order: behind the damage that caused it.
+        self._driver = HostDriver(self._fatal)  # Reported after any damage that caused it.
         self._host = self._make_host()
         self._host.applier.is_watched = self._appends.has_waiters
         deadline_ms = config.raft.command_deadline_ms
@@ -196,7 +196,7 @@ class Metanode:
             return view.cluster().cluster_id if view.bootstrapped() else b""
 
     def _report(self, item: Item) -> None:
-        with suppress(HoldfastError):  # a full inbox: the next heartbeat finds out as well
+        with suppress(HoldfastError):  # If the inbox is full, the next heartbeat detects the same.
             self._host.submit(item)
 
     def _tell(self, report: TurnReport) -> None:
@@ -230,10 +230,8 @@ class Metanode:
         if not self._failure.done():
             self._failure.set_exception(error)
 
-    # ------------------------------------------------------------------------ life
-
     async def start(self) -> None:
-        """Listens and takes part. Raises FailedPrecondition when the address cannot be had."""
+        """Starts the server and all jobs. Raises FailedPrecondition if it cannot listen."""
         member = self._context()
         self._server = Server(member, self._tls, self._requests, self._key_uses)
         self.address = self._server.address
@@ -320,11 +318,11 @@ class Metanode:
             self._fail(error)
 
     async def failed(self) -> None:
-        """Waits for what this member cannot survive, and raises it."""
+        """Waits for a fatal error of this member, and raises it."""
         await asyncio.shield(self._failure)
 
     async def _hand_over(self) -> None:
-        """Makes the most advanced other voter lead, so that nobody waits for an election."""
+        """Transfers leadership to the most up-to-date voter, so that no election is needed."""
         status = self._host.status
         voters = set(status.configuration.voters) - {self._config.member.id}
         able = [
@@ -340,7 +338,7 @@ class Metanode:
                 await self._proposer.wait_for_step_down(_HAND_OVER_S)
 
     async def stop(self) -> bool:
-        """Hands leadership over, ends calls and threads, closes files. False if the log hangs."""
+        """Shuts the member down. Returns False if a sync of the Raft log did not end in time."""
         ready_file = self._config.member.ready_file
         if ready_file is not None:
             ready_file.unlink(missing_ok=True)
@@ -357,7 +355,7 @@ class Metanode:
             await self._server.stop(min(grace_s / 4, 1.0))
         await self._network.close()
         await self._channels.close()
-        if self._metrics is not None:  # before the store, which it reads
+        if self._metrics is not None:  # The metrics server reads the store, so it closes first.
             await asyncio.to_thread(self._metrics.close)
         stopped = await self._driver.stop(grace_s / 2)
         self._executor.shutdown(wait=False, cancel_futures=True)
@@ -372,7 +370,7 @@ class Metanode:
 
 
 def _open_log(data: Path, data_key: EncryptionKey | None) -> RaftLog:
-    """The log's lock shows that no other member runs on the folder before anything is replaced."""
+    """Opens the Raft log. Pending replacements are applied only after its lock was obtained."""
     try:
         log = open_log(data, data_key)
         if member_folder.has_changes(data):
@@ -396,12 +394,12 @@ def _follow_node_ca(config: MetanodeConfig) -> Callable[[], bytes]:
 def _write_whole(path: Path, text: str) -> None:
     partial = path.with_name(path.name + ".partial")
     partial.write_text(text)
-    partial.chmod(0o644)  # no secret, and who waits for it may be another user
+    partial.chmod(0o644)  # The address is no secret, and another user may wait for it.
     partial.rename(path)
 
 
 async def serve(config: MetanodeConfig) -> None:
-    """Runs one member until SIGTERM or SIGINT. Raises what it cannot survive."""
+    """Runs one member until SIGTERM or SIGINT, repairing it as needed. Raises fatal errors."""
     loop = asyncio.get_running_loop()
     loop.set_default_executor(ThreadPoolExecutor(_THREADS_MAX, "job"))
     wanted = asyncio.Event()
@@ -447,15 +445,15 @@ async def _serve_once(
 
 
 def run(config: MetanodeConfig) -> int:
-    """Runs the daemon; its exit status. 0: asked to stop, 1: failed, 2: wrong configuration."""
+    """Runs the daemon. Returns 0 after a signal, 1 after a failure, or 2 for invalid settings."""
     configure_logging(config.log_level, member=config.member.id)
     identity.make_files_private()
     raise_descriptor_limit()
     keep_freed_memory()
-    # Calls leave few cycles, and a full collection over the modules would delay all of them.
+    # Calls create few reference cycles, and a full collection would stall all calls.
     gc.freeze()
     gc.set_threshold(_GC_ALLOCATIONS)
-    # The thread that syncs the log must not wait long for the interpreter.
+    # The thread that syncs the Raft log must not wait long for the GIL.
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     try:
         uvloop.run(serve(config))

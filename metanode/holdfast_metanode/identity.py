@@ -1,4 +1,4 @@
-"""Which member a data folder belongs to, and that nobody else reads it."""
+"""Records which member owns a data folder, and keeps other users from reading the folder."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ _SKIPS_COMMENTS = "skips_secret_comments"
 _WRAPPED_KEY = "wrapped_data_key"
 _VERSION = 1
 _ENCRYPTED_VERSION = 2
-"""Releases without encryption refuse it."""
+"""The version for encrypted folders, which releases without encryption refuse to open."""
 _OTHERS = 0o077
-"""What a mode grants to everybody but the owner."""
+"""The permission bits of the group and of other users."""
 
 
 def claim(folder: Path, member_id: int, secret: Secret | None = None) -> None:
     """Marks `folder` as this member's, and as in use with `secret` if one is given.
 
-    Raises ConfigInvalid if the folder is another member's, or if the earlier release that last ran
-    on it took another secret from the same file: the member could not reach its peers.
+    Raises ConfigInvalid if the folder is another member's, or if the earlier release that last used
+    it read the secret file differently, which would cut the member off from its peers.
     """
     try:
         folder.mkdir(parents=True, exist_ok=True)
@@ -98,14 +98,14 @@ def _read(path: Path, member_id: int) -> dict[str, object]:
 
 
 def make_files_private() -> None:
-    """Whatever this process makes from now on, only its user reads: log and state hold the key that
-    signs the cluster's tickets, and native code makes most of these files."""
+    """Sets a umask that makes new files private, including those of native code. The log and the
+    state hold the key that signs the cluster's tickets."""
     os.umask(_OTHERS)
 
 
 def _close_to_others(folder: Path) -> None:
-    """Takes from others what an earlier build, or whoever made the folder, let them read."""
-    # The folder first: once it is closed, nobody gets at the files any more.
+    """Removes other users' access to the folder and to the member's files in it."""
+    # The folder comes first, because closing it protects all files at once.
     _tighten(folder)
     for name in (IDENTITY_FILE, "clock.json", "raft", "state"):
         _tighten(folder / name)
@@ -120,9 +120,9 @@ def _tighten(path: Path) -> None:
         if mode & _OTHERS:
             path.chmod(mode & ~_OTHERS)
     except FileNotFoundError:
-        pass  # not made yet, or gone meanwhile
+        pass  # The file does not exist yet, or was just removed.
     except OSError as error:
-        # A volume's root may belong to somebody else; that is no reason to lose a member.
+        # A mount point may belong to another user, which should not keep the member from starting.
         _LOG.warning(
             "failed to restrict file permissions; other users may be able to read this member's "
             "secrets",

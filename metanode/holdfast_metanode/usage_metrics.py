@@ -24,9 +24,9 @@ from holdfast_proto.command_pb2 import TenantRecord
 from holdfast_proto.streams_pb2 import TopicRecord
 
 SERIES_MAX = 1000
-"""Tenants, spaces, volumes, topics and functions that are reported, of each kind."""
+"""The most tenants, spaces, volumes, topics or functions that get series, of each kind."""
 _SCANNED_MAX = 20_000
-"""Records of each kind that one scrape reads."""
+"""The most records of each kind that one scrape reads."""
 _NEAR_QUOTA = 0.8
 _LATE_TABLE_MS = 900_000
 
@@ -97,7 +97,7 @@ METRICS = (
 
 class _Row(NamedTuple):
     rank: tuple[bool, int]
-    """Whether it is near a quota or late, and its size. The highest are reported."""
+    """Whether the item is near a quota or late, and then its size. The highest ranks get series."""
     labels: tuple[str, ...]
     values: dict[str, int]
 
@@ -231,7 +231,7 @@ def _functions(
     reader, partitions_left = view.reader, _SCANNED_MAX
     for inbox in inboxes:
         source, lost = None, 0
-        with contextlib.suppress(InvalidArgument):  # Tenants can set any property.
+        with contextlib.suppress(InvalidArgument):  # A tenant may have set an invalid name.
             name = inbox.properties[SOURCE_PROPERTY]
             source = topics.find_topic(reader, inbox.tenant_number, name)
         if source is not None:

@@ -6,14 +6,14 @@ from holdfast_metanode.clock import Clock
 from holdfast_proto import audit_pb2 as audit
 
 DETAILED_MAX = 64
-"""Waiting records of one log that name their object. Later ones name only the caller."""
+"""Once this many records wait for one log, further ones name only the caller, not the object."""
 CALLERS_MAX = 96
-"""Waiting records of one log. Further refusals are only counted, in one more record."""
+"""Once this many records wait for one log, further refusals are counted in one summary record."""
 BURST_RECORDS = 256
 RECORD_INTERVAL_MS = 1000
 """After a burst, a log gets one record in this time on average, from each metadata node."""
 _WAITING_MAX = 8192
-"""In all logs. Beyond it, each log has only its counting record."""
+"""Once this many records wait in all logs together, new refusals go into summary records."""
 _BATCH_RECORDS = 128
 _OBJECT = ("volume", "path", "source", "target", "claimed_address")
 _CALLER = ("actor", "key", "subject", "action", "code", "protocol", "address", "gateway", "node")

@@ -1,4 +1,4 @@
-"""Who makes the present call and from where, as its audit records state it."""
+"""Describes the caller of the current RPC and its address, for the audit records."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ _PROTOCOL = re.compile(PROTOCOL_PATTERN)
 
 
 class AuditCall:
-    """The dispatcher creates one for each call, and authentication fills in the caller."""
+    """The audit data of one RPC. The dispatcher creates it; authentication fills in the caller."""
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
         self.credential = ("", "")
-        """The tenant's name and the key of a call to a tenants' service, which checks them."""
+        """The tenant name and key that a call to a tenant service presents, still unchecked."""
         self.actor = ""
-        """Empty until the caller is authenticated."""
+        """The caller's name, which is empty until the caller is authenticated."""
         self.key = ""
         self.subject = ""
         self.tenant: records.TenantRecord | None = None
@@ -38,13 +38,13 @@ class AuditCall:
         self.act: audit.AuditRecord | None = None
         """What an audited call does. It is stored by the commands that the call proposes."""
         self.note = ""
-        """Begins the `detail` of the record if the call succeeds. It travels in the command, so
-        members of all releases store the same text."""
+        """The start of the record's `detail` if the call succeeds. The note is part of the Raft
+        command, so that members of all releases store the same text."""
         self.is_in_command = False
-        """Whether a command has carried `act`. Otherwise it is queued like a refusal."""
+        """Whether a command has carried `act`. If none has, the record is queued like a refusal."""
 
     def caller(self) -> audit.AuditRecord:
-        """Returns a record of the caller and its connection. A batch may have many clients."""
+        """Returns a record of the caller, without a client address: a batch can have several."""
         protocol = self.connection.headers.get(PROTOCOL_HEADER, "")
         address = host_of_peer(self.connection.peer)
         record = audit.AuditRecord(
@@ -72,7 +72,7 @@ CALL: ContextVar[AuditCall] = ContextVar("audit_call")
 
 
 def set_client_address(record: audit.AuditRecord, address: str) -> None:
-    """Notes for whom the caller says it acts. Only an authenticated gateway is believed."""
+    """Records the client address that the caller states, as a mere claim unless it is a gateway."""
     if _ADDRESS.fullmatch(address):
         if record.gateway:
             record.address = address
@@ -90,5 +90,5 @@ def attach_act(command: records.Command) -> None:
 
 
 def omit_act() -> None:
-    """Leaves no record of the present call, which has found nothing to change."""
+    """Suppresses the audit record of the current call, which found nothing to change."""
     CALL.get().act = None

@@ -15,7 +15,7 @@ def succeeded(actor: str, method: str, target: str, peer: str) -> None:
 
 
 def failed(actor: str, method: str, target: str, peer: str, code: str) -> None:
-    """What `actor` asked for was refused with `code`; it had the right to ask."""
+    """Logs that an authorized call by `actor` failed with the error `code`."""
     _AUDIT.info(
         "audit", outcome="failed", actor=actor, method=method, target=target, peer=peer, code=code
     )

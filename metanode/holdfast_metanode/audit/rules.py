@@ -20,7 +20,7 @@ _Handler = TypeVar("_Handler", bound=Callable[..., Any])
 _UnaryHandler = TypeVar("_UnaryHandler", bound=Callable[..., Awaitable[Any]])
 
 _NOT_RECORDED = re.compile(r"sequence|audit|.*(key|secret|token|password|signature)s?")
-"""Request fields left out, like those of bytes. The command notes a change of `audit` itself."""
+"""Request fields that are not recorded. The command itself records a change of `audit`."""
 _VALUE_CHARACTERS_MAX = 300
 _ITEMS_MAX = 16
 
@@ -37,7 +37,7 @@ class AuditRule:
         return cleaned(" ".join(f"{field}={getattr(request, field)}" for field in self.fields))
 
     def detail(self, request: Message) -> str:
-        """Returns the request's other arguments, so that a new setting is never forgotten."""
+        """Returns all other arguments of the request, so that new fields are recorded too."""
         return cleaned(" ".join(_arguments(request, self.fields)))
 
 
@@ -60,7 +60,7 @@ def _arguments(message: Message, left_out: tuple[str, ...] = ()) -> Iterator[str
 
 
 def _item(name: str, items: Any, item: Message | str) -> str:
-    """Of a map, only the values of labels are shown: those of others are users' own data."""
+    """Formats a list item or map key. Map values may be user data, so only those of labels show."""
     if isinstance(item, Message):
         return f"({' '.join(_arguments(item))})"
     return f"{item}={items[item]}" if name == "labels" else item

@@ -15,13 +15,13 @@ _CREDENTIAL = re.compile(
     r"|(hf[a-z]{1,16}_[0-9]{1,18}_[0-9a-f]{16}_)[0-9a-f]{64}"
     r"|(?<![A-Za-z0-9_-])(hf_)[A-Za-z0-9_-]{43}(?![A-Za-z0-9_-])"
 )
-"""Only exact forms match, so that ordinary names stay readable. The groups are not secret."""
+"""Matches only whole credentials, so that names stay readable. Groups capture the public prefix."""
 _NAMED_SECRET = re.compile(
     r"""((?:secret|password|token|credential)\w{0,32}['"]?\s{0,8}(?:=>?)?\s{0,8}')"""
     r"[^'\s*()]{1,512}(?=')",
     re.IGNORECASE,
 )
-"""The value has no spaces, comments or brackets, so that no SQL can pass for a secret."""
+"""Matches a value named as a secret. It has no spaces or brackets, so it cannot hide any SQL."""
 
 
 def cleaned(text: str) -> str:
@@ -34,10 +34,10 @@ def cleaned(text: str) -> str:
 
 
 def cleaned_statement(text: str, own_secret: str) -> str:
-    """As `cleaned`, up to 8 KiB. It also masks the caller's secret, and values named as secrets."""
+    """Returns an SQL statement cut to 8 KiB, with credentials and named secrets masked."""
     masked = _CREDENTIAL.sub(r"\1\2\3***", text.replace(own_secret, "***"))
     masked = _NAMED_SECRET.sub(r"\1***", masked)
-    if len(text) >= STATEMENT_CHARACTERS_SENT:  # The client's cut may have left half a secret.
+    if len(text) >= STATEMENT_CHARACTERS_SENT:  # Truncation may have split a secret.
         masked = masked[:-_SECRET_CHARACTERS_MAX]
     elif len(masked.encode()) <= _STATEMENT_BYTES_MAX:
         return masked

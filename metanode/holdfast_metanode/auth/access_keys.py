@@ -21,7 +21,7 @@ from holdfast_proto import namespace_pb2 as ns
 _NAMES_MAX = 32
 _RULES_MAX = 32
 _PLAIN_ACTIONS = frozenset((*DEFAULT_ACTIONS, Action.MANAGE))
-"""Those that every release knows."""
+"""The actions that every release knows."""
 _DESCRIPTION_CHARACTERS_MAX = 256
 _LIFETIME_MS_MAX = 100 * 365 * 86_400_000
 
@@ -60,7 +60,7 @@ def new_key_id() -> str:
 
 
 def _refuse_wildcard(prefix: str) -> None:
-    """Derived keys are exempt, because programs take their prefixes from paths that exist."""
+    """Rejects a prefix like `logs/*`. Derived keys skip this: their prefixes are real paths."""
     if wildcard := re.search(r"(?<![^/])\*|\*+$", prefix):
         meant = prefix[: wildcard.start()]
         advice = f"write {shortened(meant)}" if meant else "leave the prefix out"
@@ -118,7 +118,7 @@ def checked_rules(scope: ns.AccessScope) -> list[ns.AccessScope]:
                 "and groups each"
             )
     rules = [_checked_rule(rule) for rule in rules]
-    # A group spans topics, so it cannot be permitted for only some of those that the key reads.
+    # A consumer group spans topics, so a key cannot use it for only some of the topics it reads.
     on_topics = [it for it in rules if it.topics or not (it.volumes or it.prefixes or it.spaces)]
     readers = [rule for rule in on_topics if Action.READ in rule.actions]
     if len({frozenset(rule.groups) for rule in readers}) > 1:

@@ -19,10 +19,10 @@ SALT_BYTES = 16
 
 
 def derive_key(secret: Secret, tenant: str, nonce: bytes) -> str:
-    """The text of an API key.
+    """Returns the text of an API key.
 
-    `nonce`: random bytes, the caller's client id and sequence where it may retry. So a retry that
-    another leader answers shows the same key, and no key lies in the log.
+    For a call that may be retried, `nonce` is the caller's random client id and sequence number.
+    Another leader then derives the same key for a retry, and the Raft log never holds a key.
     """
     message = len(nonce).to_bytes(2, "little") + nonce + tenant.encode()
     secret_key = hashlib.blake2b(
@@ -33,11 +33,11 @@ def derive_key(secret: Secret, tenant: str, nonce: bytes) -> str:
 
 
 def hash_key(key: str, salt: bytes) -> records.KeyHash:
-    """What is stored of a key."""
+    """Returns the salted hash under which a key is stored."""
     digest = hashlib.blake2b(key.encode(), salt=salt, digest_size=32, person=b"hf key hash")
     return records.KeyHash(salt=salt, hash=digest.digest())
 
 
 def matches(key: str, stored: records.KeyHash) -> bool:
-    """Whether `key` is the one that was stored; takes the same time either way."""
+    """Returns whether `key` has the stored hash, comparing in constant time."""
     return hmac.compare_digest(hash_key(key, stored.salt).hash, stored.hash)

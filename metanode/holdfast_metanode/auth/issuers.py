@@ -70,14 +70,14 @@ class Issuer:
         self._headers()
 
     async def check_signature(self, token: str, header: dict[str, Any]) -> None:
-        """Raises Unauthenticated, or FailedPrecondition if the keys cannot be fetched."""
+        """Raises Unauthenticated for a bad signature, or FailedPrecondition if no keys load."""
         is_signed = self._has_signed(token, header)
         is_fresh = self._monotonic_ms() - self._fetched_ms < _FRESH_MS
         if is_signed and is_fresh:
             return
         if self._refresh is None or self._refresh.done():
             self._refresh = asyncio.create_task(self._refresh_keys())
-        # A call that waits holds a gateway's slot, so few do if waiting is unlikely to help.
+        # A waiting call occupies a gateway's slot, so few wait if a refresh will hardly help.
         if has_waited := self._waiting < _WAITING_MAX or not (is_fresh or self._has_failed):
             is_brief = is_signed or self._has_failed
             self._waiting += 1
@@ -88,7 +88,7 @@ class Issuer:
         if self._has_signed(token, header):
             return
         if self._has_failed or not has_waited:
-            # After Unavailable, a gateway would ask the other members until its deadline.
+            # A gateway would retry Unavailable on the other members until its deadline.
             raise FailedPrecondition(
                 f"the keys of issuer {self.url} cannot be fetched now: try again, or see the "
                 "metadata leader's log",
@@ -162,7 +162,7 @@ async def signed_claims(issuers: Iterable[Issuer], token: str) -> dict[str, Any]
 
 
 def check_times(claims: dict[str, Any], now_s: float) -> None:
-    """Raises Unauthenticated. PyJWT would judge by the machine's clock, not by the cluster's."""
+    """Raises Unauthenticated unless the token is valid at `now_s`. PyJWT would use local time."""
     expiry_s, start_s = claims.get("exp"), claims.get("nbf", 0)
     if not (isinstance(expiry_s, int | float) and isinstance(start_s, int | float)):
         raise refusal("it needs an expiry, and its times must be numbers")

@@ -17,17 +17,17 @@ from holdfast_proto import namespace_pb2 as ns
 
 _BACKDATED_S = 5  # a data node's clock may lag a little
 _SIGNED_KEPT = 256
-"""Clients that ask in the same second get equal tickets, and signing is half of such a call."""
+"""The size of the signature cache. Clients that ask in the same second get equal tickets."""
 ACCESS_KEY_TICKET_LIFE_S = 60
 """Bounds the time for which a revoked access key can still reach data nodes."""
 NEWEST_SIGNS_AFTER_S = TIMES.credential_skew_s + 30
-"""From a new signing key to its first ticket. Data nodes hear of the key within seconds, but this
-member's clock may be ahead of the leader's; a node that did not know it would refuse callers."""
+"""The delay before a new signing key is used. Data nodes learn the key within seconds, and reject
+its tickets until then, but this member's clock may be ahead of the leader's."""
 
 
 class TicketIssuer:
-    """`life_s`: from issue to end of every ticket. `check_time` raises while the clock cannot be
-    trusted, because a ticket cannot be revoked."""
+    """Issues tickets that last `life_s` seconds. A ticket cannot be revoked, so none is issued
+    while the clock is in doubt: `check_time` must raise then."""
 
     def __init__(
         self, clock: Clock, life_s: int, check_time: Callable[[], None] = lambda: None
@@ -40,7 +40,7 @@ class TicketIssuer:
 
     @property
     def key_pause_s(self) -> int:
-        """From a new signing key to the next one: tickets of the key that then goes have ended."""
+        """The least time between key rotations, so that the dropped key's tickets have expired."""
         return NEWEST_SIGNS_AFTER_S + self._life_s
 
     def for_tenant(
@@ -51,10 +51,10 @@ class TicketIssuer:
         *,
         may_map: bool = False,
     ) -> meta.Ticket:
-        """Opens connections in the tenant's name.
+        """Returns a ticket that opens connections to data nodes as the tenant.
 
         This ticket's rights decide only whether a connection may map a node's memory for reading,
-        which holds all of the tenant's blocks. That of an access key needs `may_map`.
+        which holds all of the tenant's blocks. An access key gets that right only with `may_map`.
         """
         rights = Rights.ALL if key is None or may_map else Rights.NONE
         return self._mint(cluster, TicketKind.TENANT, key, rights, tenant=tenant_number)
@@ -69,7 +69,7 @@ class TicketIssuer:
         needs_write_keys: bool = False,
         until_ms: int | None = None,
     ) -> meta.Ticket:
-        """Binds one space. Data nodes see what they store of it: chunks, each of one owner.
+        """Returns a ticket for one space, which states the size of the chunks that nodes store.
 
         The ticket expires by the Unix time `until_ms`, even if that has passed.
         """
@@ -90,7 +90,7 @@ class TicketIssuer:
         )
 
     def for_node(self, cluster: records.ClusterRecord, node_id: int) -> meta.Ticket:
-        """Lets one data node read what its peers hold."""
+        """Returns a ticket with which a data node reads from its peers."""
         return self._mint(cluster, TicketKind.NODE, None, Rights.ALL, node=node_id)
 
     def _mint(
@@ -138,7 +138,7 @@ class TicketIssuer:
 
 
 def _signing_key(cluster: records.ClusterRecord, now_ms: int) -> bytes:
-    """The newest key, but the one before until every data node knows the newest."""
+    """Returns the newest signing key, or the previous one while data nodes may not know it yet."""
     signs_at_ms = cluster.signing_key_since_ms + 1000 * NEWEST_SIGNS_AFTER_S
     is_too_new = len(cluster.signing_keys) > 1 and now_ms < signs_at_ms
     return cluster.signing_keys[1 if is_too_new else 0]

@@ -19,7 +19,7 @@ _LIFETIME_MS_MAX = 12 * 3_600_000
 
 
 def check_trust(trust: pb.RoleTrust) -> None:
-    """Raises InvalidArgument unless a role may have `trust`."""
+    """Raises InvalidArgument if the trust rules of a role are not valid."""
     if not trust.claims or not all(each.patterns for each in trust.claims):
         raise InvalidArgument(
             "a role needs at least one claim, such as sub, and a pattern for each: to trust every "
@@ -38,7 +38,7 @@ def check_trust(trust: pb.RoleTrust) -> None:
 
 
 def check_claims(trust: pb.RoleTrust, claims: dict[str, Any]) -> None:
-    """Raises Unauthenticated. The message names the claim, and not what the role expects."""
+    """Raises Unauthenticated unless `claims` satisfy `trust`. The error reveals no pattern."""
     if trust.audience not in (audiences := _values(claims, "aud")):
         raise refusal(f"its audience {audiences!r:.200} is not the role's")
     for each in trust.claims:

@@ -14,15 +14,15 @@ from holdfast_kvstore.cache_counts import Counts, RecentCounts, no_counts
 from holdfast_proto import cache_pb2 as pb
 
 _SAMPLES_MIN = 1000
-"""Sampled references with which a hit rate has a standard error of about 0.02."""
+"""The fewest sampled references for a curve. They give a standard error of about 0.02."""
 _SCALES = 2.0 ** (np.arange(-16, 13) / 4)
-"""From a 16th of today's size to 8 times."""
+"""The cache sizes on a curve, from 1/16 to 8 times the current size."""
 
 
 class CacheStatistics:
-    """Soft state of the leader of one term. Its size does not depend on the number of nodes.
+    """The cache counts that the leader keeps in memory for one term, summed over all nodes.
 
-    One thread may change it while others read.
+    One thread may change them while others read.
     """
 
     def __init__(self) -> None:
@@ -36,7 +36,7 @@ class CacheStatistics:
         """By node: the id of its last update, and when the node started."""
 
     def hear(self, term: int, node_id: int, update: pb.CacheUpdate, now_s: float) -> None:
-        """Notes a heartbeat. An update that is repeated or meant for another leader is ignored."""
+        """Adds a heartbeat's counts, unless they are a repeat or were meant for another leader."""
         if term != self._term:
             self._start(term)
         if update.term != term or update.id == self._last_updates.get(node_id, (None,))[0]:

@@ -32,7 +32,7 @@ from holdfast_native import Client, KeyStatus, OperationKind, Region, Segments, 
 
 _DEADLINE_MS = 10_000
 _DELETE_MS = 2_000
-"""Short, because a call keeps its map, and so waits for a node that is marked down meanwhile."""
+"""The deadline of a delete. It is short, since a call may wait for a node that has gone down."""
 _GONE = bytes([KeyStatus.HIT, KeyStatus.MISS])
 _ANSWERED = bytes([KeyStatus.HIT, KeyStatus.MISS, KeyStatus.CORRUPT])
 _STORED = bytes([KeyStatus.STORED, KeyStatus.PRESENT])
@@ -96,7 +96,7 @@ def chunk_keys(slice_ids: Sequence[bytes], counts: Sequence[int]) -> npt.NDArray
 
 
 class Chunks:
-    """Blocking calls that may raise NativeError. Leaving its context closes the connections."""
+    """A blocking client for chunks, used as a context manager. Its calls may raise NativeError."""
 
     def __init__(self, cluster_map: ClusterMap, node_ca: bytes) -> None:
         self._map = cluster_map
@@ -104,10 +104,10 @@ class Chunks:
         self._clients: dict[int, Client] = {}
         self._bound: set[int] = set()
         self._lock = Lock()
-        """Guards `_map` and `_clients` against `follow`."""
+        """Guards `_map` and `_clients`, which `follow` uses from another thread."""
 
     def follow(self, cluster_map: ClusterMap) -> None:
-        """Routes by a newer map, also the call that another thread is making."""
+        """Switches to a newer cluster map, even for a call that another thread is making."""
         with self._lock:
             if cluster_map.epoch > self._map.epoch:
                 self._map = cluster_map
@@ -115,10 +115,10 @@ class Chunks:
                     install_map(client, cluster_map)
 
     def delete(self, space: SpaceAccess, slices: Sequence[tuple[bytes, int]]) -> list[bytes]:
-        """Takes garbage slices with their numbers of chunks, and returns those that are now gone.
+        """Deletes slices, given as ids and chunk counts, and returns the ids that are now gone.
 
-        Nodes that are down are not waited for. They find the others' tombstones when they return,
-        and the scan deletes what they still keep.
+        The call does not wait for nodes that are down. When they return, they find the other nodes'
+        tombstones, and the scan deletes what they still keep.
         """
         spec, keys = space.spec, chunk_keys(*zip(*slices, strict=True))
         ids = block_ids(self._map.cluster_id, spec.tenant_number, spec.number, keys.data)
@@ -131,7 +131,7 @@ class Chunks:
         return done
 
     def delete_seen(self, space: SpaceAccess, ids: bytes, stamps: bytes) -> bytes:
-        """Deletes blocks of a census unless they were put again since. Returns their statuses."""
+        """Deletes scanned blocks unless they were rewritten since, and returns their statuses."""
         return self._client(space).delete_blocks(space.spec.number, ids, stamps, _DEADLINE_MS)[0]
 
     def exists(self, space: SpaceAccess, keys: Sequence[bytes]) -> bytes:
@@ -139,13 +139,13 @@ class Chunks:
         return self._run(OperationKind.EXISTS, space, keys)
 
     def get(self, space: SpaceAccess, keys: Collection[bytes]) -> dict[bytes, memoryview]:
-        """Returns the chunks that exist. Raises Unavailable if that is not known of some."""
+        """Returns the chunks that exist. Raises Unavailable if the state of any is unknown."""
         return self.get_any([space], keys)
 
     def get_any(
         self, spaces: Sequence[SpaceAccess], keys: Collection[bytes]
     ) -> dict[bytes, memoryview]:
-        """As `get`, and takes each chunk from the first space that serves it."""
+        """Like `get`, but reads each chunk from the first of `spaces` that has it."""
         found, is_definite = self.get_served(spaces, keys)
         if not is_definite:
             raise Unavailable(NOT_SERVED)

@@ -16,7 +16,7 @@ from holdfast_proto.clock_pb2_grpc import ClocksStub
 
 _METHOD = "/holdfast.v1.Clocks/ReadClock"
 _CALL_DEADLINE_S = 1.0
-"""Also bounds the error of a reading."""
+"""The deadline for reading a peer's clock, which also bounds the error of the reading."""
 _INTERVAL_S, _DOUBT_INTERVAL_S = 1.0, 0.1
 _REPORTED_SKEW_MS = 5_000
 _NAMED_MAX = 5
@@ -24,16 +24,16 @@ _CONFIRM = "run `holdfast clock confirm` on a machine whose clock is right"
 
 
 class ClockWatch:
-    """A follower takes the leader's time. Without it, and as the leader, a member counts votes."""
+    """Sets the cluster clock: from the leader if it responds, or else by a vote of all clocks."""
 
     def __init__(self, member: MemberContext, channels: Channels) -> None:
         self._member = member
         self._channels = channels
         with member.machine.view() as view:
             is_upgrade = view.bootstrapped() and view.cluster().level < levels.RECOVERY
-            member.clock.note_state(view.counters().now_ms)  # A jump from it pauses deleting.
+            member.clock.note_state(view.counters().now_ms)  # A later jump pauses deletions.
         if is_upgrade and not member.clock.is_set:
-            # The other members may be of a release that cannot tell its time.
+            # The other members may run a release that does not report its time.
             member.clock.follow(member.clock.machine.unix_ms())
         self._review({})
 
@@ -53,11 +53,11 @@ class ClockWatch:
         return _DOUBT_INTERVAL_S if member.clock.is_in_doubt else _INTERVAL_S
 
     async def _ask(self, member_id: int) -> int | None:
-        """Notes a member's time of day. Returns its cluster time less this boot clock, if known."""
+        """Reads a member's clocks. Returns its cluster time minus the local boot time, if known."""
         clock, signed_at_s = self._member.clock, None
         if (address := self._member.peer_addresses.address_of(member_id)) is None:
             return None
-        for _ in range(2):  # A member that refuses this one's time says which it accepts.
+        for _ in range(2):  # If the peer rejects the signature's time, retry with the peer's own.
             metadata = self._channels.signed(_METHOD, b"", signed_at_s)
             began_ms = clock.machine.boot_ms()
             try:
@@ -70,7 +70,7 @@ class ClockWatch:
                     return None
                 continue
             delay_ms = (clock.machine.boot_ms() - began_ms) // 2
-            if delay_ms > _CALL_DEADLINE_S * 1000:  # This process stood still.
+            if delay_ms > _CALL_DEADLINE_S * 1000:  # This process was paused during the call.
                 return None
             clock.hear(f"metadata node {member_id}", reading.boot_id, reading.machine_ms + delay_ms)
             return reading.cluster_ms - began_ms - delay_ms if reading.cluster_ms else None

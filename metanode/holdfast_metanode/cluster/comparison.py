@@ -30,7 +30,7 @@ _CHECK_HARDWARE = "check the disk and the memory of that machine"
 async def report_state(
     member: MemberContext, request: recovery_pb2.StateQuery
 ) -> recovery_pb2.StateReport:
-    """Returns no fingerprint to another release, which may lawfully store other bytes."""
+    """Answers a peer's query. Another release gets no fingerprint, as its bytes may differ."""
     for _ in range(_CATCH_UP_POLLS_MAX):
         if member.host.role_status.applied >= request.index:
             break
@@ -54,7 +54,7 @@ def report_damage(member: MemberContext, damage: str) -> None:
 
 
 class Comparison:
-    """Runs on every member. `repaired` says what this member has just repaired, if anything."""
+    """Compares states on every member. `repaired` describes a repair just made, if any."""
 
     def __init__(self, member: MemberContext, channels: Channels, repaired: str) -> None:
         self._member = member
@@ -114,6 +114,6 @@ class Comparison:
                 report: recovery_pb2.StateReport = await RaftStub(channel).CompareState(
                     query, metadata=metadata, timeout=_CALL_DEADLINE_S
                 )
-        except grpc.aio.AioRpcError:  # It is down, or runs an earlier release.
+        except grpc.aio.AioRpcError:  # The peer is down, or runs an earlier release.
             return recovery_pb2.StateReport()
         return report

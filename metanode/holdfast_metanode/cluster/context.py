@@ -62,7 +62,7 @@ class Problems:
         )
 
     def clear(self, check: str) -> None:
-        """Ends the problem of a check, if there is one."""
+        """Clears the problem of a check, if there is one."""
         self._checks.add(check)
         if self._by_check.pop(check, None) is not None:
             _LOG.info("a problem has ended", check=check)
@@ -103,7 +103,7 @@ class MemberContext:
     proposer: Proposer
     peer_addresses: PeerAddresses
     peer_versions: dict[int, str] = field(default_factory=dict, kw_only=True)
-    """By member id, the version that the member's last stream of Raft messages named."""
+    """By member id, the software version that the member sent on its last Raft stream."""
     jobs: Jobs = field(default_factory=Jobs, kw_only=True)
     peer_jobs: dict[int, Sequence[JobReport]] = field(default_factory=dict, kw_only=True)
     """By member id, the jobs that the member reported at the last comparison of states."""
@@ -131,7 +131,7 @@ class MemberContext:
         return self.host.role_status.leads
 
     async def confirmed_view(self) -> AbstractContextManager[StateView]:
-        """Waits for a read point, and returns a view that holds every change before the call."""
+        """Returns a linearizable view, which holds every change committed before this call."""
         await self.proposer.read_point()
         return self.machine.view()
 
@@ -149,14 +149,14 @@ class MemberContext:
         return self._uses_more_than(_STORE_FULL_SHARE)
 
     def is_store_overdrawn(self) -> bool:
-        """Whether half of the store's reserve is used too, so that roles get no new keys."""
+        """Whether half of the store's reserve is used up, in which case roles get no new keys."""
         return self._uses_more_than(_STORE_OVERDRAWN_SHARE)
 
     def _uses_more_than(self, share: float) -> bool:
         return used_bytes(self.store, self.machine) > share * self.config.raft.state_bytes_max
 
     def share_bytes(self) -> int:
-        """See `tenant_share_bytes`."""
+        """Returns how much of the store a tenant without a limit of its own may use."""
         return tenant_share_bytes(self.store, self.machine, self.config)
 
     def leader_address(self) -> str | None:
@@ -165,7 +165,7 @@ class MemberContext:
         return None if leader is None else self.peer_addresses.address_of(leader)
 
     def require_leader(self) -> None:
-        """Raises NotLeader that names the leader. Otherwise the failure detector is that of the
-        present term, also right after an election."""
+        """Raises NotLeader unless this member leads. After it returns, the failure detector belongs
+        to the current term, even right after an election."""
         if self.leadership.look() is None:
             raise NotLeader(self.leader_address())

@@ -21,7 +21,7 @@ def sum_demand(member: MemberContext, report: meta.DemandReport) -> meta.DemandT
 
 
 class DemandExchange:
-    """Makes no call while no limited tenant uses this member. Without a leader, shares stay."""
+    """Reports the demand of rate-limited tenants. Without a leader, their shares are frozen."""
 
     def __init__(self, member: MemberContext, channels: Channels) -> None:
         self._member = member

@@ -10,7 +10,7 @@ from holdfast_metanode.cluster.context import MemberContext
 
 
 def reserve_bytes(member: MemberContext) -> int:
-    """Returns room for one more checkpoint and for the log until then, and as much again."""
+    """Returns twice the disk space that the next checkpoint and the log before it need."""
     return 2 * (member.store.used_bytes + member.config.raft.compact_bytes)
 
 

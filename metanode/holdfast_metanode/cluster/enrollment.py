@@ -1,7 +1,7 @@
-"""Gives a member without a log its place: in a new cluster, as a new member, or as its old self.
+"""Lets a member without a log form a new cluster, join one, or rejoin under its old id.
 
-A sole voter with a log first asks the members that it is configured with, because it may have
-started from an image that is older than they are.
+A sole voter with a log first asks its configured peers, because it may have started from a disk
+image that was taken before they joined.
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ _CHECK = "member_empty"
 _PAUSE_S = 0.1
 _JOIN_PAUSE_S = 0.3
 _QUIET_ROUNDS = 20
-"""The members of a new cluster never start at the same moment, which is not worth a warning."""
+"""The rounds of waiting before a warning, since new members never start at the same moment."""
 _FETCHES_MAX = 36_000
-"""The leader gets an hour to take the checkpoint."""
+"""The attempts to fetch a checkpoint, which give the leader an hour to take it."""
 _LATER_MEMBERS_MS = 30_000
-"""A sole initial member waits this long for the members of `cluster.join`. They may be new."""
+"""How long a sole initial member waits for those in `cluster.join`, which may not exist yet."""
 _SIGNS_OF_CLUSTER = (Unsupported, FailedPrecondition)
 _BOOTSTRAP = "if the cluster is really new, run `holdfast member bootstrap`"
 
@@ -56,7 +56,7 @@ def configured_peers(config: MetanodeConfig) -> list[str]:
 
 
 class Enrollment:
-    """Works while the guard holds the member back. The member serves meanwhile, and says why."""
+    """Enrolls a member that the guard keeps out of Raft, and reports what it is waiting for."""
 
     def __init__(
         self,
@@ -77,10 +77,10 @@ class Enrollment:
             self._member.host.begin()
 
     async def run(self) -> None:
-        """Returns once the member takes part.
+        """Returns once the member takes part in Raft.
 
-        Raises RepairNeededError when it has fetched its state and must start again, and what
-        waiting will not change, such as that the member was removed.
+        Raises RepairNeededError when the member has fetched its state and must restart. It also
+        raises errors that a retry cannot fix, such as that the member was removed.
         """
         try:
             await self._ask_before_leading()
@@ -101,7 +101,7 @@ class Enrollment:
             self._config.member.id,
         ):
             reports, failures = await self._ask_all(configured_peers(self._config))
-            for address, report in reports.items():  # It must be able to answer their leader.
+            for address, report in reports.items():  # Replies to a leader need its address.
                 if report.history and report.cluster_id == self._guard.record.cluster_id:
                     member.peer_addresses.configure(report.id, address)
             silent = {it for it, error in failures.items() if error.retryable} & later

@@ -17,7 +17,7 @@ class Heard:
 
     incarnation: int
     at_ms: int
-    """On the leader's monotonic clock."""
+    """When the heartbeat arrived, on the leader's monotonic clock."""
     load: meta.NodeLoad
     is_join: bool = False
     """Whether this was a join, which does not report the node's load."""
@@ -34,11 +34,11 @@ class Verdict:
 
 
 class FailureDetector:
-    """Silent for `down_after_ms`: down. Silent for `out_after_ms`: out. Heard again: up.
+    """Marks a node down after `down_after_ms` without a heartbeat, and out after `out_after_ms`.
 
-    While most nodes are silent, none goes out: that is a network that is cut or a room without
-    power, and what is left could not take over what the others have. Half of four nodes or more are
-    most; one of two is a node that has failed.
+    No node is marked out while most nodes miss heartbeats: that indicates a network partition or a
+    power failure, and the rest could not take over their data. Exactly half counts as most, except
+    for one node of two. A node that is down is marked up again by its next heartbeat.
     """
 
     def __init__(self, down_after_ms: int, out_after_ms: int) -> None:
@@ -53,29 +53,29 @@ class FailureDetector:
 
     @property
     def spared(self) -> tuple[int, ...]:
-        """Ids of nodes that would be out by now, were not most nodes silent."""
+        """The ids of nodes that are not marked out only because most nodes miss heartbeats."""
         return self._spared
 
     def start(self, now_ms: int) -> None:
-        """This member leads from now on: everyone gets a fresh time of grace."""
+        """Begins a term as the leader, which gives every node a new grace period."""
         self._heard.clear()
         self._not_serving.clear()
         self._since_ms = now_ms
 
     def resume(self, now_ms: int) -> None:
-        """This member leads on after an interruption, in which heartbeats went elsewhere: nobody
-        goes down for it. Whoever was down before has been silent all the same."""
+        """Resumes leadership after an interruption, during which heartbeats went to other members.
+        Nodes that are up get a new grace period, and nodes that were down do not."""
         self._resumed_ms = now_ms
 
     def stood_still(self, late_ms: int, now_ms: int) -> None:
-        """This member did nothing for so long, until now: whoever was silent may have spoken."""
+        """Discounts the last `late_ms`, in which this member was paused and missed heartbeats."""
         self._since_ms = min(self._since_ms + late_ms, now_ms)
         self._many_silent_ms = min(self._many_silent_ms + late_ms, now_ms)
         for node_id, heard in self._heard.items():
             self._heard[node_id] = replace(heard, at_ms=min(heard.at_ms + late_ms, now_ms))
 
     def expect(self, node_id: int, incarnation: int, load: meta.NodeLoad, now_ms: int) -> None:
-        """A node joined: its time of grace begins, and its first heartbeat says that it serves."""
+        """Starts the grace period of a node that joined. It serves from its first heartbeat on."""
         self._heard[node_id] = Heard(incarnation, now_ms, load, is_join=True)
         self._not_serving.add(node_id)
 
@@ -88,7 +88,7 @@ class FailureDetector:
         *,
         omits_usage: bool = False,
     ) -> Heard:
-        """Records a heartbeat."""
+        """Records a heartbeat, and keeps the node's previous usage if this one omits it."""
         last = self._heard.get(node_id)
         usage = (last.usage if last else None) if omits_usage else load
         heard = self._heard[node_id] = Heard(incarnation, now_ms, load, usage=usage)
@@ -96,11 +96,11 @@ class FailureDetector:
         return heard
 
     def left(self, node_id: int) -> None:
-        """A node said that it stops: down until it is heard again."""
+        """Notes that a node is shutting down. It counts as down until its next heartbeat."""
         self._not_serving.add(node_id)
 
     def heard_from(self, node_id: int) -> Heard | None:
-        """A node's last heartbeat since this member leads."""
+        """Returns a node's last heartbeat since this member became the leader."""
         return self._heard.get(node_id)
 
     def loads(self) -> dict[int, meta.NodeLoad]:
@@ -108,8 +108,8 @@ class FailureDetector:
         return {node_id: heard.load for node_id, heard in self._heard.items()}
 
     def awaited(self, cluster_map: ClusterMap, now_ms: int) -> list[Node]:
-        """Nodes that are expected to report their load soon and have not done so yet: this member
-        has just become the leader, or they have just joined."""
+        """Returns the nodes whose first load report is still expected, because they have just
+        joined or this member has just become the leader."""
 
         def is_awaited(node: Node) -> bool:
             heard = self._heard.get(node.id)
@@ -121,7 +121,7 @@ class FailureDetector:
         return [node for node in cluster_map.nodes if is_awaited(node)]
 
     def judge(self, cluster_map: ClusterMap, now_ms: int) -> list[Verdict]:
-        """What should change now, by node id."""
+        """Returns the state changes that are due now, in the order of node ids."""
         known = {node.id for node in cluster_map.nodes}
         for gone in self._heard.keys() - known:
             del self._heard[gone]
@@ -142,7 +142,7 @@ class FailureDetector:
         return verdicts
 
     def holds(self, verdict: Verdict, now_ms: int) -> bool:
-        """Whether it still does: the node may have been heard since."""
+        """Returns whether a verdict is still right, since a heartbeat may have arrived."""
         silent_ms = self._silent_ms(verdict.node, now_ms)
         return self._state_of(verdict.node, silent_ms, now_ms) is verdict.state
 
@@ -154,7 +154,7 @@ class FailureDetector:
         return now_ms - heard_ms
 
     def _state_of(self, node: Node, silent_ms: int, now_ms: int) -> NodeState:
-        # Nodes come back one by one: the first of them must not let the others go out at once.
+        # After a wide outage, the first nodes to return must not cause the others to be marked out.
         is_out = min(silent_ms, now_ms - self._many_silent_ms) >= self._out_after_ms
         match node.state:
             case NodeState.UP if silent_ms >= self._down_after_ms or node.id in self._not_serving:

@@ -1,4 +1,4 @@
-"""Logs the marks that data nodes report of their flash, for all nodes in one command."""
+"""Commits the flash marks that data nodes report to the Raft log, all in one command."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto.recovery_pb2 import FlashMark, FlashMarks, RecoveryCommand
 
 _INTERVAL_S = 2.0
-"""Far below the 30 s after which data nodes may forget a tombstone."""
+"""The interval is far below the 30 s after which data nodes may forget a tombstone."""
 
 
 async def log_flash_marks(member: MemberContext) -> None:

@@ -1,4 +1,4 @@
-"""How much flash a change of redundancy may take before writers would suffer."""
+"""Computes how much flash a change of redundancy may use without starving writers."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_proto import meta_pb2 as meta
 
 FILL_PERCENT = 90
-"""A change fills no data node further. The rest is kept for writers."""
+"""A change of redundancy fills no node's flash beyond this. The rest is kept for writers."""
 SHRINKING_FILL_PERCENT = 97
-"""A change that frees flash in the end may be the only way out for a nearly full cluster."""
+"""The limit for a change that frees flash in the end, which a nearly full cluster may need."""
 PAUSED = "it has paused, because the remaining flash of some data node is kept for writers"
-"""How the problem of a change that has no room begins."""
+"""The start of the problem text for a change that has run out of room."""
 _UNLIMITED = 1 << 62
 _REPORT_DELAY_MS = 250
-"""A heartbeat may have been on its way for this long."""
+"""The longest time that a heartbeat is assumed to spend in transit."""
 
 
 def room_bytes(
@@ -28,8 +28,8 @@ def room_bytes(
     redundancy: Redundancy,
     fill_percent: int = FILL_PERCENT,
 ) -> int:
-    """Returns the flash that further chunks may take on all nodes together, until one is at its
-    limit. Keys are hashed to groups, so each node gets its share of the groups."""
+    """Returns the bytes that can be added across all nodes before one of them reaches its limit.
+    Each node receives bytes in proportion to the placement groups that it owns."""
     owners = cluster_map.owners[:, : redundancy.owners]
     counts = group_counts(owners, len(cluster_map.nodes))[-1].tolist() if cluster_map.nodes else []
     found, total = _UNLIMITED, sum(counts)

@@ -1,6 +1,6 @@
-"""The gateways that are running, as far as the leader has heard from them.
+"""Lists the running gateways, from the announcements that they send to the leader.
 
-The list is not replicated. A new leader knows all of it once it has led for one lease.
+The list is not replicated. It is complete once a new leader has led for one gateway lease.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ _ANNOUNCEMENT_BYTES_MAX = 8192
 
 
 class GatewayRegistry:
-    """Used from the event loop. Times are monotonic."""
+    """The gateway leases. Only the event loop uses them, and all times are monotonic."""
 
     def __init__(self) -> None:
         self._leases: dict[str, tuple[pb.GatewayAnnouncement, int]] = {}
         """By instance: its last announcement, and when that expires."""
 
     def announce(self, announcement: pb.GatewayAnnouncement, now_ms: int) -> None:
-        """Starts, renews or ends a lease. Raises InvalidArgument and QuotaExceeded."""
+        """Starts, renews or ends a gateway lease. Raises InvalidArgument or QuotaExceeded."""
         gateway = announcement.gateway
         if announcement.is_leaving:
             self._leases.pop(gateway.instance, None)

@@ -26,11 +26,11 @@ class JoinClient:
         self._request = meta.MemberRequest(id=member_id, address=address, level_max=LEVEL_MAX)
 
     async def try_join(self, addresses: Sequence[str]) -> meta.JoinMemberReply:
-        """One try at each address, and at the leader that they name. Raises what the last said."""
+        """Asks each address once to add this member, following redirects. Raises the last error."""
         failure: HoldfastError = NotLeader(None)
         for address in addresses:
             target: str | None = address
-            for _ in range(3):  # an address, the leader that it names, the leader after that
+            for _ in range(3):  # Follow at most two redirects to the leader.
                 if target is None:
                     break
                 try:
@@ -85,11 +85,11 @@ class Registrar:
         ):
             return
         leader = self._member.leader_address()
-        # A member that moved hears of no leader: that one still sends to the old address.
+        # A member that has moved knows no leader, because the leader sends to its old address.
         asked = (
             [leader] if leader else self._member.peer_addresses.addresses_of_others(self._wanted.id)
         )
         if not found or not asked:
-            # Not in this member's state (yet): it lags, or it was removed. Or it is the only one.
+            # This member lags or was removed, so it has no record; or it has nobody to ask.
             return
         await self._join_client.try_join(asked)

@@ -14,11 +14,11 @@ from holdfast_metanode.raft.interfaces import RoleStatus
 
 _INTERVAL_MS = 100
 _LATE_MS = 100
-"""What a look may come too late before it says that this member stood still."""
+"""If `look` is called this much later than planned, the process counts as having been paused."""
 
 
 class Leadership:
-    """Tells the failure detector when silence is not the data nodes' fault."""
+    """Tells the failure detector when this member, not the data nodes, caused missed heartbeats."""
 
     def __init__(
         self, role_status: Callable[[], RoleStatus], clock: Clock, detector: FailureDetector
@@ -42,10 +42,10 @@ class Leadership:
         await jobs.repeat("leadership", step, _INTERVAL_MS / 1000, at_once=True)
 
     def look(self) -> int | None:
-        """The number of the present leadership, None without one.
+        """Returns the number of the current period of leadership, or None if not the leader.
 
-        One that was interrupted goes on under a new number, be it in the same term: data nodes
-        were sent elsewhere meanwhile, and none goes down for that.
+        An interruption starts a new period even within one term. Data nodes were redirected during
+        the interruption, so none is marked down for it.
         """
         now_ms = self._clock.monotonic_ms()
         late_ms = now_ms - self._looked_at_ms - _INTERVAL_MS

@@ -58,7 +58,7 @@ def store_record(data: Path, text: str) -> None:
 
 
 def note_outdated(data: Path) -> None:
-    """Makes the next start set the log and the state aside."""
+    """Makes the next start move the log and the state into a side folder."""
     (data / _OUTDATED).touch()
 
 
@@ -89,7 +89,7 @@ def finish_changes(data: Path) -> None:
     if (fetched := data / _FETCHED).exists():
         for part in reversed(_PARTS):
             if (fetched / part).exists():
-                shutil.rmtree(data / part, ignore_errors=True)  # The member has stored nothing.
+                shutil.rmtree(data / part, ignore_errors=True)  # The old part has no data.
                 (fetched / part).rename(data / part)
         shutil.rmtree(fetched)
     sync(data)

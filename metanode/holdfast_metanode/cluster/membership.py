@@ -20,23 +20,23 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 
 MEMBERS_MAX = 9
-"""Voters and learners together; more would only make each commit slower."""
+"""The limit on voters and learners together. More would only slow down commits."""
 _ADDRESS: TypeAdapter[str] = TypeAdapter(PeerAddress)
 
 
 async def add_member(member: MemberContext, request: meta.MemberRequest) -> None:
-    """Notes the member's address and lets it learn; the leader promotes it when it caught up.
+    """Registers a member's address and adds it as a learner, to be promoted once it has caught up.
 
-    For a member that is in already, only its address is renewed. One that an operator names enters
-    when it runs and asks itself: a silent one must never count for a majority. Raises
-    InvalidArgument for an address that nobody could connect to, QuotaExceeded, and what
-    `RegisterMember` is refused with.
+    For an existing member, only the address is updated. A member that an operator adds becomes a
+    learner only when it runs and asks to join, so that an absent member never counts for a
+    majority. Raises InvalidArgument for a malformed address, QuotaExceeded, or an error of
+    `RegisterMember`.
     """
     _check_address(request.address)
     with await member.confirmed_view() as view:
         present = _present(view)
         supported = {known.id: known.level_max for known in view.members()}
-        # Only the member itself says its level: an operator does not know the build.
+        # Only the member itself can state its feature level. An operator's request has none.
         level_max = request.level_max or supported.get(request.id, view.cluster().level)
     if request.id not in present and len(present) >= MEMBERS_MAX:
         raise QuotaExceeded(
@@ -54,11 +54,11 @@ async def add_member(member: MemberContext, request: meta.MemberRequest) -> None
 
 
 def rejoin_index(member: MemberContext, member_id: int) -> int:
-    """Returns the applied index if the cluster counts on a member's log, and else 0.
+    """Returns the applied index if the cluster relies on a member's log, and 0 otherwise.
 
-    It must follow `add_member`, which a majority has committed without that member, because one
-    without a log hears nothing. Whatever the member has once acknowledged lies before that entry,
-    and no candidate that it has once voted for can win any more.
+    Call it after `add_member`, whose entry a majority has committed without that member, because a
+    member without a log ignores Raft messages. All that the member acknowledged earlier lies before
+    that entry, and no candidate that it voted for earlier can still win.
     """
     applied = member.machine.applied()
     configuration = RaftConfiguration.decode(applied.configuration)
@@ -79,16 +79,16 @@ def _check_address(address: str) -> None:
 
 
 def _present(view: StateView) -> set[int]:
-    """Members as of the last commit; the host's status may be older by a tick."""
+    """Returns the committed members. The Raft host's status can be a tick behind."""
     configuration = RaftConfiguration.decode(view.applied().configuration)
     return {*configuration.voters, *configuration.learners}
 
 
 async def remove_member(member: MemberContext, member_id: int) -> None:
-    """Takes a member out for good; it may be repeated until it succeeds.
+    """Removes a member permanently. The call is safe to repeat.
 
-    Raises NotFound for one that never was in; FailedPrecondition for the leader itself, which needs
-    a transfer first.
+    Raises NotFound for an id that never was a member, and FailedPrecondition for the leader, which
+    must transfer its leadership first.
     """
     with await member.confirmed_view() as view:
         is_present = member_id in _present(view)
@@ -105,15 +105,15 @@ async def remove_member(member: MemberContext, member_id: int) -> None:
         return
     elif not is_registered:
         raise NotFound(f"member {member_id} is not in the cluster")
-    # An earlier try may have ended before this: its record would hold the cluster level back.
+    # An earlier attempt may have left the member's record, which would pin the feature level.
     await member.proposer.propose(records.Command(forget_member=records.ForgetMember(id=member_id)))
 
 
 async def transfer_leader(member: MemberContext, member_id: int) -> None:
-    """Hands leadership over; returns once this member does not lead any more.
+    """Transfers leadership to `member_id`, and returns once this member has stepped down.
 
-    Raises FailedPrecondition for a member that does not vote, Unavailable when it does not take
-    over in time: it may be down, or lag.
+    Raises FailedPrecondition if the target is not a voter, and Unavailable if it does not take over
+    in time because it is down or lags.
     """
     if member_id == member.host.role_status.leader:
         return
@@ -122,7 +122,7 @@ async def transfer_leader(member: MemberContext, member_id: int) -> None:
             f"cannot transfer leadership to member {member_id}: it is not a voting member"
         )
     if member.has_level(levels.VOLUMES):
-        # A transfer is no command, so an empty one carries its audit record.
+        # A transfer is not a Raft command, so an empty command carries its audit record.
         await member.proposer.propose(records.Command(append_audit=records.AppendAudit()))
     raft = member.config.raft
     try_s = raft.tick_ms * raft.election_ticks / 1000

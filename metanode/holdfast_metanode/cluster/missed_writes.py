@@ -27,7 +27,7 @@ class MissedWriteCounts:
         reported: Mapping[int, int],
         nodes: Container[int],
     ) -> MissedWrites:
-        """Takes what a node reports of itself and of other `nodes`. Returns its own count."""
+        """Adds a heartbeat's counts, and returns how many writes the sending node has missed."""
         if term != self._term:
             self._term, self._missed, self._repaired = term, Counter(), Counter()
         self._missed.update({node: count for node, count in reported.items() if node in nodes})

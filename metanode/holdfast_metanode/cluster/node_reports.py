@@ -16,7 +16,7 @@ _COUNTERS = ("view_version", "generation", "space_last", "tenant_last")
 
 
 class NodeReports:
-    """Soft state of the restored member. Nodes repeat their reports until the cluster resumes."""
+    """The nodes' reports, kept in memory. Nodes repeat them until the cluster resumes."""
 
     def __init__(self) -> None:
         self.clear()
@@ -46,7 +46,7 @@ class NodeReports:
             self._first_at_ms = now_ms
 
     def are_enough(self, restored: ClusterMap, restored_epoch: int, now_ms: int) -> bool:
-        """Returns whether the cluster may resume. `restored_epoch` is the map's original one."""
+        """Returns whether the cluster may resume. `restored_epoch` is the epoch in the backup."""
         newest = self._map if self._map and self._map.epoch > restored_epoch else restored
         expected = {node.id for node in newest.nodes if node.may_hold}
         has_waited = self._first_at_ms is not None and now_ms - self._first_at_ms > _WAIT_FOR_ALL_MS

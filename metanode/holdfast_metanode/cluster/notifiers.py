@@ -12,9 +12,9 @@ from holdfast_metanode.commands.machine import StateMachine
 Partition = tuple[int, int]
 """The id of a topic, and the number of one of its partitions; or a volume's id and CHANGE_LOG."""
 _WAITING_MAX = 20_000
-"""Of one tenant."""
+"""The most reads of one tenant that may wait at this member."""
 _WAKES_PER_TURN_MAX = 64
-"""A watcher takes 0.1 ms. Thousands in one turn of the loop would outlast an election timeout."""
+"""Waking a watcher takes 0.1 ms, so thousands at once would outlast an election timeout."""
 
 
 class _PacedWaiters:
@@ -23,7 +23,7 @@ class _PacedWaiters:
     def __init__(self) -> None:
         self._parked: dict[asyncio.Future[None], None] = {}
         self._due: deque[asyncio.Future[None]] = deque()
-        """While it is not empty, `_release` is scheduled."""
+        """The waiters to wake next. While there are any, a call of `_release` is scheduled."""
 
     async def wait(self) -> None:
         """Waits for `wake`, and then for the caller's turn."""
@@ -35,13 +35,13 @@ class _PacedWaiters:
             self._parked.pop(future, None)
 
     async def turn(self) -> None:
-        """Waits for the caller's turn."""
+        """Waits until the tasks that are already queued have been woken."""
         future = asyncio.get_running_loop().create_future()
         self._queue([future])
         await future
 
     def wake(self) -> None:
-        """Queues all that wait."""
+        """Queues all waiting tasks to be woken."""
         parked, self._parked = self._parked, {}
         self._queue(parked)
 
@@ -69,13 +69,13 @@ class WatchNotifier:
         self._machine = machine
         self._of_view = _PacedWaiters()
         self._of_map = _PacedWaiters()
-        """Apart, so that data nodes do not queue behind clients."""
+        """Clients wait in a queue of their own, so that data nodes never wait behind them."""
         self._closed = False
         self._turn: asyncio.Future[None] | None = None
         self.version = 0
-        """Of the newest view."""
+        """The version of the newest data nodes' view."""
         self.epoch = 0
-        """Of the newest cluster map."""
+        """The epoch of the newest cluster map."""
 
     def refresh(self) -> None:
         """Wakes the watches after a change of state. Call it on the node's event loop."""
@@ -88,7 +88,7 @@ class WatchNotifier:
         self.version, self.epoch = version, epoch
 
     def end_turn(self) -> None:
-        """The Raft host may have applied entries of any kind."""
+        """Wakes `next_turn` after a turn of the Raft host, which may have applied entries."""
         if self._turn is not None:
             turn, self._turn = self._turn, None
             turn.set_result(None)
@@ -114,7 +114,7 @@ class WatchNotifier:
         await self._wait(self._of_map)
 
     async def client_turn(self) -> None:
-        """Queues a client's new watch behind those that are being told of a change."""
+        """Queues a client's new watch behind the watches that are being notified of a change."""
         await self._of_map.turn()
 
     async def _wait(self, waiters: _PacedWaiters) -> None:
@@ -145,7 +145,7 @@ class AppendNotifier:
         return bool(self._events)
 
     def notify(self, partitions: Iterable[Partition] | None) -> None:
-        """This member's state has new records in these partitions, or with None perhaps in all."""
+        """Wakes the reads that wait for new records in `partitions`, or all reads for None."""
         for partition in self._events if partitions is None else partitions:
             for event in self._events.get(partition, ()):
                 event.set()

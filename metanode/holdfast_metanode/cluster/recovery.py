@@ -39,19 +39,19 @@ if TYPE_CHECKING:
 
 _SCRATCH = "recovering"
 _COMMIT_FIELD = b"\x18"
-"""Key of `commit` in a protobuf HardState: field 3, a varint."""
+"""The protobuf tag of `commit` in a HardState: field 3, a varint."""
 
 
 @dataclass(frozen=True, slots=True)
 class LogEnd:
-    """How far a member's log reaches; of several, the highest (term, index) knows most."""
+    """The last entry of a member's log. The highest (term, index) marks the most complete log."""
 
     term: int
     index: int
 
 
 def look(config: MetanodeConfig) -> LogEnd:
-    """Raises NotFound without a member in its folder, FailedPrecondition while it runs, Corrupt."""
+    """Returns where a stopped member's log ends. Raises NotFound, FailedPrecondition, Corrupt."""
     with _held_log(config) as (log, _):
         recovered = log.recovered()
         entries = recovered.entries
@@ -60,7 +60,7 @@ def look(config: MetanodeConfig) -> LogEnd:
 
 
 def make_only_member(config: MetanodeConfig) -> None:
-    """Applies the member's whole log and makes it the only voter. Raises as `look`."""
+    """Applies the member's whole log and makes it the only voter. Raises the errors of `look`."""
     data, bytes_max = config.member.data, config.raft.state_bytes_max
     scratch = data / _SCRATCH
     with _held_log(config) as (log, data_key):
@@ -92,13 +92,13 @@ def make_only_member(config: MetanodeConfig) -> None:
 
 @contextmanager
 def _held_log(config: MetanodeConfig) -> Iterator[tuple[RaftLog, EncryptionKey | None]]:
-    """The log's lock is the member's: nobody else starts on the folder meanwhile."""
+    """Opens the Raft log, whose lock keeps a member from starting on the folder meanwhile."""
     data = config.member.data
     if not ((data / "raft").is_dir() and (data / "state").is_dir()):
         raise NotFound(f"{data} is not the data folder of a metadata member: correct member.data")
     owner = (data / "raft").stat().st_uid
     if owner != os.geteuid():
-        # What is written here must be the member's own, or it could not start.
+        # The member could not start if another user owned the files that are written here.
         raise FailedPrecondition(
             f"{data} belongs to the user with id {owner}: run this command as that user"
         )
@@ -124,12 +124,12 @@ def _copy(source: LmdbStore, target: LmdbStore) -> None:
 
 
 def _apply_whole_log(machine: StateMachine, recovered: RaftRecovered, member_id: int) -> None:
-    """Applies every entry, also those that this member does not know to be committed.
+    """Applies every entry, even those that this member does not know to be committed.
 
-    The leader may have acknowledged them already: a follower hears of that later, and a loss of
-    power makes it forget. It is what this member would do if it were elected.
+    The leader may have acknowledged such entries to clients: a follower learns of a commit late,
+    and forgets it in a power failure. This member would apply them too if it were elected.
     """
-    # Of a field that comes twice protobuf takes the last.
+    # Appending the field overrides it, because protobuf uses a field's last occurrence.
     hard_state = recovered.hard_state + _COMMIT_FIELD + _varint(recovered.last_index)
     committed = RaftRecovered(
         hard_state,

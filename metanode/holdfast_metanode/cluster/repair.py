@@ -54,9 +54,9 @@ class RepairNeededError(FatalJobError):
 
 
 def note_peers(data: Path, cluster_id: bytes, addresses: Iterable[str]) -> None:
-    """Records where the other members are, for the time when the state cannot tell."""
+    """Writes the other members' addresses to a file, for use if the state gets damaged."""
     path, text = data / "state" / _PEERS, "\n".join([cluster_id.hex(), *addresses])
-    with suppress(OSError):  # The configured addresses remain.
+    with suppress(OSError):  # A repair can still use the configured addresses.
         if not path.exists() or path.read_bytes() != text.encode():
             partial = path.with_suffix(".next")
             partial.write_text(text)
@@ -77,7 +77,7 @@ def forget_peers(data: Path) -> None:
 
 
 def _find_peers(config: MetanodeConfig, log: RaftRecovered) -> tuple[bytes, list[str]]:
-    """Returns the cluster's id if it is known, and no addresses for the only member."""
+    """Returns the cluster's id, if known, and the addresses of the other members, if any."""
     own, cluster = config.member.id, config.cluster
     configured = [it.address for it in cluster.initial_members if it.id != own] + [*cluster.join]
     try:
@@ -160,17 +160,17 @@ class Replacement:
         self._cancelled = threading.Event()
 
     def cancel(self, _cause: object = None) -> None:
-        """Makes `run` raise soon; any thread. The next one resumes its download."""
+        """Makes `run` raise soon. Thread-safe. A later replacement resumes the download."""
         self._cancelled.set()
         if self._store is not None:
             self._store.close()
 
     def run(self) -> None:
-        """Keeps the damaged state until the new one is durable. Raises Unavailable."""
+        """Replaces the state once its new copy is durable. Raises Unavailable."""
         data = self._config.member.data
         scratch, damaged = data / "repairing", data / "damaged"
         bytes_max = self._config.raft.state_bytes_max
-        for unfinished in scratch.glob("[cl]*-*"):  # All but a download.
+        for unfinished in scratch.glob("[cl]*-*"):  # Keep only a partial download.
             shutil.rmtree(unfinished)
         with closing(LmdbStore(scratch, bytes_max, data_key=self._data_key)) as self._store:
             if self._peers:

@@ -85,7 +85,7 @@ def _data_key_of(config: MetanodeConfig, manifest: BackupManifest) -> bytes:
 
 
 def export_state(member: MemberContext, backup: BackupRecord, folder: Path) -> BackupManifest:
-    """Replaces `folder` by one with the file `EXPORTED`. Blocks; raises FailedPrecondition."""
+    """Empties `folder` and exports the state into it. Blocks, and raises FailedPrecondition."""
     own = member.config.member
     try:
         shutil.rmtree(folder, ignore_errors=True)

@@ -17,7 +17,7 @@ _LOG = structlog.get_logger("cluster")
 
 
 def witness_of(member: MemberContext) -> Witness:
-    """Returns what data nodes are to remember. It is empty below the level that can act on it."""
+    """Returns the log position for data nodes to remember, if the feature level can use it."""
     machine = member.machine
     if (found := machine.memo.get(witness_of)) is None:
         found = Witness()
@@ -55,8 +55,8 @@ def _is_lost(view: StateView, witness: Witness) -> bool:
 def may_delete_chunks(member: MemberContext, view: StateView) -> bool:
     """Returns whether the leader may send deletes under the cluster map of `view`.
 
-    Every data node that would accept them must have had its witness checked. A node that returns
-    later gets a newer map, and then refuses the deletes of this one.
+    Each data node that would accept the deletes must first have passed `check_witness`. A node that
+    returns later gets a newer map, and then refuses deletes that were sent under this map.
     """
     detector, cluster_map = member.detector, view.map()
     is_unheard = any(
@@ -68,7 +68,7 @@ def may_delete_chunks(member: MemberContext, view: StateView) -> bool:
 
 
 async def begin_recovery(member: MemberContext, generation: int, cause: str) -> None:
-    """Does nothing if the evidence is of a `generation` that a recovery has ended since."""
+    """Enters recovery mode, unless an earlier recovery has already dealt with `generation`."""
     with member.machine.view() as view:
         record = recovery_of(view.reader)
     if generation < record.generation or record.awaits_nodes:

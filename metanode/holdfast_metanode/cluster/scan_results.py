@@ -40,9 +40,9 @@ class ScanResults:
         self.is_outdated = False
         """Whether something was repaired that the last scan reports."""
         self.ended = asyncio.Event()
-        """Set and replaced whenever a scan ends."""
+        """An event that is set, and replaced by a new one, whenever a scan ends."""
         self.held_bytes: dict[tuple[int, str], int] = {}
-        """By volume and site: the space held for a replica that is behind, on every member."""
+        """The bytes kept for each lagging replica, by volume and site. All members track them."""
 
     def request(self) -> int:
         """Asks for a scan that begins from now on, and returns its number."""
@@ -54,7 +54,7 @@ class ScanResults:
         return self.last.lost_of_replicas.get(volume_id, {}) if self.last else {}
 
     def take_lost(self, volume_id: int) -> list[SliceInfo]:
-        """Returns some slices that a replica has lost, and others at the next call."""
+        """Returns the next batch of a replica's lost slices, rotating through all of them."""
         lost = self.lost_of(volume_id)
         taken = list(islice(lost.values(), _SLICES_PER_CALL))
         for info in taken:

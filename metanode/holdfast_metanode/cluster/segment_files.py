@@ -1,7 +1,7 @@
 """Encodes the segments of the audit archive, and reads and writes them on the data nodes.
 
-Its key lies in the metadata store. So records are as secret on flash as they were there, also on a
-data node without encryption, and nobody can change them without changing the store too.
+Each segment is encrypted with a key in the metadata store. Its records therefore stay secret even
+on a data node without encryption, and cannot be changed without changing the store too.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from holdfast_proto import audit_pb2 as audit
 
 KEY_BYTES = 32
 _NONCE = bytes(12)
-"""A key encrypts only one message."""
+"""A fixed nonce is safe, because each key encrypts only one message."""
 _VERSION = b"holdfast audit segment 1"
 
 
 class AuditSegmentFiles:
-    """Access to some segments, which outlasts the view. Leaving its context closes connections.
+    """Reads and writes the given audit segments, even after `view` has been closed.
 
-    Its calls block, and raise Unavailable. Its tickets expire by the Unix time `until_ms`.
-    `redundancy` names another pool than that of the segments' first copies.
+    Calls block, and can raise Unavailable. Leaving the context closes the connections. The tickets
+    expire by the Unix time `until_ms`. `redundancy` selects a pool other than the segments' own.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class AuditSegmentFiles:
     ) -> None:
         self._chunks = Chunks(view.map(), member.node_ca())
         self.spaces: dict[bytes, SpaceAccess] = {}
-        """By slice."""
+        """The space that holds each segment, by the id of the segment's slice."""
         opened: dict[int, SpaceAccess] = {}
         for segment in segments:
             record = find_slice(view.reader, segment.slice)
@@ -60,7 +60,7 @@ class AuditSegmentFiles:
                 self.spaces[segment.slice] = opened[number]
 
     def read(self, segment: audit.AuditSegment) -> Sequence[audit.AuditEntry]:
-        """Returns a segment's records. Raises Corrupt, which says what happened to the segment."""
+        """Returns a segment's records. Raises Corrupt if the segment is missing or was changed."""
         return decode(self.read_bytes(segment), segment.key).entries
 
     def read_bytes(self, segment: audit.AuditSegment) -> bytes:
@@ -99,7 +99,7 @@ def encode(content: audit.AuditSegmentContent, key: bytes) -> bytes:
 
 
 def decode(data: bytes, key: bytes) -> audit.AuditSegmentContent:
-    """Raises Corrupt unless `data` is what `encode` has returned."""
+    """Decrypts and decompresses what `encode` returned. Raises Corrupt if it was changed."""
     try:
         compressed = AESGCM(key).decrypt(_NONCE, data, _VERSION)
     except (InvalidTag, ValueError):

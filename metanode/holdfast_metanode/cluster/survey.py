@@ -25,7 +25,7 @@ _INTERVAL_S = 1.0
 async def ask(
     member: MemberContext, channels: Channels, address: str, member_id: int = 0
 ) -> MemberReport:
-    """Returns another member's report, which the guard has heard. Raises HoldfastError."""
+    """Fetches a member's report, passes it to the guard and returns it. Raises HoldfastError."""
     request = member.host.guard.report(member_id)
     metadata = channels.signed(_METHOD, request.SerializeToString())
     try:
@@ -42,7 +42,7 @@ async def ask(
 
 
 class Survey:
-    """Runs on every member. It raises RepairNeededError once the log has turned out to be old."""
+    """Polls the other voters. Raises RepairNeededError if this member's log proves outdated."""
 
     def __init__(self, member: MemberContext, channels: Channels) -> None:
         self._member, self._channels, self._guard = member, channels, member.host.guard
@@ -77,12 +77,12 @@ class Survey:
 
     async def _ask(self, member_id: int) -> MemberReport:
         if (address := self._member.peer_addresses.address_of(member_id)) is not None:
-            with suppress(HoldfastError):  # It is down, or runs an earlier release.
+            with suppress(HoldfastError):  # The peer is down, or runs an earlier release.
                 return await ask(self._member, self._channels, address, member_id)
         return MemberReport()
 
     async def _store_record(self) -> None:
-        self._guard.report()  # It brings the record up to date.
+        self._guard.report()  # Building a report updates the guard's record.
         if (text := member_folder.encode_record(self._guard.record)) != self._stored:
             with suppress(OSError):  # A full disk is reported by its own check.
                 data = self._member.config.member.data

@@ -20,20 +20,20 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 
 _VERSIONS_KEPT = 32
-"""A watcher that is further behind gets the whole state."""
+"""The versions kept for deltas. A watcher that is further behind gets the whole state."""
 _Value = TypeVar("_Value")
 
 
 class MapUpdates:
-    """The cluster map, for clients."""
+    """Builds the replies that carry the cluster map to clients."""
 
     def __init__(self) -> None:
         self._maps: dict[int, bytes] = {}
         self._replies: dict[int, meta.MapReply] = {}
-        """For the newest map, by the epoch that the watcher knows; 0 for the whole map."""
+        """Cached replies for the newest map, by the watcher's epoch. Key 0 holds the whole map."""
 
     def reply(self, view: StateView, known_epoch: int, *, as_delta: bool) -> meta.MapReply:
-        """Returns the map of `view` for a watcher that knows an earlier one, or only its epoch."""
+        """Returns the map of `view`, or only its epoch if the watcher is up to date."""
         epoch = view.epoch()
         if epoch not in self._maps:
             _keep(self._maps, epoch, view.map_bytes())
@@ -60,17 +60,17 @@ class _Snapshot:
 
 
 class NodeUpdates:
-    """The map, the spaces and the tenants, for data nodes."""
+    """Builds the replies that carry the map, the spaces and the tenants to data nodes."""
 
     def __init__(self) -> None:
         self._spaces = DecodedRows(tables.SPACES, _served_space)
         self._tenants = DecodedRows(tables.TENANTS, _served_tenant)
         self._snapshots: dict[int, _Snapshot] = {}
         self._replies: dict[int, meta.NodeView] = {}
-        """For the newest version, by the version that the watcher knows; 0 for the whole view."""
+        """Cached replies for the newest view, by the watcher's version. Key 0 holds all of it."""
 
     def reply(self, view: StateView, known_version: int, *, as_delta: bool) -> meta.NodeView:
-        """Returns `view` for a watcher that knows an earlier version, or only its version."""
+        """Returns the data nodes' view, or only its version if the watcher is up to date."""
         version = view.counters().view_version
         if version not in self._snapshots:
             _keep(self._snapshots, version, self._snapshot(view, version))
@@ -86,7 +86,7 @@ class NodeUpdates:
         epoch, space_last = view.epoch(), view.counters().space_last
         last_version = max(self._snapshots, default=0)
         last = self._snapshots.get(last_version)
-        # A new map raises both numbers by one. Any other change raises only the version.
+        # If the version rose only as much as the epoch, then nothing but the map has changed.
         if last and (version - last_version, space_last) == (epoch - last.epoch, last.space_last):
             return replace(last, epoch=epoch, map=view.map_bytes())
         data = last.map if last and epoch == last.epoch else view.map_bytes()

@@ -28,20 +28,20 @@ from holdfast_proto import command_pb2 as records
 _IDLE_S = 0.25
 _BUSY_S = 0.01
 _BUSY_STEPS = 100
-"""After a segment, so many steps follow quickly, because its writers may be waiting for room."""
+"""The number of fast steps after a segment is archived, as writers may be waiting for room."""
 _RETRY_S = 1.0
 _FAILURES_TO_REPORT = 3
 _HEADS_PER_STEP = 512
 _SEGMENT_BYTES_MAX = 1 << 20
 _SEGMENT_RECORDS_MAX = 4000
 _SEGMENT_POSITIONS_MAX = 86_400_000 * POSITIONS_PER_MS
-"""A segment expires as a whole, so a record outlives its retention by at most this day."""
+"""An audit segment spans at most a day, because it expires only as a whole."""
 _SIZE_CLASSES = 3
 _SHARES_MAX = 4
 
 
 class AuditArchiver:
-    """Works while this member leads. Each step reads its work from the state."""
+    """Archives audit records while this member leads. Each step finds its work in the state."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -93,7 +93,7 @@ class AuditArchiver:
         return bool(large)
 
     def _changed_capacity(self, view: StateView) -> audit.AuditCapacity | None:
-        """A node that does not report counts like the others, so an outage shrinks no bound."""
+        """Returns the capacity if it has changed. A node that is down counts as an average one."""
         nodes = [node.id for node in view.map().nodes if node.takes_durable and node.weight]
         heard = (self._member.detector.heard_from(node) for node in nodes)
         sizes = [size for it in heard if it and (size := it.load.durable_capacity_bytes)]
@@ -156,7 +156,7 @@ class AuditArchiver:
 
 
 def _oldest_records(reader: Reader, log: bytes) -> audit.AuditSegmentContent:
-    """Damaged records are taken as they are, so that verification still names them."""
+    """Returns the next records to archive, even damaged ones, which verification must find."""
     content, nbytes, end = audit.AuditSegmentContent(), 0, 0
     for key, value in islice(reader.scan(tables.AUDIT_RECORDS + log), _SEGMENT_RECORDS_MAX):
         position = int.from_bytes(key[-8:], "big")

@@ -26,7 +26,7 @@ from holdfast_proto import audit_pb2 as audit
 _IDLE_S = 1.0
 _BUSY_S = 0.02
 _REST_S = 30.0
-"""Backups can keep a pool long after its segments have moved, so passes that find none are rare."""
+"""The pause after a pass that moved nothing. Backups can keep an emptied pool for a long time."""
 _RETRY_S = 5.0
 _ROWS_PER_STEP = 512
 
@@ -93,7 +93,7 @@ class AuditMover:
 
 
 def _pools_to_leave(view: StateView) -> set[str]:
-    """A node that is out lowers the redundancy of new segments, and not that of existing ones."""
+    """Returns the pools with the wrong redundancy. While a node is out, none counts as too high."""
     prefix = catalog.pool_key(ARCHIVE_TENANT, "")
     names = [key[len(prefix) :].decode() for key, _ in view.reader.scan(prefix)]
     if not names:

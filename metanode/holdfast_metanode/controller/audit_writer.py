@@ -22,11 +22,11 @@ _APPEND = "/holdfast.v1.MemberAudit/AppendRecords"
 _INTERVAL_S = 0.25
 _CALL_DEADLINE_S = 5.0
 _EXPIRY_SLACK_MS = 60_000
-"""Records expire in groups, instead of with one command each."""
+"""How long an expired record may stay, so that one command can drop many of them."""
 
 
 class AuditWriter:
-    """A batch is sent again under the same number until it is stored, so it is stored once."""
+    """Stores refusals in batches. A retry reuses the sequence number, so none is stored twice."""
 
     def __init__(self, member: MemberContext, channels: Channels) -> None:
         self._member = member

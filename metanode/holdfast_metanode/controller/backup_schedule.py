@@ -32,7 +32,7 @@ _NAME = re.compile(r"holdfast-(?P<cluster>[0-9a-f]{8})-(?P<time>\d{8}T\d{6}Z)-(?
 
 
 class BackupSchedule:
-    """Each member writes to its own `backup.directory` while it leads. Followers prune too."""
+    """The leader writes backups to its own `backup.directory`, and every member prunes its own."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member, self._settings = member, member.config.backup
@@ -82,7 +82,7 @@ class BackupSchedule:
         if is_due or now_ms >= self._prune_at_ms:
             before_ms = now_ms - self._settings.keep_s * 1000
             await asyncio.to_thread(_prune, directory, cluster, before_ms)
-            shutil.rmtree(self._partial(directory), ignore_errors=True)  # A crash leaves it.
+            shutil.rmtree(self._partial(directory), ignore_errors=True)  # Left by a crash.
             self._prune_at_ms = now_ms + _RETRY_MS
         if not member.host.role_status.leads or not member.has_level(levels.RECOVERY):
             return
@@ -104,7 +104,7 @@ class BackupSchedule:
 
     def _check_room(self, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True)
-        check_backup_fits(self._member, directory, copies=2)  # The export, and the file.
+        check_backup_fits(self._member, directory, copies=2)  # The export and the final file.
 
     def _partial(self, directory: Path) -> Path:
         return directory / f".member-{self._member.config.member.id}.partial"

@@ -53,7 +53,7 @@ class _Garbage(NamedTuple):
 
 
 class Collector:
-    """Runs eight jobs while this member leads. Each step reads its work from the state."""
+    """Runs the garbage collection jobs on the leader. Each step finds its work in the state."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -71,7 +71,7 @@ class Collector:
             topic_records_compacted=0,
             topic_compactions_postponed=0,
         )
-        """The values of the metrics of these names. Any thread may read them."""
+        """Counters by metric name. Any thread may read them."""
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
@@ -147,7 +147,7 @@ class Collector:
         return bool(operations)
 
     async def _write(self, batch: records.WriteFiles) -> None:
-        """Repeats the operations that must wait for the leases of mounts or other sites."""
+        """Proposes `batch`, retrying operations that wait for a subtree lease or a read lease."""
         for _ in range(_WAITS_MAX):
             done = await self._member.proposer.propose(records.Command(write_files=batch))
             pairs = zip(batch.operations, done.batch.results, strict=False)
@@ -161,7 +161,7 @@ class Collector:
             await asyncio.sleep(_IDLE_S)
 
     async def _delete_slices(self) -> bool:
-        """Garbage gathers after a step that was not full, since each has a high fixed cost."""
+        """Deletes due slices. A step has a high fixed cost, so a pause follows a small one."""
         if self._member.clock.monotonic_ms() < self._gathers_until_ms:
             return False
         with self._member.machine.view() as view:
@@ -199,11 +199,11 @@ class Collector:
         return bool(deleted) or not postponed
 
     def _due_garbage(self, view: StateView) -> tuple[list[_Garbage], list[bytes]]:
-        """Returns due slices by space, and those whose chunks or whose space are gone already.
+        """Returns the due slices by space, and the due slices that have no chunks left to delete.
 
-        The state's time decides, not this member's clock: no later command can renew them.
-        It also ends the tickets for chunks that may return, so that a leader that is paused or
-        deposed cannot delete a slice that has since been copied here again.
+        Slices are due by the state's time, not this member's clock, so no later command can renew
+        them. For slices that may be copied here again, the delete tickets also expire by the
+        state's time, so that a paused or deposed leader cannot delete the new copy.
         """
         now_ms = view.counters().now_ms
         is_late = self._member.clock.unix_ms() > now_ms + DELETE_TICKET_MS // 4

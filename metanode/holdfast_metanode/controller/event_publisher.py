@@ -25,11 +25,11 @@ _IDLE_S = 0.5
 _POLL_S = 0.05
 _PAGE = 100
 _STEPS_MAX = 16
-"""Steps in progress at a time. Each tenant has at most one."""
+"""The most steps in progress at a time. Each tenant has at most one."""
 _RETRY_S = 1.0
 _TURN_S = 5.0
 _STEP_OPERATIONS = 100
-"""What a step counts for in its tenant's fair share of this member."""
+"""The number of operations that one step is charged in its tenant's fair share."""
 
 
 class EventPublisher:
@@ -43,9 +43,9 @@ class EventPublisher:
         self._slots = asyncio.Semaphore(_STEPS_MAX)
         self._busy_tenants: set[int] = set()
         self._paused_until_s: dict[int, float] = {}
-        """By the id of a trigger whose last step failed."""
+        """When to retry each trigger whose last step failed, by the trigger's id."""
         self.counts = {"trigger_events": 0, "trigger_failures": 0}
-        """The values of the metrics of these names. Any thread may read them."""
+        """Counters by metric name. Any thread may read them."""
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
@@ -55,7 +55,7 @@ class EventPublisher:
             )
 
     async def _search(self, tasks: asyncio.TaskGroup) -> float:
-        """Goes once through all triggers, in pages, and rests for most of the time."""
+        """Scans all triggers page by page, starts those with work, and returns the next pause."""
         now_s, start = time.monotonic(), b""
         self._paused_until_s = {k: v for k, v in self._paused_until_s.items() if v > now_s}
         due: dict[int, list[str]] = defaultdict(list)
@@ -84,7 +84,7 @@ class EventPublisher:
                 async with self._slots:
                     await self._step(tenant_number, name)
                 await asyncio.sleep(0)
-        except Exception as error:  # It would end the task group, and with it the member.
+        except Exception as error:  # An escaping error would stop the whole member.
             self._member.jobs.note_error("publish_events", error)
             await asyncio.sleep(_RETRY_S)
         self._busy_tenants.remove(tenant_number)
@@ -106,8 +106,8 @@ class EventPublisher:
                     self.counts["trigger_events"] += max(0, events)
                     return
         except HoldfastError:
-            pass  # The trigger's owner sees a lasting cause in its state.
-        # Tenants choose what is read here. A bug that it provokes must not stop every leader.
+            pass  # If the cause persists, the trigger's status shows it to its owner.
+        # Tenants control the input here, and a bug that it triggers must not crash each leader.
         except Exception:
             _LOG.exception("a trigger failed unexpectedly", tenant=tenant_number, trigger=name)
         self.counts["trigger_failures"] += 1

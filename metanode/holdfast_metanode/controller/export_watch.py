@@ -18,7 +18,7 @@ _NAMED_MAX = 5
 
 
 class ExportWatch:
-    """The leader reads all volumes' marks, one page at a time. The daemon never exports."""
+    """Checks the export marks of all volumes on the leader, page by page. It exports nothing."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member

@@ -26,12 +26,12 @@ _Signature = tuple[object, ...]
 _NO_GROUPS: npt.NDArray[np.int64] = np.empty(0, dtype=np.int64)
 _NO_PRESSURE = Pressure()
 _PARTIAL_PLAN_MS = 1_000
-"""Least time between plans while only some of the postponed groups can go on."""
+"""The least time between plans while only some of the postponed groups can proceed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """A table that differs from the present one."""
+    """A new table of owners for the placement groups."""
 
     base_epoch: int
     owners: Int32Array
@@ -39,13 +39,12 @@ class Plan:
 
 
 class PlacementPlanner:
-    """Plans once for each set of owning nodes; waits until joins have settled.
+    """Plans the placement once for each set of owning nodes, after joins have settled.
 
-    A node that is down keeps its groups and is given no others; one that owns none, because it
-    has not served yet or was out, takes part once it is up. Where there are durable spaces, only
-    nodes that take their blocks own groups; a group that moves is not moved on before its owners
-    have all that they lack, unless one of them is lost or full; owners leave it one by one; and a
-    full node is given no groups while there is another way.
+    A node that is down keeps its groups but gains none; one without groups takes part once it is
+    up. With durable spaces, only nodes that take durable blocks own groups, and owners leave a
+    group one by one. A moving group is not reassigned until its owners have caught up, unless one
+    of them is lost or full. A full node gains groups only if there is no alternative.
     """
 
     def __init__(self, settle_ms: int) -> None:
@@ -58,7 +57,7 @@ class PlacementPlanner:
         self._held_back: frozenset[int] = frozenset()
         """Nodes that were down when the last plan would have given them groups."""
         self._postponed = _NO_GROUPS
-        """Groups that the last plan has left moving, with more to follow."""
+        """The moving groups that must move again to reach the planned placement."""
         self._due_at_ms = 0
         self._redirected = False
         """Whether the last plan only redirected jammed moves, and left the rest to the next."""
@@ -85,16 +84,16 @@ class PlacementPlanner:
         moves: Mapping[int, records.MoveRecord] | None = None,
         pressure: Pressure = _NO_PRESSURE,
     ) -> Plan | None:
-        """What must change, or None. May take seconds for thousands of nodes.
+        """Returns the next placement, or None if nothing changes. It can take seconds.
 
-        `moves`: the records of the map's moving groups.
+        `moves` holds the records of the map's moving groups.
         """
-        # Due until `planned` says otherwise: the plan may be refused, and what the last one had
-        # left for later is overwritten here.
+        # Stay due until `planned` is called, because this plan may be refused after it has
+        # overwritten the work that the previous plan postponed.
         self._planned, self._postponed, self._redirected = None, _NO_GROUPS, False
         taking = _taking(cluster_map)
         if not any(node.owns for node in taking):
-            # Blocks wait where they are: an empty table would have their nodes drop them.
+            # Keep the old table, because an empty one would make the nodes drop their blocks.
             return None
         owners = _place(cluster_map, taking)
         down = [slot for slot in _slots_down(cluster_map) if taking[slot].owns]
@@ -126,7 +125,7 @@ class PlacementPlanner:
         moves: Mapping[int, records.MoveRecord],
         pressure: Pressure,
     ) -> Int32Array:
-        """The next table on the way to `target` that is safe for durable blocks."""
+        """Returns the next table toward `target` that is safe for durable blocks."""
         before = cluster_map.owners
         is_moving = (cluster_map.previous != HOLE).any(axis=1)
         redirects = Redirects(cluster_map, target, moves, pressure)
@@ -150,7 +149,7 @@ class PlacementPlanner:
         return owners
 
     def planned(self, cluster_map: ClusterMap, pressure: Pressure = _NO_PRESSURE) -> None:
-        """The plan for this map is in force, or none was needed."""
+        """Notes that the plan for this map was committed, or that none was needed."""
         self._planned = (_signature(cluster_map), pressure)
 
     def _is_back(self, cluster_map: ClusterMap) -> bool:
@@ -159,13 +158,13 @@ class PlacementPlanner:
         )
 
     def _goes_on(self, cluster_map: ClusterMap, now_ms: int) -> bool:
-        """Whether postponed groups have moved. One that is stuck does not hold up the others."""
+        """Whether postponed groups have finished moving. A stuck group delays the rest briefly."""
         has_moved = (cluster_map.previous[self._postponed] == HOLE).all(axis=1)
         has_waited = now_ms - self._due_at_ms >= _PARTIAL_PLAN_MS
         return bool(has_moved.any() and (has_waited or has_moved.all()))
 
     def forget(self) -> None:
-        """Another member may have planned meanwhile."""
+        """Forgets the last plan, because another leader may have planned since."""
         self._postponed = _NO_GROUPS
         self._planned = self._seen = None
         self._held_back = frozenset()
@@ -181,7 +180,7 @@ def _taking(cluster_map: ClusterMap) -> list[Node]:
 
 
 def _moving_on(cluster_map: ClusterMap, owners: Int32Array) -> npt.NDArray[np.int64]:
-    """int64[n]: groups under way that `owners` gives to others, though nobody of them is lost."""
+    """Returns the moving groups that `owners` would reassign although they have lost no owner."""
     is_lost = np.array([node.state is NodeState.OUT for node in cluster_map.nodes] + [True])
     moving = (cluster_map.previous != HOLE).any(axis=1)
     differs = (cluster_map.owners != owners).any(axis=1)
@@ -189,7 +188,7 @@ def _moving_on(cluster_map: ClusterMap, owners: Int32Array) -> npt.NDArray[np.in
 
 
 def _has_places_to_fill(cluster_map: ClusterMap) -> bool:
-    """Whether rows have places that no row uses, and nodes for them: somebody waits for that."""
+    """Whether a column of the table is empty although there are enough nodes to fill it."""
     used = int((cluster_map.owners != HOLE).any(axis=0).sum())
     owning = len(cluster_map.owning_slots)
     able = owning or sum(node.owns for node in _taking(cluster_map))
@@ -211,7 +210,7 @@ def _place(cluster_map: ClusterMap, nodes: list[Node]) -> Int32Array:
 
 
 def _gained(before: Int32Array, after: Int32Array, slots: list[int]) -> npt.NDArray[np.int64]:
-    """int64[n]: groups in which one of `slots` stands further in front than before."""
+    """Returns the groups that one of `slots` enters, or in which it moves to an earlier index."""
     gained = np.zeros(len(after), dtype=np.bool_)
     for index, column in enumerate(after.T):
         was_ahead = (before[:, : index + 1] == column[:, None]).any(axis=1)
@@ -220,18 +219,18 @@ def _gained(before: Int32Array, after: Int32Array, slots: list[int]) -> npt.NDAr
 
 
 def _row(before: list[int], wanted: list[int], instead: list[int], down: list[int]) -> list[int]:
-    """Owners of a group in which nodes that are down keep the places that they had, at most."""
+    """Returns a group's owners, in which a node that is down can keep its index but gain none."""
     kept = {place: slot for place, slot in enumerate(before) if slot in down and slot in wanted}
     alive = dict.fromkeys(s for s in (*wanted, *instead) if s != HOLE and s not in down)
     if not alive:
-        return wanted  # the blocks wait where they are until one of these is back
+        return wanted  # The blocks stay where they are until one of these nodes returns.
     rest = iter(alive)
     row = [kept[place] if place in kept else next(rest, HOLE) for place in range(len(wanted))]
-    return sorted(row, key=lambda slot: slot == HOLE)  # holes last, else as they are
+    return sorted(row, key=lambda slot: slot == HOLE)  # Stably move the holes to the end.
 
 
 def _signature(cluster_map: ClusterMap) -> _Signature:
-    """All that placement depends on."""
+    """Returns everything in the map that the placement depends on."""
     owning = tuple(
         (node.id, node.weight, node.host, node.rack) for node in _taking(cluster_map) if node.owns
     )
@@ -239,21 +238,21 @@ def _signature(cluster_map: ClusterMap) -> _Signature:
 
 
 def one_by_one(cluster_map: ClusterMap, owners: Int32Array) -> Int32Array:
-    """A copy of `owners` in which at most one node leaves each group that can hand over durable
-    blocks, and none where lost ones are replaced.
+    """Returns a copy of `owners` in which each group loses at most one node with durable blocks,
+    and none at all while a lost owner is being replaced.
 
     A node that enters a replica set copies the chunk of one node that left it. If a block is
-    rewritten before that, the new owner gets a chunk that another owner may also have, and
-    copies nothing. The departed node's chunk is then missing until it is rebuilt. Every
-    redundancy scheme tolerates one such loss at a time, but not several.
+    rewritten before that, the new owner gets a chunk that another owner may also have, and copies
+    nothing. The departed node's chunk is then missing until it is rebuilt. Every redundancy scheme
+    tolerates one such loss at a time, but not several.
     """
     before, owners = cluster_map.owners, owners.copy()
     leaves = absent(before, owners)
     is_lost = np.array([*(node.state is NodeState.OUT for node in cluster_map.nodes), False])
     hands_over = np.array([*(node.takes_durable for node in cluster_map.nodes), False]) & ~is_lost
     later = (leaves & hands_over[before]).sum(axis=1) > ~(leaves & is_lost[before]).any(axis=1)
-    # In a group that moves the others stay where they are: so there is a place left in which it is
-    # noted that a lost owner had blocks of its own.
+    # In a moving group, the remaining owners keep their indices. That leaves a place to record that
+    # a lost owner held blocks of its own.
     later |= leaves.any(axis=1) & (cluster_map.previous != HOLE).any(axis=1)
     for group in np.flatnonzero(later).tolist():
         old, new = before[group].tolist(), owners[group].tolist()
@@ -264,14 +263,14 @@ def one_by_one(cluster_map: ClusterMap, owners: Int32Array) -> Int32Array:
 def _step(
     nodes: Sequence[Node], old: list[int], new: list[int], hands_over: npt.NDArray[np.bool_]
 ) -> list[int]:
-    """The row between `old` and `new`: in the place of each node that leaves now a new one."""
+    """Returns the next row from `old` toward `new`. A new node takes each leaving node's index."""
     entering = [slot for slot in new if slot != HOLE and slot not in old]
     leaving = [index for index, slot in enumerate(old) if slot != HOLE and slot not in new]
     at_once = [index for index in leaving if not hands_over[old[index]]]
     row = list(old)
     for index in at_once or leaving[:1]:
         others = {nodes[slot].failure_host for slot in row if slot not in (HOLE, row[index])}
-        # On a host of its own, if there is such a one.
+        # Prefer a node whose host holds no other owner of the group.
         entering.sort(key=lambda slot: nodes[slot].failure_host in others)
         row[index] = entering.pop(0) if entering else HOLE
-    return sorted(row, key=lambda slot: slot == HOLE)  # holes last, else as they are
+    return sorted(row, key=lambda slot: slot == HOLE)  # Stably move the holes to the end.

@@ -1,4 +1,4 @@
-"""Takes recalled leases away from mounts that do not release them."""
+"""Revokes recalled subtree leases from mounts that do not release them."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from holdfast_proto import command_pb2 as records
 
 _IDLE_S, _BUSY_S = 0.25, 0.1
 _QUIET_MS = 500
-"""After a release, new leases stay away for longer than a waiting client pauses."""
+"""After a release, no new subtree lease is granted for this long, so a waiting client gets in."""
 _EXTENDED_MS_MAX = 600_000
-"""The longest `--timeout` of a mount."""
+"""The longest time that a mount can extend a recall, which is its largest `--timeout`."""
 _EXPIRED_AT_ONCE = 512
 
 
@@ -26,9 +26,11 @@ class _Seen(NamedTuple):
 
 
 class RecallTimer:
-    """Every renewal of a lease began before its recall was committed, so the leader may count from
-    when it first saw the recall, on its own clock. A new leader starts again, because a holder can
-    commit nothing during an election."""
+    """Times out recalls on the leader's clock, counting from when the leader first saw each one.
+
+    That is safe, because every renewal of a subtree lease began before its recall was committed. A
+    new leader counts from zero, because a holder can commit nothing during an election.
+    """
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member

@@ -28,7 +28,7 @@ _LOG = structlog.get_logger("controller")
 _INTERVAL_S = 0.1
 _CAUGHT_UP_ENTRIES = 100
 _FIRST_EPOCH = 1
-"""Of a map that nothing has changed since the cluster was bootstrapped."""
+"""The epoch of a map that has not changed since the cluster was bootstrapped."""
 
 
 class Reconciler:
@@ -41,17 +41,17 @@ class Reconciler:
         self._planner = PlacementPlanner(member.config.nodes.settle_ms)
         self._demand = DurableDemandCache()
         self._led: int | None = None
-        """The leadership that the present round belongs to."""
+        """The number of the period of leadership to which the current round belongs."""
         self._spared: tuple[int, ...] = ()
 
     async def run(self) -> None:
-        """Until cancelled. A refused command is tried again at the next round."""
+        """Runs until it is cancelled. A refused command is retried in the next round."""
         await self._member.jobs.repeat(
             "reconcile", self._round, _INTERVAL_S, when=self._leads, at_once=True
         )
 
     def _leads(self) -> bool:
-        """Notes the leadership that the next round belongs to."""
+        """Returns whether this member leads, and resets the planner after a new election."""
         leads = self._leadership.look()
         if leads is not None and leads != self._led:
             self._planner.forget()
@@ -70,7 +70,7 @@ class Reconciler:
             await self._resume(recovery.map_epoch)
             return
         self._member.reports.clear()
-        if is_new:  # the leader that bootstrapped the cluster did not get this far
+        if is_new:  # The leader that bootstrapped the cluster may have failed before this step.
             await self._raise_first_level()
         await self._register()
         await self._judge()
@@ -107,12 +107,12 @@ class Reconciler:
         await self._raise_first_level()
 
     async def _raise_first_level(self) -> None:
-        """The initial members run the same version, so all support its highest level."""
+        """Raises a new cluster to the highest feature level, which all initial members support."""
         raised = records.RaiseLevel(level=LEVEL_MAX)
         await self._member.proposer.propose(records.Command(raise_level=raised))
 
     async def _register(self) -> None:
-        """Keeps the leader's own address right; the others register through the leader."""
+        """Registers the leader's own address. Followers register theirs through the leader."""
         member_id = self._member.config.member.id
         with self._member.machine.view() as view:
             mine = [found for found in view.members() if found.id == member_id]
@@ -124,14 +124,14 @@ class Reconciler:
         with self._member.machine.view() as view:
             cluster_map = view.map()
             resting = windows_of(view.reader, self._member.clock.unix_ms())
-        # What this round waited for until now may have been a standstill: the detector must know.
+        # The process may have been paused earlier in this round, which the detector must know.
         self._leadership.look()
         now_ms = self._member.clock.monotonic_ms()
         verdicts = self._member.detector.judge(cluster_map, now_ms)
         self._tell_spared(self._member.detector.spared)
         for verdict in verdicts:
             if self._leadership.look() != self._led:
-                return  # another leader may have heard the node since
+                return  # Another leader may have received a heartbeat since.
             if verdict.state is NodeState.OUT and verdict.node.host in resting:
                 continue
             if not self._member.detector.holds(verdict, self._member.clock.monotonic_ms()):
@@ -189,7 +189,7 @@ class Reconciler:
             return
         for found in status.progress:
             behind = status.last_index - found.matched
-            # In a short log a member that never answered is not far behind either.
+            # While the log is short, even a member that never responded is only a little behind.
             caught_up = found.matched > 0 and behind <= _CAUGHT_UP_ENTRIES
             if found.learner and found.recently_active and caught_up:
                 await self._member.proposer.change_members(("add_voter", found.member_id))

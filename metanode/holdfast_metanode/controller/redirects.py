@@ -26,9 +26,9 @@ class Pressure:
     """The data nodes that cannot take more durable blocks."""
 
     full: frozenset[int] = frozenset()
-    """Their ids."""
+    """The ids of the full nodes."""
     owners: int = 0
-    """The first so many owners of a group store durable blocks."""
+    """How many of a group's owners, counted from the first, store durable blocks."""
 
 
 class Redirects:
@@ -61,10 +61,10 @@ class Redirects:
             for slot in np.flatnonzero(planned > now).tolist()
             if nodes[slot].state is NodeState.UP
         }
-        """Groups that each node lacks of its share."""
+        """By slot, how many groups each node lacks to reach its planned share."""
 
     def unjammed(self) -> Int32Array:
-        """The map's owners, with other rows for groups that wait for a full node where possible."""
+        """Returns the map's owners, with the groups that wait for a full node redirected."""
         owners = self._map.owners.copy()
         if not (self._full and self._deficit):
             return owners
@@ -96,8 +96,8 @@ class Redirects:
         return self._first_possible(holders, iter(rows))
 
     def around_full_nodes(self, group: int, step: list[int]) -> list[int]:
-        """The next row of a group that is not moving: `step`, or as much of it as promotes no full
-        node. Lost owners are replaced and holes filled in any case."""
+        """Returns as much of `step` as promotes no full node, for a group that is not moving.
+        Lost owners are replaced, and holes are filled, in any case."""
         old = self._map.owners[group].tolist()
         if not self._promotes_full(old, step):
             return step
@@ -108,7 +108,7 @@ class Redirects:
         return GroupHolders.of(self._map, group, self._moves.get(group))
 
     def _blockers(self, holders: GroupHolders) -> list[int]:
-        """Pending owners that are full; those that entered the group first, as they lack most."""
+        """Returns the full pending owners. Newcomers come first, because they lack the most."""
         storing = holders.owners[: self._owners]
         blockers = [slot for slot in holders.pending if slot in self._full and slot in storing]
         return sorted(blockers, key=lambda slot: slot in holders.previous[: self._owners])
@@ -122,7 +122,7 @@ class Redirects:
         return set(self._takers(holders)).intersection(holders.previous)
 
     def _ways_out(self, holders: GroupHolders) -> Iterator[list[int]]:
-        """Rows for a jammed group, the best first."""
+        """Yields alternative rows for a group that waits for a full node, the best first."""
         reverse = self._reversed(holders)
         if reverse is not None and not self._promotes_full(holders.owners, reverse):
             yield reverse
@@ -137,11 +137,11 @@ class Redirects:
                     if blocker not in way[: self._owners] and self._host_count(way) >= hosts:
                         yield way
         if reverse is not None:
-            yield reverse  # a full node that returns may lack nothing
+            yield reverse  # A full node that gets its group back may have nothing to copy.
 
     def _reversed(self, holders: GroupHolders) -> list[int] | None:
-        """The owners from before the move, if those that left are to own groups again. A move is
-        reversed once at most, since both ends of it may be full."""
+        """Returns the owners from before the move, if the nodes that left need groups again. A move
+        is reversed at most once, because both its source and its target may be full."""
         row = self._row(holders.previous)
         back = set(row[: self._owners]) - set(holders.owners[: self._owners])
         is_whole = row.count(HOLE) <= holders.owners.count(HOLE) and self._lost.isdisjoint(row)
@@ -150,8 +150,9 @@ class Redirects:
         return row
 
     def _in_place(self, old: list[int], new: list[int], may_leave: set[int]) -> list[int]:
-        """`old` with the nodes that enter in `new`: at the indices of those of `may_leave` that
-        leave, then at the end. The other owners keep their indices unless the row shrinks."""
+        """Returns `old` with the newcomers of `new`. They first replace the nodes of `may_leave`
+        that are not in `new`, and the rest are appended. Other owners move only if the row
+        shrinks."""
         nodes = self._map.nodes
         entering = [slot for slot in new if slot != HOLE and slot not in old]
         row = [slot for slot in old if slot != HOLE]
@@ -164,7 +165,7 @@ class Redirects:
         return self._row(row + entering[: max(0, missing)])
 
     def _by_rank(self, holders: GroupHolders, row: list[int]) -> list[int]:
-        """The same owners in the order that needs the fewest places in `previous`."""
+        """Returns `row` in the order that needs the fewest places in `previous`."""
         return self._row(sorted(row, key=lambda slot: holders.ranks.get(slot, len(row))))
 
     def _first_possible(self, holders: GroupHolders, rows: Iterator[list[int]]) -> list[int]:

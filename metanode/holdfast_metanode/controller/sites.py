@@ -27,12 +27,12 @@ _MEASURED_LAG_MS = 5_000
 
 
 class SiteJobs:
-    """A cluster without peers logs nothing."""
+    """Runs the jobs for other sites. They propose nothing in a cluster without peers."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
         self._seen_at_ms: dict[int, int] = {}
-        """By the serial number of a recalled lease."""
+        """When this member first saw each recalled read lease, by the lease's serial number."""
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
@@ -64,7 +64,7 @@ class SiteJobs:
         return _BUSY_S if recalled else _IDLE_S
 
     async def _log_heartbeat(self) -> None:
-        """Logs that this site has a leader, so that it notices when it has been down."""
+        """Commits a periodic heartbeat, by whose gaps this site notices that it was down."""
         member = self._member
         with member.machine.view() as view:
             has_peers = next(view.reader.scan(tables.PEERS), None) is not None
@@ -74,7 +74,7 @@ class SiteJobs:
             await member.proposer.propose(records.Command(change_sites=command))
 
     async def _end_sharings(self) -> None:
-        """Ends those that have waited for a lease, a promotion or the feature level."""
+        """Finishes unsharing volumes that waited for a read lease, a promotion or an upgrade."""
         member = self._member
         with member.machine.view() as view:
             is_due = bool(ended_sharings(view.reader, member.clock.unix_ms()))
@@ -83,7 +83,7 @@ class SiteJobs:
             await member.proposer.propose(records.Command(change_sites=command))
 
     async def _measure_held_space(self) -> None:
-        """Works for `scan.busy_percent` of the time at most."""
+        """Measures the space kept for lagging replicas, using `scan.busy_percent` of the time."""
         member, held_bytes = self._member, {}
         with member.machine.view() as view:
             lagging = lagging_replicas(view.reader)

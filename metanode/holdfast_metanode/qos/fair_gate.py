@@ -8,9 +8,9 @@ from operator import attrgetter
 
 _TAG = attrgetter("tag")
 _CONTENDED_MS = 1000
-"""The depth stays small for this long after the calls of two tenants have met."""
+"""The gate uses its normal depth for this long after two tenants were active together."""
 _DEPTH_FACTOR_ALONE = 8
-"""A tenant alone delays nobody else, and deep queues make Raft's batches large."""
+"""A lone tenant gets a deeper queue: it delays nobody, and Raft's batches become larger."""
 
 
 @dataclass(slots=True, eq=False)
@@ -90,5 +90,5 @@ class FairGate:
             return
         self._in_service -= entry.cost
         if not self._in_service and not self._backlogged:
-            self._flows.clear()  # After idleness, all tenants start as equals.
+            self._flows.clear()  # After an idle moment, all tenants start as equals.
             self._virtual_time = 0.0

@@ -9,11 +9,11 @@ from holdfast_kvstore.errors import Busy
 from holdfast_kvstore.reasons import Reason
 
 _SLICE_S = 0.002
-"""Reads run in a row for this long. Then the loop serves its sockets, and Raft."""
+"""How long reads may run back to back before the loop serves its sockets and Raft."""
 _PAUSE_S = 0.001
-"""After a read that is longer than a slice. A write needs several turns of the loop."""
+"""The pause after a read longer than `_SLICE_S`, since a write needs several loop turns."""
 _WAITING_MAX = 20_000
-"""Of one tenant. A change can wake that many followers at once."""
+"""The most waiting reads of one tenant. One change can wake this many readers at once."""
 
 
 class ReadGate:
@@ -30,7 +30,7 @@ class ReadGate:
         self._is_taken = False
 
     def enter(self, tenant: int) -> asyncio.Future[None] | None:
-        """Returns None if the read may run now. Raises Busy."""
+        """Returns a future to await before the read, or None if it may run now. Raises Busy."""
         if not self._is_taken:
             self._is_taken = True
             return None
@@ -67,7 +67,7 @@ class ReadGate:
                 self._virtual_time = self._tags[tenant]
                 turn.set_result(None)
                 return
-        self._tags.clear()  # After idleness, all tenants start as equals.
+        self._tags.clear()  # After an idle moment, all tenants start as equals.
         self._virtual_time, self._is_taken = 0.0, False
 
 

@@ -23,7 +23,7 @@ EXCHANGE_INTERVAL_S = 0.5
 _CALL_COST = 8
 """A call costs about as much as this many operations of a batch."""
 _WAITING_CALLS_MAX = 1024
-"""Of one tenant, for its limit and for its share each."""
+"""The most calls of one tenant that wait for its rate limit, and again for its fair share."""
 _RECHECK_S = 0.1
 _IDLE_MS = 60_000
 """A limit that has had no demand for this long is forgotten."""
@@ -32,7 +32,7 @@ _Start = Callable[[], None]
 
 @dataclass(slots=True, eq=False)
 class Turn(Entry):
-    """A call at the fair gate."""
+    """A call at the fair gate, with the function that starts it."""
 
     start: _Start
 
@@ -66,7 +66,7 @@ class OperationLimit:
         return position
 
     def take(self, operations: int, now_ms: int) -> bool:
-        """Takes operations if they need not wait, and leave no debt."""
+        """Takes tokens for `operations` if enough are available now, and returns whether it did."""
         self._refill(now_ms)
         if is_covered := self._spent + operations <= self._earned:
             self._spent += operations
@@ -92,7 +92,7 @@ class OperationLimit:
         return demand
 
     def set_share(self, own: pb.Demand, total: pb.Demand, members: int, now_ms: int) -> None:
-        """Takes this member's share of the limit. It also applies to the calls that wait."""
+        """Recomputes this member's share of the limit, which applies to waiting calls too."""
         self._refill(now_ms)
         self._rate = share_of(self.limit, own, total, members)
 
@@ -103,7 +103,7 @@ class OperationLimit:
 
 
 class OperationScheduler:
-    """Used on one event loop.
+    """Applies tenants' rate limits and fair shares to calls. It is used on one event loop.
 
     Args:
         clock: The member's clock.
@@ -120,10 +120,10 @@ class OperationScheduler:
         self.members = 1
         """The number of members that share each limit."""
         self.demands = DemandTable(round(4000 * EXCHANGE_INTERVAL_S))
-        """The sums over all members, while this one leads."""
+        """The demand summed over all members, which only the leader maintains."""
 
     def take_at_once(self, tenant: int, limit: int, operations: int) -> bool:
-        """Takes operations that are paid for already. Otherwise `take_operations` must follow."""
+        """Takes operations if no wait is needed. After False, call `take_operations`."""
         bucket = self._limits.get(tenant)
         if bucket is None or bucket.limit != limit:
             return False
@@ -160,7 +160,7 @@ class OperationScheduler:
             await asyncio.sleep(min(wait_s + 0.001, _RECHECK_S))
 
     def charge(self, tenant: int, operations: int) -> None:
-        """Counts work that turned out to be more than was taken. It delays the next calls."""
+        """Charges operations that a call ran beyond what it took, which delays later calls."""
         if (bucket := self._limits.get(tenant)) is not None:
             bucket.reserve(operations, math.inf, self._clock.monotonic_ms())
 
@@ -224,7 +224,7 @@ class OperationScheduler:
         ]
 
     def apply_totals(self, demands: list[pb.TenantDemand], totals: pb.DemandTotals) -> None:
-        """Takes the leader's response to a report of `demands`."""
+        """Updates this member's shares from the leader's response to a report of `demands`."""
         sums = {it.tenant_number: it.ops for it in totals.tenants}
         for own in demands:
             if (bucket := self._limits.get(own.tenant_number)) is not None:

@@ -1,1 +1,1 @@
-"""The Raft host: drives the native core; clock, network, disk and jobs are handed to it."""
+"""The Raft host, which drives the native core with an injected clock, network and disk."""

@@ -1,4 +1,4 @@
-"""Brings committed entries into the state: it runs their commands, or copies the leader's rows."""
+"""Applies committed entries, by running their commands or by copying the leader's rows."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ _GATHER_MS = 20
 """How long a follower gathers committed entries while no read waits for them. Applying each at once
 would take a transaction for each, and hold up the acknowledgement of the next."""
 _AWAITED_BYTES_MAX = 4 << 10
-"""Awaited entries share a transaction only up to this size, since each may be a full group."""
+"""The size limit of a transaction that callers wait for. It is small, as one entry can be large."""
 _ROWS_WAIT_MS = 300
-"""How long it waits instead if it expects the leader's rows, and nobody follows its changes."""
+"""How long a follower waits for the leader's rows, unless a call at it waits for changes."""
 
 
 class Applier:
-    """Holds the entries that are committed and not applied. The host says when to apply them."""
+    """Holds the committed entries that are not applied yet. The host decides when to apply them."""
 
     def __init__(
         self, member_id: int, core: RaftCore, machine: StateMachine, network: Network
@@ -34,7 +34,7 @@ class Applier:
         self.sender = RowSender(machine, network)
         self.unapplied: list[RaftEntry] = []
         self.due_ms = 0
-        """When they are applied at the latest. It is 0 while a change of members is among them."""
+        """The latest time to apply the pending entries, or 0 if one is a membership change."""
         self.counts = {"run": 0, "copied": 0}
         """How many entries were applied in each way."""
         self.refused_deltas = 0
@@ -42,7 +42,7 @@ class Applier:
         """Whether a call waits at this member for records or changes."""
 
     def add(self, committed: Sequence[RaftEntry], now_ms: int) -> None:
-        """Takes entries that have been committed."""
+        """Queues newly committed entries."""
         if not self.unapplied:
             self.due_ms = now_ms + self._wait_ms(now_ms)
         self.unapplied += committed
@@ -54,18 +54,18 @@ class Applier:
         return _ROWS_WAIT_MS if waits_for_rows else _GATHER_MS
 
     def take_rows(self, data: bytes, now_ms: int) -> None:
-        """Takes another member's `RowMessage`."""
+        """Handles a serialized `RowMessage` from another member."""
         take_message(data, self.sender if self._core.is_leader else None, self._receiver, now_ms)
 
     def tick(self, now_ms: int) -> None:
-        """Lets a follower ask for rows, and the leader forget those that no longer do."""
+        """Renews a follower's request for rows, or expires such requests on the leader."""
         core = self._core
         self.sender.tick(core.is_leader, now_ms)
         if not core.is_leader and core.leader is not None:
             self._receiver.ask(core.leader, now_ms)
 
     def is_due(self, now_ms: int) -> bool:
-        """Returns whether a follower has no reason to wait. There must be entries."""
+        """Returns whether a follower should apply its pending entries now. It must have some."""
         if now_ms >= self.due_ms:
             return True
         first = self.unapplied[0].index
@@ -105,7 +105,7 @@ class Applier:
         return unapplied[:count], results
 
     def _copy(self, delta: Delta) -> bool:
-        """Returns False unless this member has committed the same entries, and the rows fit."""
+        """Copies the leader's rows. Returns False if they do not fit this log or state."""
         last = delta.last_index - delta.first_index
         if last >= len(self.unapplied) or self.unapplied[last].term != delta.last_term:
             return False
@@ -122,7 +122,7 @@ class Applier:
 
 
 def applied_entry(core: RaftCore, entry: RaftEntry) -> Applied:
-    """A committed entry for the state machine; `core` takes over a change of members."""
+    """Converts an entry for the state machine, and applies any membership change to `core`."""
     if entry.kind == "configuration":
         configuration = core.apply_configuration_change(entry.index)
         return Applied(entry.index, entry.term, b"", configuration.encode())

@@ -41,7 +41,7 @@ from holdfast_metanode.config import TlsSection
 
 _LOG = structlog.get_logger("tls")
 MESSAGE_BYTES_MAX = 64 << 20
-"""Bytes of one gRPC message between members."""
+"""The largest gRPC message between members."""
 OPTIONS = (
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
@@ -57,7 +57,7 @@ OPTIONS = (
     # Despite its name, this is the time that the TCP, TLS and HTTP/2 handshakes may take together.
     ("grpc.min_reconnect_backoff_ms", 2_000),
 )
-"""Of every channel and server of the metadata cluster."""
+"""The options of every gRPC channel and server in the metadata cluster."""
 _KEPT_MAX = 16
 _CONNECT_S = 5.0
 _PROBE_S = 10
@@ -72,7 +72,7 @@ def tune(connection: socket.socket) -> None:
 
 @dataclass(frozen=True)
 class TlsFiles:
-    """Content of the PEM files."""
+    """The contents of a member's PEM files."""
 
     certificate: bytes
     key: bytes
@@ -80,7 +80,7 @@ class TlsFiles:
 
     @classmethod
     def read(cls, section: TlsSection) -> TlsFiles:
-        """Raises ConfigInvalid for a file that is missing, not PEM, or mismatched."""
+        """Reads the files. Raises ConfigInvalid for one that is missing, not PEM, or mismatched."""
         certificate = read_certificates(section.certificate, "tls.certificate")
         key = read_private_key(section.key, "tls.key", section.certificate, certificate)
         authority = read_certificates(section.authority, "tls.ca_file")
@@ -99,12 +99,12 @@ class TlsFiles:
 
     @property
     def key_pair(self) -> tuple[bytes, bytes]:
-        """For the listening side."""
+        """The private key and the certificate, as a gRPC server takes them."""
         return self.key, self.certificate
 
     @cached_property
     def server_context(self) -> ssl.SSLContext | None:
-        """For the listening side of framed connections. None if only gRPC accepts these files."""
+        """The TLS context that accepts framed connections, or None if the files suit only gRPC."""
         try:
             return server_context((), self.key, self.certificate)
         except ConfigInvalid as error:
@@ -113,16 +113,16 @@ class TlsFiles:
 
     @cached_property
     def client_context(self) -> ssl.SSLContext:
-        """For the calling side of framed connections."""
+        """The TLS context for opening framed connections."""
         return TlsPems(self.authority).context()
 
     def channel_credentials(self) -> grpc.ChannelCredentials:
-        """For the calling side."""
+        """Returns the credentials for opening gRPC channels."""
         return grpc.ssl_channel_credentials(self.authority)
 
 
 class Channels:
-    """Makes channels, and the credentials of single calls."""
+    """Opens connections to other members, and signs calls with the cluster secret."""
 
     def __init__(self, secret: Secret, clock: Clock, tls: Reloading[TlsFiles] | None) -> None:
         self._secret = secret
@@ -161,7 +161,7 @@ class Channels:
         return reader, writer
 
     def open_async(self, address: str) -> grpc.aio.Channel:
-        """A channel for the event loop that is running."""
+        """Opens a gRPC channel for use on the running event loop."""
         if self._tls is None:
             return grpc.aio.insecure_channel(address, options=OPTIONS)
         return grpc.aio.secure_channel(
@@ -186,7 +186,7 @@ class Channels:
             await self._kept.popitem()[1].close()
 
     def open(self, address: str) -> grpc.Channel:
-        """A channel for threads."""
+        """Opens a blocking gRPC channel, for use on a thread."""
         if self._tls is None:
             return grpc.insecure_channel(address, options=OPTIONS)
         return grpc.secure_channel(
@@ -196,8 +196,10 @@ class Channels:
     def signed(
         self, method: str, body: bytes | None, at_s: int | None = None
     ) -> tuple[tuple[str, str], ...]:
-        """Metadata of one call. `body`: serialised request, None for a stream. `at_s`: the Unix
-        time to sign with, if not the present."""
+        """Returns the metadata that authenticates one call.
+
+        `body` is the serialized request, or None for a stream. `at_s` overrides the Unix time.
+        """
         credential = sign(
             self._secret,
             method,
@@ -216,7 +218,7 @@ async def _read_preface(reader: asyncio.StreamReader) -> bytes:
 
 
 def error_of(error: grpc.RpcError | grpc.aio.AioRpcError) -> HoldfastError:
-    """What the other member raised, or Unavailable if it did not answer."""
+    """Returns the error that the other member raised, or Unavailable if it did not respond."""
     trailing: Any = error.trailing_metadata() if hasattr(error, "trailing_metadata") else None
     # In grpcio 1.78, aio's Metadata has a keys() that yields pairs, which breaks dict() on it.
     metadata: dict[str, Any] = dict(iter(trailing or ()))

@@ -17,7 +17,7 @@ _LOG = structlog.get_logger("raft")
 
 
 class HostDriver:
-    """It is the host's `syncs`. `fatal` is told of an error that the host cannot survive."""
+    """Runs a host's turns, and serves as its `syncs`. It passes fatal errors to `fatal`."""
 
     _host: RaftHost
 
@@ -25,7 +25,7 @@ class HostDriver:
         self._fatal = fatal
         self._loop = asyncio.get_running_loop()
         self._context = Context()
-        """Keeps the call that happens to wake the host out of its turn."""
+        """An empty context, so that a turn inherits no variables from the call that woke it."""
         self._work: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._thread = threading.Thread(target=self._sync, name="raft-sync", daemon=True)
         self._steps: Iterator[None] | None = None
@@ -34,7 +34,7 @@ class HostDriver:
         self._timer_at_s = 0.0
 
     def start(self, host: RaftHost) -> None:
-        """Begins turning."""
+        """Starts running the turns of `host`."""
         self._host = host
         host.inbox.wake = self._wake
         host.inbox.wake_from_job = lambda: self._call_from_thread(self._wake)
@@ -42,7 +42,7 @@ class HostDriver:
         self._wake()
 
     async def stop(self, deadline_s: float) -> bool:
-        """Turns no more. Returns False if a sync has not ended within the deadline."""
+        """Stops running turns. Returns False if a sync has not ended within the deadline."""
         if self._thread.ident is None:
             return True
         self._end()
@@ -50,7 +50,7 @@ class HostDriver:
         return not self._thread.is_alive()
 
     def run(self, work: Callable[[], None]) -> None:
-        """See `Jobs.run`. The turn goes on when `work` has returned."""
+        """Runs `work` on the sync thread, and resumes the current turn when it has returned."""
         self._is_syncing = True
         self._work.put(work)
 

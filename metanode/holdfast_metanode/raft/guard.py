@@ -3,13 +3,11 @@
 Raft is safe only while no member forgets what it has stored. Members exchange reports, and data
 nodes remember a recent position, so that the guard notices these cases:
 
-| The log | Evidence | Consequence |
-|---|---|---|
-| Is empty | | No part until the cluster is known to be new, or a checkpoint has replaced it |
-| Is an old image | A peer has seen this member further | No part; the daemon sets the log aside |
-| Is an old image of a sole voter | A peer has applied later entries | Likewise |
-| Lacks committed entries | A peer or a data node has seen them | The member does not campaign |
-| Contradicts a peer's | Their committed entries differ | The two ignore each other |
+- An empty log: the member waits until the cluster proves new, or it has fetched a checkpoint.
+- An old disk image, which a peer has seen further along: the daemon sets the log aside.
+- An old image of a sole voter, past which a peer has applied entries: it is set aside too.
+- A log that lacks entries that a peer or data node saw committed: the member does not campaign.
+- A log whose committed entries differ from a peer's: the two members ignore each other.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ from holdfast_proto.members_pb2 import LogPosition, MemberReport, Witness
 _FIRST = 1
 """The index and the term of a log that was only prepared for a new cluster."""
 _EVIDENCE_MS = 10_000
-"""A committed position counts for this long. Whoever knows it keeps repeating it."""
+"""How long a reported commit index is trusted. Its reporter keeps repeating it."""
 _YIELD_MS = 5_000
 """After a start, a peer with a longer log gets this long to win the election."""
 _BEGIN_CAMPAIGN = ("pre_vote_response", "timeout_now")
@@ -35,7 +33,7 @@ _BEGIN_CAMPAIGN = ("pre_vote_response", "timeout_now")
 
 @dataclass(slots=True)
 class PeerRecord:
-    """What a member keeps on its disk, apart from its log and state."""
+    """What a member records on disk about its cluster and peers, outside its log and state."""
 
     cluster_id: bytes = b""
     addresses: list[str] = field(default_factory=list)
@@ -44,12 +42,12 @@ class PeerRecord:
 
 
 class LogGuard:
-    """The host asks it about every message. It is used on one thread.
+    """Decides which Raft messages the host may pass to the core. It is used on one thread.
 
     Args:
-        member_id: This member.
-        recovered: Its log at the start.
-        machine: Its state.
+        member_id: This member's id.
+        recovered: The member's log, as found at start-up.
+        machine: The member's state.
         clock: Only the monotonic time is read.
         record: The guard keeps it up to date, and the caller stores it.
     """
@@ -66,14 +64,14 @@ class LogGuard:
         self.record = record
         last_term = recovered.entries[-1][1] if recovered.entries else recovered.snapshot_term
         self._started_at = last_term, recovered.last_index
-        # An initial member that has voted has its disk, and the first leader may need its vote.
+        # An initial member that has voted has not lost its disk, and its vote may be needed.
         has_voted = recovered.term > _FIRST and recovered.last_index == _FIRST
         self.is_empty = recovered.last_index <= _FIRST and not has_voted
-        """Whether the member waits, because nothing shows that it never had a log."""
+        """Whether the member stays out of Raft because its log is empty, and may have been lost."""
         self.outdated = ""
         """Why the log and the state must be set aside, once that is known."""
         self.waits_for = ""
-        """What reports say while the member takes no part."""
+        """What the member is waiting for, which its reports state while it stays out of Raft."""
         self.is_told_to_bootstrap = False
         self.is_asking = False
         """Whether a sole voter must not lead yet, because its cluster may have grown."""
@@ -82,18 +80,18 @@ class LogGuard:
         self.has_met_entries = False
         """Whether a peer has shown, since the start, that the cluster has had a leader."""
         self.forked: dict[int, int] = {}
-        """The generation of each member whose history contradicts this one's."""
+        """The recovery generation of each member whose history contradicts this one's, by id."""
         self._foreign: dict[int, tuple[bytes, int]] = {}
         self._replays_to = recovered.commit
-        """Until the state has reached this index, it cannot show what the log contradicts."""
+        """The index up to which the log must be replayed before peers' reports can be judged."""
         self._early_reports: dict[int, MemberReport] = {}
         self._committed = (0, 0)
-        """The highest index that others know to be committed, and until when that counts."""
+        """The highest commit index that others reported, and the time until which it is trusted."""
         self._first_reports: dict[int, tuple[tuple[int, int], int]] = {}
 
     @property
     def is_held(self) -> bool:
-        """Whether the member must neither hear nor send any Raft message."""
+        """Whether the member must neither receive nor send Raft messages."""
         return self.is_empty or bool(self.outdated)
 
     def admits(self, message: RaftMessage, last_index: Callable[[], int]) -> bool:
@@ -119,12 +117,12 @@ class LogGuard:
 
     @property
     def foreign(self) -> dict[int, bytes]:
-        """The cluster of each member that has lately taken this one for a peer in another one."""
+        """The cluster id of each foreign member that has recently treated this one as its peer."""
         now_ms = self._clock.monotonic_ms()
         return {it: found for it, (found, until_ms) in self._foreign.items() if now_ms < until_ms}
 
     def _is_replaying(self) -> bool:
-        """Once the replay has ended, it hears the reports that have arrived meanwhile."""
+        """Returns whether the log is still being replayed. At the end, it handles early reports."""
         if self._replays_to and self._machine.applied().index >= self._replays_to:
             self._replays_to = 0
             while self._early_reports:
@@ -136,7 +134,7 @@ class LogGuard:
         return max(self._started_at, (applied.term, applied.index))
 
     def report(self, to: int = 0) -> MemberReport:
-        """Returns what the member `to` must know of this one."""
+        """Returns this member's report for the member `to`, and updates `record`."""
         last, mark = self._last(), self.record.marks.get(to, (0, 0))
         with self._machine.view() as view:
             if view.bootstrapped() and not self.outdated:
@@ -159,7 +157,7 @@ class LogGuard:
             )
 
     def hear(self, report: MemberReport) -> None:
-        """Takes a peer's report. That must precede the peer's first Raft message."""
+        """Evaluates a peer's report, which must arrive before the peer's first Raft message."""
         if self._is_replaying():
             self._early_reports[report.id] = report
             return
@@ -194,7 +192,7 @@ class LogGuard:
             self._note_progress(report, own.generation)
 
     def _has_lost_own_entries(self, own: MemberReport, report: MemberReport) -> bool:
-        """Nothing is committed without a sole voter, so no peer can be ahead of its log."""
+        """Whether a peer is ahead of this sole voter, which proves that its log lost entries."""
         applied = self._machine.applied()
         if not (self.is_asking and report.history) or applied.index < own.last.index:
             return False
@@ -208,7 +206,7 @@ class LogGuard:
             return view.is_former_member(member_id)
 
     def _hear_foreign(self, own: MemberReport, report: MemberReport) -> None:
-        """An emptied member that names no peers cannot know that its cluster has grown."""
+        """Handles another cluster's report. This member may have left it by losing its disk."""
         if report.to != self._member_id or not report.history:
             return
         if own.is_in_use or not report.is_in_use:
@@ -229,7 +227,7 @@ class LogGuard:
             self._note_committed(applied.index)
 
     def hear_witness(self, witness: Witness) -> None:
-        """Takes the position that a data node remembers."""
+        """Notes the committed position that a data node remembers."""
         with self._machine.view() as view:
             if not view.bootstrapped() or view.cluster().cluster_id != witness.cluster_id:
                 return
@@ -248,7 +246,7 @@ class LogGuard:
         says, after this one has started, that it has no entry and never belonged to a cluster.
 
         Args:
-            reports: The responses of one round, by address. `hear` must have had them.
+            reports: The responses of one round, by address, already passed to `hear`.
             asked: The addresses of all other members.
         """
         if self.has_met_entries:

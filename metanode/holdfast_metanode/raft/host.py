@@ -1,8 +1,8 @@
-"""One metadata member: messages, proposals and reads in; synced log, messages, applied state out.
+"""Runs Raft for one member: it syncs the log, sends messages and applies committed entries.
 
-A turn is one round. Everything that has gathered in the inbox since the last one goes into the core
-at once, so that one sync of the log covers all of it. In production `HostDriver` runs the turns on
-the event loop; the simulation runs them with a simulated clock, network and disk.
+The host works in turns. A turn passes everything that has gathered in the inbox to the core at
+once, so that one sync of the log covers all of it. In production `HostDriver` runs the turns on the
+event loop; the simulation runs them with a simulated clock, network and disk.
 """
 
 from __future__ import annotations
@@ -77,10 +77,10 @@ class HostConfig:
 
 
 class RaftHost:
-    """Owns the core. Used on one thread.
+    """Owns the Raft core, and is used on one thread.
 
-    `address_of` names a member's `host:port` for NotLeader. `tell` gets a `TurnReport` whenever
-    there is something to tell. `syncs` runs one synced write of the log at a time.
+    `address_of` returns a member's `host:port`, for NotLeader errors. `tell` receives a
+    `TurnReport` with the results of a turn. `syncs` runs one synced write of the log at a time.
     """
 
     def __init__(
@@ -131,7 +131,7 @@ class RaftHost:
         if recovered.term > 1:
             self._lease.promise(clock.monotonic_ms())
         self._are_members_current = False
-        """Whether all members keep the promises of `LeaderLease` and know groups of writes."""
+        """Whether the feature level guarantees that all members support leases and write groups."""
         self._note_level()
         self._campaign_if_alone()
         self._ticked_at_ms = clock.monotonic_ms()
@@ -142,12 +142,12 @@ class RaftHost:
         self._role_status = RoleStatus(applied=self._applied)
         self._election_ms = config.raft.election_ticks * config.tick_ms
         self.status: RaftStatus = self._core.status()
-        """As of the last tick; any thread reads it."""
+        """The core's status as of the last tick. Any thread may read it."""
 
     def begin(self) -> None:
         """Lets a member without a log take part, once it is known never to have had one."""
         self.guard.is_empty = False
-        self._campaign_if_alone()  # A held core has no effects outstanding, so it takes input.
+        self._campaign_if_alone()  # The core was idle until now, so it accepts input.
 
     def _campaign_if_alone(self) -> None:
         if self._is_alone() and self._may_tick():
@@ -160,11 +160,11 @@ class RaftHost:
         return not (self.guard.is_held or (self.guard.is_asking and self._is_alone()))
 
     def submit(self, item: Item) -> None:
-        """Queues a request; its `done` is told once. Raises Busy."""
+        """Queues a request, whose `done` callback will be called once. Raises Busy."""
         self.inbox.put(item)
 
     def may_read_now(self) -> bool:
-        """Returns whether the local state is known to hold everything that anybody has seen."""
+        """Returns whether a linearizable read can use the local state without waiting."""
         return self._applied >= self._commit and self._holds_lease()
 
     def _holds_lease(self) -> bool:
@@ -173,10 +173,10 @@ class RaftHost:
 
     @property
     def role_status(self) -> RoleStatus:
-        """Where this member stands, as of the last turn.
+        """This member's role and leader, as of the last turn.
 
-        Without a turn for an election timeout (a sync that hangs) the others may have elected:
-        then this member neither leads nor knows who does.
+        If no turn has run for an election timeout, as when a sync hangs, the others may have
+        elected a new leader. The member then reports itself as a follower without a leader.
         """
         role_status = self._role_status
         age_ms = self._clock.monotonic_ms() - role_status.at_ms
@@ -190,16 +190,16 @@ class RaftHost:
 
     @property
     def log_syncs(self) -> int:
-        """Syncs of the log since it was opened."""
+        """The number of syncs of the log since it was opened."""
         return self._log.sync_count
 
     # ------------------------------------------------------------------------ turns
 
     def steps(self, items: Sequence[Item]) -> Iterator[None]:
-        """One turn: takes `items`, lets time pass, and does everything that follows from both.
+        """Runs one turn: it handles `items` and due ticks, and carries out the core's effects.
 
-        It yields to let others run, and must be resumed only once the work that it has given to
-        `syncs` is done. It raises what makes it impossible to go on: the process must end.
+        The generator yields to let other tasks run, and must be resumed only once the work that it
+        has given to `syncs` is done. Any exception from it is fatal to the process.
         """
         writes, self._applied_before_turn = [], self._applied
         for item in items:
@@ -232,7 +232,7 @@ class RaftHost:
         self._publish()
 
     def wait_ms(self) -> int:
-        """Time until the next tick is due, or something that was put off."""
+        """Returns the time until the next tick or the next deferred work is due."""
         due_ms = self._ticked_at_ms + self._config.tick_ms
         for put_off_ms in (self._outbox.due_ms, self.applier.sender.due_ms):
             if put_off_ms is not None:
@@ -242,8 +242,7 @@ class RaftHost:
         return max(0, due_ms - self._clock.monotonic_ms())
 
     def end(self) -> None:
-        """No turn follows: this member does not lead, and whoever waits hears that the outcome is
-        unknown."""
+        """Stops the host for good: it gives up leadership, and fails all waiting requests."""
         self._role_status = self._role_status._replace(role="follower", leader=None)
         self._lease.forfeit(self._core.term)
         self._machine.discard()
@@ -285,7 +284,7 @@ class RaftHost:
         try:
             message = RaftMessage.parse(data)
             if message.sender in self._former:
-                # Members that were given up for lost could elect a leader of their own.
+                # Ignore removed members, which could otherwise elect a leader of their own.
                 return
             if not self.guard.admits(message, self._last_index):
                 return
@@ -319,7 +318,7 @@ class RaftHost:
         learners = self._core.configuration().learners
         for kind, member_id in item.steps:
             if kind == "add_voter" and member_id not in learners:
-                # Who asked saw it before it was removed: it would be back and count for a majority.
+                # The learner was removed since the request. Promoting it would bring it back.
                 refused = FailedPrecondition(
                     f"cannot promote member {member_id}: it is not a learner of this leader"
                 )
@@ -349,7 +348,7 @@ class RaftHost:
             return
         for _ in range(min(due, _TICKS_PER_TURN_MAX) if self._may_tick() else 0):
             self._core.tick()
-        # A member that was paused does not make up for the time: it would only campaign.
+        # Ticks missed during a pause are skipped, because they would only start an election.
         self._ticked_at_ms += due * self._config.tick_ms
         self._outcomes.extend(self._entries.expire(now_ms))
         self._outcomes.extend(self._reads.expire(now_ms))
@@ -377,16 +376,16 @@ class RaftHost:
     def _carry_out(self, effects: RaftEffects, write: Applied | None) -> Iterator[None]:
         now_ms = self._clock.monotonic_ms()
         if self._core.is_leader:
-            self._commit = self._core.status().commit  # Before any follower can learn it.
+            self._commit = self._core.status().commit  # Set before any follower can learn it.
         self._note_sent(effects.messages)
         self._outbox.send_or_hold(effects, now_ms)
         if effects.snapshot is not None:
-            # The state first: a crash in between finds it ahead of the log and moves the log up.
+            # Install the state before the log, since a restart can advance a log to its state.
             self._install(effects.snapshot)
         self.applier.add(effects.committed, now_ms)
         if effects.must_sync or effects.snapshot is not None:
             self._syncs.run(partial(self._log.persist, effects))
-            # Committed entries were synced before, and the core takes no input until `advance`.
+            # Apply during the sync, which is safe because committed entries are durable already.
             if self._core.is_leader and self.applier.unapplied and self.applier.due_ms:
                 self._apply_some()
                 self._report()

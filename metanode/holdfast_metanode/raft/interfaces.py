@@ -42,7 +42,7 @@ class Log(Protocol):
 
     @property
     def sync_count(self) -> int:
-        """Syncs since open."""
+        """The number of syncs since the log was opened."""
 
 
 class Network(Protocol):
@@ -52,7 +52,7 @@ class Network(Protocol):
         """Queues messages without blocking the event loop, and drops those that do not fit."""
 
     def send_rows(self, members: Sequence[int], data: bytes) -> None:
-        """Sends a `RowMessage` behind the queued messages, or drops it if that cannot be now."""
+        """Sends a `RowMessage` after the queued messages, or drops it if it cannot go at once."""
 
     def fetch(self, descriptor: records.CheckpointDescriptor, offset: int = 0) -> Iterable[bytes]:
         """Yields a member's checkpoint from `offset`. It blocks, so only a job may call it."""
@@ -105,5 +105,5 @@ class ThreadJobs:
         self._executor = executor
 
     def run(self, work: Callable[[], None]) -> None:
-        """See `Jobs.run`."""
+        """Submits `work` to the pool."""
         self._executor.submit(work)

@@ -15,10 +15,10 @@ import struct
 from holdfast_native import RaftMessage
 
 _TICKS_AT_ONCE = 3
-"""A member may count this many ticks right after a heartbeat, two overdue and one that is due."""
+"""The ticks that a member may count right after a heartbeat: two overdue ones and one due."""
 _CONTEXT = struct.Struct(">Qq")
 _TRANSFER = b"CampaignTransfer"
-"""Marks the request for a vote from a member that its leader has asked to take over."""
+"""The marker in a vote request that comes from the target of a leadership transfer."""
 
 
 class LeaderLease:
@@ -36,7 +36,7 @@ class LeaderLease:
     # ------------------------------------------------------------------------ as a follower
 
     def promise(self, now_ms: int) -> None:
-        """A heartbeat has arrived, or may have just before this member was restarted."""
+        """Promises not to vote for a while. It is called for each heartbeat, and at a restart."""
         self._promised_until_ms = now_ms + self._promise_ms
 
     def forbids(self, message: RaftMessage, now_ms: int) -> bool:
@@ -51,7 +51,7 @@ class LeaderLease:
         return term == self._term != self._forfeited_term and now_ms < self._until_ms
 
     def renewal(self, term: int, now_ms: int) -> bytes | None:
-        """Returns the context of a read index to ask for, if a renewal is due."""
+        """Returns the context for a read index request that renews the lease, if one is due."""
         is_recent = self._asked_ms is not None and now_ms - self._asked_ms < self._duration_ms // 2
         if is_recent or not self._duration_ms or term == self._forfeited_term:
             return None
@@ -59,7 +59,7 @@ class LeaderLease:
         return _CONTEXT.pack(term, now_ms)
 
     def renew(self, context: bytes) -> bool:
-        """Takes an answered read index. Returns False if it is not that of a `renewal`."""
+        """Extends the lease by a confirmed read index. Returns False if it was no `renewal`."""
         if len(context) != _CONTEXT.size:
             return False
         term, asked_ms = _CONTEXT.unpack(context)
@@ -68,9 +68,9 @@ class LeaderLease:
         return True
 
     def void(self, now_ms: int) -> None:
-        """The voters have changed, so those who have promised may be no majority any more."""
+        """Cancels the lease when the voters change, as those who promised may be no majority."""
         self._until_ms, self._void_until_ms, self._asked_ms = 0, now_ms, None
 
     def forfeit(self, term: int) -> None:
-        """A member was told to take over. That message may arrive at any later time of the term."""
+        """Gives up the lease for all of `term`, since a transfer's message can arrive any time."""
         self._forfeited_term = term

@@ -32,10 +32,10 @@ _UNSENT_BYTES_MAX = 1 << 20
 _ADDRESS_CHECK_S = 0.25
 _BACKOFF = Backoff(0.05, 0.5)
 _STEADY_S = 2.0
-"""A stream that lasted this long begins again with the shortest pause."""
+"""After a stream has lasted this long, the backoff starts again from its shortest pause."""
 _SECOND_PLACE_S = 10.0
-"""Longest stream to where a member is configured but not registered: another one may listen there
-by now. The member itself registers within that time."""
+"""The time limit of a stream to a member's configured address, if it has registered another one. A
+different member may listen there by now, and the right one registers within this time."""
 
 
 class PeerAddresses:
@@ -57,12 +57,12 @@ class PeerAddresses:
             self._configured[member_id] = address
 
     def address_of(self, member_id: int) -> str | None:
-        """`host:port`, or None for an unknown member."""
+        """Returns a member's `host:port`, or None for an unknown member."""
         with self._lock:
             return self._registered.get(member_id) or self._configured.get(member_id)
 
     def addresses_of(self, member_id: int) -> tuple[str, ...]:
-        """Where a member may listen: as registered, then as configured if that is another place."""
+        """Returns a member's registered address, and then its configured one if that differs."""
         with self._lock:
             return self._addresses_of(member_id)
 
@@ -71,22 +71,22 @@ class PeerAddresses:
         return tuple(dict.fromkeys(address for address in found if address))
 
     def addresses_of_others(self, member_id: int) -> list[str]:
-        """Where all members but this one may listen."""
+        """Returns all addresses at which the members other than `member_id` may listen."""
         with self._lock:
             others = sorted((self._registered or self._configured).keys() - {member_id})
             return [address for other in others for address in self._addresses_of(other)]
 
     def addresses(self) -> list[str]:
-        """Of all members, by id; the registered ones once the cluster runs."""
+        """Returns each member's address in the order of ids: registered, or else configured."""
         with self._lock:
             known = self._registered or self._configured
             return [known[member_id] for member_id in sorted(known)]
 
 
 class PeerNetwork:
-    """`Network` of a running member. `report` queues an item for the host.
+    """The `Network` of a running member. `report` queues an item for the host.
 
-    `greeting` returns what the first batch of a stream tells a member.
+    `greeting` returns the report that the first batch of a stream carries to a member.
     """
 
     def __init__(
@@ -141,7 +141,7 @@ class PeerNetwork:
         return self._downloads.pieces(address, request)
 
     async def close(self) -> None:
-        """Ends every stream, and a fetch: the process cannot end before the fetch's thread."""
+        """Ends all streams, and cancels a running fetch, whose thread would block the exit."""
         self._closed.set()
         for peer in self._peers.values():
             await peer.close()
@@ -149,8 +149,8 @@ class PeerNetwork:
     # ------------------------------------------------------------------------ for peers
 
     def batch_of(self, messages: list[bytes], first_to: int = 0) -> meta.RaftBatch:
-        """Messages with their envelope. The first batch of a stream names its recipient."""
-        self._known_id = self._known_id or self._cluster_id()  # it never changes once it is set
+        """Wraps messages in a batch. For a stream's first batch, `first_to` is the recipient."""
+        self._known_id = self._known_id or self._cluster_id()  # It never changes once it is set.
         return meta.RaftBatch(
             **{"from": self._member_id},
             rows=b"",
@@ -161,22 +161,22 @@ class PeerNetwork:
         )
 
     def addresses_of(self, member_id: int) -> tuple[str, ...]:
-        """Where a member may listen now, the likeliest address first."""
+        """Returns the addresses at which a member may listen, the likeliest first."""
         return self._peer_addresses.addresses_of(member_id)
 
     def unreachable(self, member_id: int) -> None:
-        """A stream broke, or messages could not be queued."""
+        """Reports to the host that the stream to a member has broken."""
         if not self._closed.is_set():
             self._report(Unreachable(member_id))
 
 
 class _Peer:
-    """The stream to one member, opened anew when it breaks."""
+    """The stream to one member, which is reopened when it breaks."""
 
     def __init__(self, network: PeerNetwork, member_id: int) -> None:
         self._network = network
         self._member_id = member_id
-        # The oldest say least: Raft sends again what is still needed.
+        # A full queue drops its oldest messages. Raft resends what is still needed.
         self._queue: deque[bytes] = deque(maxlen=_QUEUED_MAX)
         self._filled = asyncio.Event()
         self._transport: asyncio.WriteTransport | None = None
@@ -220,8 +220,8 @@ class _Peer:
             began = loop.time()
             try:
                 await self._connect(failures)
-            # Not only AioRpcError: a write to a call that just ended raises InvalidStateError, and
-            # a stream that is not opened anew, for whatever reason, is a member lost for good.
+            # Catch everything: a write to a call that just ended raises InvalidStateError, and a
+            # stream that is never reopened would cut the member off for good.
             except Exception as error:
                 level = _LOG.info if failures == 0 else _LOG.debug
                 level("member unreachable", member=self._member_id, error=_told(error))
@@ -234,12 +234,12 @@ class _Peer:
             failures += 1
 
     async def _connect(self, failures: int) -> None:
-        """One stream from its first message to its end, which raises unless the address changed."""
+        """Runs one stream, until it breaks (which raises) or the member's address changes."""
         places = self._network.addresses_of(self._member_id)
         if not places:
             return
         self._has_greeted = False
-        # Two tries at each: after a stream that broke, the first is at the likeliest place again.
+        # Try each address twice, so that a broken stream first retries the likeliest one.
         address = places[failures // 2 % len(places)]
         limit_s = None if address == places[0] else _SECOND_PLACE_S
         async with asyncio.timeout(limit_s):
@@ -277,7 +277,7 @@ class _Peer:
                 if not ended.done():
                     await self._filled.wait()
                 if ended.done():
-                    await call  # raises what ended it
+                    await call  # This raises the error that ended the call.
                     return
                 await call.write(self._next_batch())
         finally:
@@ -301,7 +301,7 @@ class _Peer:
 
 
 async def _read_refusal(reader: asyncio.StreamReader) -> Exception:
-    """The other member responds only to end the connection."""
+    """Waits for the peer to end the connection, and returns the reason as an error."""
     parser = frames.FrameParser(frames.HEADERS_BYTES_MAX)
     try:
         while data := await reader.read(frames.HEADERS_BYTES_MAX):

@@ -36,14 +36,14 @@ _TIMELESS = (
     "set_node_state",
     "set_placement",
 )
-"""Operations that start no lease and no age, and so may be logged while the time is in doubt."""
+"""Operations that do not depend on the time, and so may be proposed while it is in doubt."""
 
 
 class Proposer:
-    """Awaitable forms of the host's requests. All on one event loop.
+    """Turns the host's requests into coroutines. It is used on one event loop.
 
-    Each raises what the cluster refused with: NotLeader names the leader's address,
-    OutcomeUnknown says that a change may have happened, Busy that a bound is reached.
+    Each raises the error that the cluster returned: NotLeader names the leader's address,
+    OutcomeUnknown means that a change may have happened, and Busy that a queue is full.
     """
 
     def __init__(
@@ -61,7 +61,7 @@ class Proposer:
         self._deadline_ms = deadline_ms
         self._level_seen = 1
         self._running_as_of = -1
-        """The `cluster_changes` at which the cluster was last known to take commands."""
+        """The value of `cluster_changes` when the cluster was last seen to accept commands."""
 
     async def read_point(self) -> None:
         """Once this returns, the local state holds everything acknowledged before the call."""
@@ -71,10 +71,10 @@ class Proposer:
     async def propose(
         self, command: records.Command, client_id: bytes = b"", sequence: int = 0
     ) -> records.Result:
-        """Stamps and logs `command`; its result once it is applied here.
+        """Timestamps and commits `command`, and returns its result once it is applied here.
 
-        The command carries the audit record of the call that proposes it, if that is audited.
-        Raises also what the operation itself was refused with.
+        The command carries the audit record of the call that proposes it, if that is audited. If
+        the state machine refuses the operation, its error is raised.
         """
         if not (command.HasField("bootstrap_cluster") or command.recovery.HasField("resume")):
             self._check_running()
@@ -99,9 +99,9 @@ class Proposer:
         )
 
     def stamp_of_writes(self) -> bytes | None:
-        """Returns the fields that `propose` would now give to every `write_files` command.
+        """Returns the serialized fields that `propose` would now add to a `write_files` command.
 
-        Returns None until it has seen the level of such a command. Raises Unavailable.
+        Returns None until `propose` has seen the feature level for it. Raises Unavailable.
         """
         self._check_running()
         self._clock.require_certain()
@@ -117,7 +117,7 @@ class Proposer:
     def _check_running(self) -> None:
         """Raises Unavailable until the cluster has formed, or has resumed after a restore.
 
-        A refusal that is logged would remain the result of every repetition of its command.
+        The check precedes the log, because a logged refusal would be returned for every retry too.
         """
         changes = self._machine.cluster_changes
         if self._running_as_of != changes:
@@ -127,8 +127,8 @@ class Proposer:
             self._running_as_of = changes
 
     async def _check_level(self, command: records.Command) -> None:
-        """A command that is logged too early is refused by members that know it, and ends older
-        ones. The level never falls, so that only a refusal must not come from a state that lags."""
+        """Raises if the cluster's feature level is too low, since older members would crash on the
+        command. The level never falls, so only a refusal needs an up-to-date state."""
         if not self._is_at(command.version):
             await self.read_point()
             with self._machine.view() as view:
@@ -140,17 +140,17 @@ class Proposer:
             return view.bootstrapped() and view.cluster().level >= level
 
     async def change_members(self, *steps: MemberStep) -> None:
-        """Changes who votes; returns when the change is in force here."""
+        """Changes the Raft membership, and returns once the change is applied here."""
         await self._ask(lambda done: MemberChange(steps, self._deadline(), done), outcome_unknown)
 
     async def transfer_leader(self, member_id: int) -> None:
-        """Starts handing leadership over."""
+        """Starts a leadership transfer."""
         await self._ask(lambda done: LeaderTransfer(member_id, done), _not_transferred)
 
     async def wait_for_step_down(self, deadline_s: float) -> bool:
-        """Waits until this member does not lead; False when it still does at the deadline."""
+        """Waits until this member is no longer the leader. Returns False at the deadline."""
         for _ in range(max(1, round(deadline_s / _LOOK_S))):
-            # What the Raft core said last: a host that hangs has handed nothing over.
+            # Ask the core, because `role_status` also says "follower" when the host only hangs.
             if self._host.status.role != "leader":
                 return True
             await asyncio.sleep(_LOOK_S)
@@ -166,7 +166,7 @@ class Proposer:
         future: asyncio.Future[bytes] = loop.create_future()
         done = _Completion(future)
         self._host.submit(request(done))
-        # The host ends what is late as well, but not while a sync hangs.
+        # The host expires late requests too, but cannot while a sync hangs.
         timer = loop.call_later(self._deadline_ms / 1000, lambda: done(late()))
         try:
             return await future
@@ -175,11 +175,11 @@ class Proposer:
 
 
 def result_of(data: bytes) -> records.Result:
-    """Parses a command's result. Raises what its operation was refused with."""
+    """Parses a command's result, and raises the error if the operation was refused."""
     result = records.Result.FromString(data)
     if result.HasField("failure"):
         failure = result.failure
-        if failure.code == Unauthenticated.code:  # The key ended while the command waited.
+        if failure.code == Unauthenticated.code:  # The key expired or was revoked meanwhile.
             raise Unauthenticated(failure.message, reason=Reason.NOT_APPLIED)
         raise from_wire(failure.code, failure.message, failure.details)
     return result
@@ -196,7 +196,7 @@ class _Completion:
         self._future = future
 
     def __call__(self, outcome: bytes | HoldfastError) -> None:
-        if self._future.done():  # the caller went away
+        if self._future.done():  # The caller has timed out or was cancelled.
             return
         if isinstance(outcome, HoldfastError):
             self._future.set_exception(outcome)

@@ -15,7 +15,7 @@ from holdfast_proto import command_pb2 as records
 
 GROUP_BYTES_MAX = 128 << 10
 _GROUP_OPERATIONS_MAX = 512
-"""A group is applied without a break, so these bound how long it holds up reads and heartbeats."""
+"""Limits on a group of writes, which delays reads and heartbeats while it is being applied."""
 DELAY_MS = 20
 _EMPTY_APPEND_BYTES_MAX = 64
 """The core does not expose a message's entries, so an empty append is recognized by its size."""
@@ -24,22 +24,22 @@ _MESSAGES = (Received, RowsReceived)
 
 
 class Inbox:
-    """A bounded queue. The host takes all that has gathered: that is the group commit."""
+    """A bounded queue that the host drains whole in each turn, which gives group commit."""
 
     def __init__(self, items_max: int) -> None:
         self._items_max = items_max
         self._items: deque[Item] = deque()
         self.wake: Callable[[], None] = lambda: None
-        """Is called after `put`."""
+        """A function that is called after `put`."""
         self.wake_from_job: Callable[[], None] = lambda: None
-        """Is called after `put_outcome`, on the job's thread."""
+        """A function that is called after `put_outcome`, on the job's thread."""
 
     def __len__(self) -> int:
         return len(self._items)
 
     def put(self, item: Item) -> None:
-        """Raises Busy when full. Raft's messages have as much room again, and are dropped beyond
-        it: Raft sends them again."""
+        """Adds an item, or raises Busy if the queue is full. Raft messages may fill it to twice the
+        limit, and are then dropped, because Raft resends them."""
         if isinstance(item, _MESSAGES):
             if len(self._items) >= 2 * self._items_max:
                 return
@@ -57,7 +57,7 @@ class Inbox:
         self.wake_from_job()
 
     def take(self) -> list[Item]:
-        """Returns everything that is there."""
+        """Removes and returns all queued items."""
         return [self._items.popleft() for _ in range(len(self._items))]
 
 
@@ -91,10 +91,10 @@ def _tell_each(writes: Sequence[Proposal], outcome: bytes | HoldfastError) -> No
 class Outbox:
     """Sends Raft messages, and briefly holds back those that no commit waits for.
 
-    A message costs its recipient a turn, and often a sync. Two kinds of append therefore wait for
-    company: those that only spread the commit index, and small ones to the followers that a
-    majority does not need. If a needed follower fails, commits take `DELAY_MS` longer until the
-    next tick shows that another one is ahead of it. Raft tolerates any delay, and each member's
+    A message costs its recipient a turn, and often a sync. Two kinds of append are therefore
+    batched with later ones: those that only spread the commit index, and small ones to followers
+    that a majority does not need. If a needed follower fails, commits take `DELAY_MS` longer until
+    the next tick shows that another one is ahead of it. Raft tolerates any delay, and each member's
     messages stay in order.
 
     It is used only on the event loop. The host calls `flush` once `due_ms` has passed.
@@ -119,7 +119,7 @@ class Outbox:
         self._spare = frozenset(each.member_id for each in spare)
 
     def send_or_hold(self, effects: RaftEffects, now_ms: int) -> None:
-        """Takes the messages that may leave before the log is synced."""
+        """Sends or holds back the messages that may leave before the log is synced."""
         is_commit = not effects.entry_count and bool(effects.committed)
         messages = effects.messages
         urgent = {message.to for message in messages if not self._may_wait(message, is_commit)}
@@ -129,7 +129,7 @@ class Outbox:
             self.due_ms = now_ms + DELAY_MS
 
     def send(self, messages: Sequence[RaftMessage]) -> None:
-        """Sends at once, behind what was held back for the same members."""
+        """Sends `messages` at once, after any that were held back for the same members."""
         self._held += messages
         self._send_to({message.to for message in messages})
 

@@ -1,4 +1,4 @@
-"""What may lie in the host's inbox, and how its callers hear what became of it."""
+"""The items of the host's inbox, and the callback that delivers their outcome."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from holdfast_kvstore.errors import HoldfastError
 from holdfast_metanode.store.interface import Checkpoint
 
 Done = Callable[[bytes | HoldfastError], None]
-"""Told once what became of a request: a serialised `Result` (empty for reads), or why not."""
+"""A callback that is called once, with a serialized `Result` (empty for reads) or an error."""
 MemberStep = tuple[Literal["add_voter", "add_learner", "remove"], int]
 
 
 @dataclass(slots=True)
 class Proposal:
-    """Append a command, tell when it is applied here."""
+    """A request to append a command. `done` is called once it is applied here."""
 
     data: bytes
     deadline_ms: int
-    """On the host's monotonic clock. After it: OutcomeUnknown."""
+    """The time, on the host's monotonic clock, at which it fails with OutcomeUnknown."""
     done: Done
     writes_files: bool = False
     """Whether it is a `write_files`, which may share a command with others."""
@@ -29,7 +29,7 @@ class Proposal:
 
 @dataclass(slots=True)
 class Read:
-    """Tell when everything that was acknowledged before this is applied here."""
+    """A request to be called back once all that was acknowledged before it is applied here."""
 
     deadline_ms: int
     done: Done
@@ -37,7 +37,7 @@ class Read:
 
 @dataclass(frozen=True, slots=True)
 class MemberChange:
-    """Change who votes."""
+    """A request to change the Raft membership."""
 
     steps: Sequence[MemberStep]
     deadline_ms: int
@@ -46,7 +46,7 @@ class MemberChange:
 
 @dataclass(frozen=True, slots=True)
 class LeaderTransfer:
-    """Hand leadership over; done when it was started."""
+    """A request to transfer leadership. `done` is called once the transfer has started."""
 
     member_id: int
     done: Done
@@ -54,28 +54,28 @@ class LeaderTransfer:
 
 @dataclass(slots=True)
 class Received:
-    """Messages of other members, serialised."""
+    """Serialized Raft messages from other members."""
 
     messages: Sequence[bytes]
 
 
 @dataclass(slots=True)
 class RowsReceived:
-    """Another member's `RowMessage`, serialised."""
+    """A serialized `RowMessage` from another member."""
 
     data: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Unreachable:
-    """A message to this member was not delivered."""
+    """Reports that a message to the member `member_id` was not delivered."""
 
     member_id: int
 
 
 @dataclass(frozen=True, slots=True)
 class CheckpointTaken:
-    """A job that copied the state has ended; None: it failed."""
+    """Reports that the job that takes a checkpoint has ended. `checkpoint` is None if it failed."""
 
     checkpoint: Checkpoint | None
 
@@ -97,7 +97,7 @@ class SnapshotStaged:
     """A job that fetched another member's state has ended."""
 
     message: bytes
-    """The snapshot message that asked for it."""
+    """The Raft snapshot message that started the fetch."""
     staged: bool
 
 

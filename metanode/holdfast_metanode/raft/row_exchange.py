@@ -21,8 +21,8 @@ from holdfast_proto.members_pb2 import RowChanges, RowMessage
 
 _LOG = structlog.get_logger("raft")
 SAMPLE_ENTRIES = 101
-"""Followers run one of so many entries themselves. All run the same one, so that they outvote a
-leader that has got it wrong."""
+"""Followers run one in this many entries themselves, instead of copying its rows. All pick the same
+entry, so that they can outvote a leader that computed it wrongly."""
 _SEND_MS = 100
 """How long the leader gathers rows. A row that changes often is sent once in this time."""
 _SEND_BYTES = 512 << 10
@@ -33,7 +33,7 @@ _DELTAS_KEPT_MAX = 32
 
 
 class RowSender:
-    """The leader's side. `note` must follow each call of the machine's `apply`."""
+    """Sends the leader's changed rows. Call `note` after each `apply` of the state machine."""
 
     def __init__(self, machine: StateMachine, network: Network) -> None:
         self._machine = machine
@@ -45,7 +45,7 @@ class RowSender:
         """When `send` must be called."""
 
     def add(self, member_id: int, now_ms: int) -> None:
-        """Sends a follower rows for a while."""
+        """Subscribes a follower to rows for `_ASKED_MS`."""
         self._asked_until_ms[member_id] = now_ms + _ASKED_MS
         if self._machine.deltas is None:
             self._machine.deltas = []
@@ -58,10 +58,10 @@ class RowSender:
             self._machine.deltas = None
 
     def note(self, applied: int, now_ms: int) -> None:
-        """Takes the machine's deltas."""
+        """Collects the deltas that the state machine has produced, and schedules `send`."""
         if (deltas := self._machine.deltas) is None:
             return
-        # Followers wait for word of a change to the cluster too, and their watchers with them.
+        # An entry without rows changed the cluster, which followers' watchers need soon.
         wait_ms = _SEND_MS if deltas and deltas[-1].last_index == applied else DELAY_MS
         for delta in deltas:
             nbytes = sum(map(len, delta.rows)) + sum(map(len, filter(None, delta.rows.values())))
@@ -79,7 +79,7 @@ class RowSender:
         deltas.clear()
 
     def send(self) -> None:
-        """Sends what has gathered."""
+        """Sends the collected deltas to the subscribed followers."""
         changes = list(map(_encoded, self._deltas))
         message = RowMessage(applied=self._applied, changes=changes, crc32=_checksum(changes))
         self._network.send_rows(list(self._asked_until_ms), message.SerializeToString())
@@ -87,7 +87,7 @@ class RowSender:
 
 
 class RowReceiver:
-    """A follower's side: it asks for rows, and keeps them until their entries are committed."""
+    """Asks the leader for rows on a follower, and keeps them until their entries are committed."""
 
     def __init__(self, member_id: int, network: Network) -> None:
         self._request = RowMessage(sender=member_id, asks_as=VERSION).SerializeToString()
@@ -95,13 +95,13 @@ class RowReceiver:
         self._asked: tuple[int | None, int] = (None, 0)
         """The leader that was asked last, and when to ask it again."""
         self._deltas: dict[int, Delta] = {}
-        """By their first index."""
+        """The received deltas, by their first log index."""
         self._expects_until_ms = 0
         self.complete_to = 0
-        """No further rows will come for the entries up to this one."""
+        """The log index up to which no further rows will come."""
 
     def ask(self, leader: int, now_ms: int) -> None:
-        """Asks the leader, unless it has just been asked."""
+        """Asks the leader for rows, unless it has just been asked."""
         if leader != self._asked[0] or now_ms >= self._asked[1]:
             self._asked = leader, now_ms + _ASK_MS
             self._network.send_rows([leader], self._request)
@@ -111,7 +111,7 @@ class RowReceiver:
         return now_ms < self._expects_until_ms
 
     def add(self, message: RowMessage, now_ms: int) -> None:
-        """Takes a leader's message. Raises DecodeError and ValueError if it is damaged."""
+        """Stores a leader's deltas. Raises DecodeError or ValueError if they are damaged."""
         if _checksum(message.changes) != message.crc32:
             raise ValueError("the rows do not match their checksum")
         self._expects_until_ms, self.complete_to = now_ms + _ASKED_MS, message.applied
@@ -126,7 +126,7 @@ class RowReceiver:
 
 
 def take_message(data: bytes, sender: RowSender | None, receiver: RowReceiver, now_ms: int) -> None:
-    """Passes a `RowMessage` to its side. `sender` is None unless this member leads."""
+    """Passes a request for rows to `sender` (None on a follower), and rows to `receiver`."""
     try:
         message = RowMessage.FromString(data)
         if not message.asks_as:
@@ -157,7 +157,7 @@ def _encoded(delta: Delta) -> bytes:
         values=list(rows.values()),  # type: ignore[arg-type]
         removed=removed,
     )
-    for number, part in delta.appended_to:  # The ids of leases take all 64 bits.
+    for number, part in delta.appended_to:  # Subtree lease ids take all 64 bits.
         changes.appended_to.add(id=number, part=abs(part), is_volume=part < 0)
     return changes.SerializeToString()
 

@@ -79,8 +79,6 @@ class Snapshots:
         self._fetched = False
         self._sent: dict[int, int] = {}
 
-    # ------------------------------------------------------------------------ the own state
-
     def note_applied(self, entries: Sequence[RaftEntry]) -> None:
         """Counts the bytes that the log has gained since the last checkpoint."""
         sizes = [len(entry.data) for entry in entries]
@@ -124,7 +122,7 @@ class Snapshots:
         def work() -> None:
             try:
                 self._report(CheckpointTaken(self._store.take_checkpoint()))
-            except Exception as error:  # it is tried again; the log is still whole
+            except Exception as error:  # The log is intact, and this is retried.
                 _LOG.error("checkpoint failed", error=repr(error))
                 self._report(CheckpointTaken(None))
 
@@ -143,8 +141,6 @@ class Snapshots:
         if self._offered:
             self._offer(checkpoint)
         return compaction
-
-    # ------------------------------------------------------------------------ to others
 
     def wanted(self, index: int, now_ms: int) -> None:
         """Offers or takes a checkpoint at or after `index`, for a member that needs a snapshot."""
@@ -190,8 +186,6 @@ class Snapshots:
                 del self._sent[member_id]
                 self._core.report_snapshot(member_id, False)
 
-    # ------------------------------------------------------------------------ from others
-
     def fetch(self, message: RaftMessage) -> None:
         """Starts to fetch a snapshot's checkpoint. The core gets the message only afterwards."""
         if self._fetching or message.snapshot_data is None:
@@ -206,7 +200,7 @@ class Snapshots:
                 fetch = partial(self._network.fetch, descriptor)
                 transfer.stage(self._store, transfer.checkpoint_of(descriptor), fetch)
                 staged = True
-            except Exception as error:  # the leader sends it again
+            except Exception as error:  # The leader will send the snapshot again.
                 _LOG.warning(
                     "failed to fetch the raft snapshot", index=descriptor.index, error=repr(error)
                 )
@@ -222,7 +216,7 @@ class Snapshots:
     def settle(self) -> None:
         """Discards a fetched checkpoint that the core did not install, and allows the next fetch.
 
-        A fetch that began earlier could have its new copy discarded as a leftover.
+        No fetch may start before this, because its new copy would be discarded as a leftover.
         """
         if self._fetched:
             self._fetching = self._fetched = False

@@ -19,10 +19,10 @@ _REMEDY = (
 def recover(
     log: Log, machine: StateMachine, store: Store, initial_voters: Sequence[int]
 ) -> RaftRecovered:
-    """What the log holds, fit for `RaftHost`.
+    """Reconciles the log with the state, and returns the log's content for `RaftHost`.
 
-    `initial_voters`: ids of a new cluster's members, if this is one of them; empty for a member
-    that joins. Raises Corrupt if the log does not continue the state: one of them is damaged.
+    `initial_voters` are the ids of a new cluster's members, or empty for a member that joins.
+    Raises Corrupt if the log does not continue the state, in which case one of them is damaged.
     """
     recovered = log.recovered()
     if recovered.is_empty and initial_voters and machine.applied().index == 0:
@@ -30,10 +30,10 @@ def recover(
         recovered = log.recovered()
     applied = machine.applied()
     if not _holds(recovered, applied.index, applied.term):
-        # A crash between installing a snapshot and noting it in the log leaves exactly this: the
-        # state is a checkpoint, and the log ends before it, or has another entry there, which a
-        # deposed leader appended and nobody committed. Anything else means that the log lost what
-        # it had synced, maybe a vote, and this member must not take part any more.
+        # A crash between installing a snapshot and noting it in the log is harmless: the state is
+        # then a checkpoint, and the log ends before it or has a deposed leader's uncommitted entry
+        # there. In any other case the log has lost synced records, perhaps a vote, and this member
+        # must not take part any more.
         installed = store.newest_checkpoint()
         if installed is None or installed.index != applied.index:
             raise Corrupt(

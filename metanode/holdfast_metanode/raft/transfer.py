@@ -39,7 +39,7 @@ def descriptor_of(checkpoint: Checkpoint, member_id: int) -> bytes:
 
 
 def stage(store: Store, checkpoint: Checkpoint, fetch: Callable[[int], Iterable[bytes]]) -> None:
-    """Stages what `fetch` returns from an offset on, and resumes while each try gets further."""
+    """Stages the bytes of `fetch(offset)`, resuming for as long as each attempt makes progress."""
     while True:
         offset = store.received_bytes(checkpoint)
         try:
@@ -88,7 +88,7 @@ class Downloads:
 def _contents(
     pieces: Iterable[meta.SnapshotPiece], offset: int, progressed: threading.Event
 ) -> Iterator[bytes]:
-    """A member of an earlier release ignores the offset, so what was received before is skipped."""
+    """Yields the verified bytes from `offset` on. An earlier release sends from the start."""
     for piece in pieces:
         progressed.set()
         if piece.offset > offset or zlib.crc32(piece.bytes) != piece.crc32:

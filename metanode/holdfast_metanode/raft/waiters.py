@@ -1,4 +1,4 @@
-"""Who waits for which entry, and who for which read point."""
+"""Tracks the callers that wait for a log entry to be applied, or for a read index."""
 
 from __future__ import annotations
 
@@ -28,31 +28,31 @@ class EntryWaiters:
         return len(self._waiting)
 
     def add(self, index: int, term: int, deadline_ms: int, done: Done) -> list[Outcome]:
-        """Waits for the entry of this index and term. Returns whom it replaces: their entry is
-        lost, because this member has appended another one at its index since."""
+        """Registers a caller for the entry at `index` and `term`. If another caller waited for that
+        index, its entry was overwritten, and its failure is returned."""
         replaced = self._waiting.get(index)
         self._waiting[index] = _Waiting(term, deadline_ms, done)
         return [] if replaced is None else [(replaced.done, _lost())]
 
     def take(self, index: int, term: int, result: bytes) -> list[Outcome]:
-        """The entry of `index` and `term` was applied with `result`."""
+        """Returns the outcome for the caller, if any, of an entry that was just applied."""
         found = self._waiting.pop(index, None)
         if found is None:
             return []
         return [(found.done, result if found.term == term else _lost())]
 
     def skip_to(self, index: int) -> list[Outcome]:
-        """A snapshot replaced everything up to `index`: what became of it is not known here."""
+        """Fails the callers of entries up to a snapshot's `index`: their outcome is unknown."""
         passed = [found for found in self._waiting if found <= index]
         return [(self._waiting.pop(found).done, outcome_unknown()) for found in passed]
 
     def expire(self, now_ms: int) -> list[Outcome]:
-        """Those whose deadline is over."""
+        """Fails the callers whose deadline has passed."""
         over = [index for index, found in self._waiting.items() if found.deadline_ms <= now_ms]
         return [(self._waiting.pop(index).done, outcome_unknown()) for index in over]
 
     def end(self) -> list[Outcome]:
-        """All of them: the host stops."""
+        """Fails all callers, because the host stops."""
         found: list[Outcome] = [
             (waiting.done, outcome_unknown()) for waiting in self._waiting.values()
         ]
@@ -65,7 +65,7 @@ def _lost() -> HoldfastError:
 
 
 def outcome_unknown() -> HoldfastError:
-    """For a change that was not answered in time."""
+    """Returns the error for a change that timed out."""
     return OutcomeUnknown(
         "the command timed out and may or may not have been applied: send it again with the same "
         "client id and sequence"
@@ -80,10 +80,10 @@ class _Served:
 
 
 class ReadWaiters:
-    """Reads: first without a round, then in a round that asks the leader, then waiting to apply.
+    """Linearizable reads. Each joins a read index round, and then waits for that index to apply.
 
-    Rounds are numbered. Whatever round is answered, late or not, serves its own reads and those of
-    all rounds before it: they arrived before it was asked.
+    Rounds are numbered. An answer, even a late one, serves the reads of its own round and of all
+    earlier rounds, because they all arrived before that round was sent.
     """
 
     def __init__(self, retry_ms: int) -> None:
@@ -100,11 +100,11 @@ class ReadWaiters:
         return bool(self._served)
 
     def add(self, read: Read) -> None:
-        """A read that was not asked for yet."""
+        """Queues a read for the next round."""
         self._fresh.append(read)
 
     def next_round(self, now_ms: int) -> bytes | None:
-        """The context of a round to ask for; None without fresh reads or a round to repeat."""
+        """Returns the context of a new round, or None if no read needs one now."""
         if not self._fresh and not (self._rounds and now_ms >= self._repeat_at_ms):
             return None
         self._number += 1
@@ -115,30 +115,30 @@ class ReadWaiters:
         return self._number.to_bytes(8, "big")
 
     def not_asked(self) -> None:
-        """The round could not be asked (no leader is known): the next turn repeats it."""
+        """Makes the next turn repeat a round that could not be sent for lack of a leader."""
         self._repeat_at_ms = 0
 
     def answered(self, context: bytes, index: int) -> None:
-        """The round's reads may be served once `index` is applied."""
+        """Schedules the reads of an answered round, and of earlier ones, for `index`."""
         answered = int.from_bytes(context, "big")
         for number in [number for number in self._rounds if number <= answered]:
             for read in self._rounds.pop(number):
                 self.serve_at(index, read)
 
     def serve_at(self, index: int, read: Read) -> None:
-        """A read may be served once `index` is applied."""
+        """Schedules a read to be served once `index` is applied."""
         self._number += 1
         heapq.heappush(self._served, _Served(index, self._number, read))
 
     def take(self, applied: int) -> list[Outcome]:
-        """Reads that may be served now."""
+        """Removes and returns the reads whose index has been applied."""
         found: list[Outcome] = []
         while self._served and self._served[0].index <= applied:
             found.append((heapq.heappop(self._served).read.done, b""))
         return found
 
     def expire(self, now_ms: int) -> list[Outcome]:
-        """Those whose deadline is over."""
+        """Fails the reads whose deadline has passed."""
         over: list[Outcome] = []
         self._fresh = self._kept(self._fresh, now_ms, over)
         kept = {number: self._kept(reads, now_ms, over) for number, reads in self._rounds.items()}
@@ -156,7 +156,7 @@ class ReadWaiters:
         return [read for read in reads if read.deadline_ms > now_ms]
 
     def end(self) -> list[Outcome]:
-        """All of them: the host stops."""
+        """Fails all reads, because the host stops."""
         over: list[Outcome] = []
         for reads in self._rounds.values():
             self._fresh.extend(reads)
@@ -168,7 +168,7 @@ class ReadWaiters:
 
 
 def no_leader() -> HoldfastError:
-    """For a read that was not answered in time."""
+    """Returns the error for a read that timed out."""
     return Unavailable(
         "no leader confirmed this read in time: a majority of the metadata members must be "
         "running and able to reach each other; try again"

@@ -30,7 +30,7 @@ AUTHENTICATION_S = 20.0
 _TENANT_FRAME_BYTES_MAX = REQUEST_BYTES_MAX + (64 << 10)
 _STRANGER_BYTES_EACH = 32 << 10
 _STRANGER_BYTES_MAX = 128 << 20
-"""Of the unfinished frames beyond `_STRANGER_BYTES_EACH` of all who are not authenticated."""
+"""The most bytes that all unauthenticated connections may buffer beyond their own allowance."""
 _LINGER_S = 2.0
 """A refused caller may go on sending for this long, so that it gets to read the refusal."""
 _CALL_S_MAX = 3600.0
@@ -38,11 +38,11 @@ _EAGER = ("/holdfast.v1.Namespace/Read", "/holdfast.v1.Membership/Heartbeat")
 _STOP_POLL_S = 0.005
 _LOAD_WINDOW_S = 1.0
 _BUSY_SHARE = 0.9
-"""Of two windows in a row. Reads cost more at followers, so a short burst must not move them."""
+"""The loop is busy above this CPU share, for two windows in a row. Clients then use followers."""
 
 
 class FramedServer:
-    """What the framed connections of one member share."""
+    """The state that all framed connections of one member share."""
 
     def __init__(
         self, routes: Mapping[str, Route], dispatcher: Dispatcher, writes: WriteQueue
@@ -57,8 +57,8 @@ class FramedServer:
         self._replies: list[tuple[asyncio.Transport, bytes]] = []
 
     def reply(self, transport: asyncio.Transport, data: bytes) -> None:
-        """Sends the replies of one turn of the loop together. A caller on the same machine takes
-        the processor and its caches when it wakes, which makes the other calls much slower."""
+        """Queues a reply, to be sent with the others at the end of this turn of the loop. Sending
+        at once would wake a local caller, which would take the CPU from the remaining calls."""
         if not self._replies:
             self._loop.call_soon(self._send_replies)
         self._replies.append((transport, data))
@@ -70,7 +70,7 @@ class FramedServer:
                 transport.write(data)
 
     async def run(self) -> None:
-        """Ends what is overdue and measures this thread's load, until it is cancelled."""
+        """Closes overdue connections and measures the loop's load, until it is cancelled."""
         began_s, used_s, was_busy = monotonic(), thread_time(), False
         while True:
             await asyncio.sleep(_LOAD_WINDOW_S)
@@ -95,7 +95,7 @@ class FramedServer:
 
 
 class FramedConnection(asyncio.Protocol):
-    """One connection behind its preface. It runs one call at a time."""
+    """A framed connection, from after its preface. It runs one call at a time."""
 
     _transport: asyncio.Transport
 
@@ -108,7 +108,7 @@ class FramedConnection(asyncio.Protocol):
         self._stranger_bytes = 0
         self._writable: asyncio.Future[None] | None = None
         self._requests: deque[bytes] | None = None
-        """Of a call that receives a stream. Its task empties this in each turn of the loop."""
+        """The queued requests of a call that receives a stream, which its task drains."""
         self._arrived: asyncio.Future[None] | None = None
         self._is_refused = self._has_queued_write = False
         self._until_s = math.inf
@@ -125,7 +125,7 @@ class FramedConnection(asyncio.Protocol):
 
     @property
     def is_closed(self) -> bool:
-        """Whether its call will get no response."""
+        """Whether the connection is closing or refused, so its call gets no response."""
         return self._is_refused or self._transport.is_closing()
 
     def abort(self) -> None:
@@ -136,12 +136,10 @@ class FramedConnection(asyncio.Protocol):
     # ------------------------------------------------------------------------ asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """See `asyncio.Protocol`."""
         self._transport = cast(asyncio.Transport, transport)
         self._server.connections.add(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """See `asyncio.Protocol`."""
         self._server.connections.discard(self)
         self._discard_input()
         self._cancel()
@@ -149,17 +147,14 @@ class FramedConnection(asyncio.Protocol):
             self.lost.set_result(None)
 
     def pause_writing(self) -> None:
-        """See `asyncio.Protocol`."""
         self._writable = self._loop.create_future()
 
     def resume_writing(self) -> None:
-        """See `asyncio.Protocol`."""
         writable, self._writable = self._writable, None
         if writable is not None and not writable.done():
             writable.set_result(None)
 
     def data_received(self, data: bytes) -> None:
-        """See `asyncio.Protocol`."""
         if self._is_refused:
             return
         try:
@@ -228,7 +223,7 @@ class FramedConnection(asyncio.Protocol):
             self.dispatch(route, body)
 
     def respond(self, reply: bytes | HoldfastError) -> None:
-        """Ends the call that the write queue has taken."""
+        """Sends the response to a call that went through the write queue."""
         self._has_queued_write = False
         if self.is_closed:
             return
@@ -246,7 +241,7 @@ class FramedConnection(asyncio.Protocol):
         self._has_queued_write = False
         self.is_streaming = route.sends_stream or route.receives_stream
         if route.receives_stream:
-            self._requests, self._until_s = deque(), math.inf  # TCP notices a lost member.
+            self._requests, self._until_s = deque(), math.inf  # TCP detects a dead peer.
         call = self._run(route, body)
         self.task = start_eagerly(call) if route.path in _EAGER else self._loop.create_task(call)
 
@@ -273,7 +268,7 @@ class FramedConnection(asyncio.Protocol):
         self._until_s = monotonic() + frames.IDLE_S_MAX
 
     async def _stream(self, route: Route, body: bytes) -> bytes:
-        """Ends with an error at the deadline, so that the caller can keep its connection."""
+        """Sends a stream. At the deadline it raises, so that the connection stays usable."""
         items = self._server.dispatcher.stream(route, body, self.context)
         self._until_s += _LINGER_S
         try:
@@ -310,7 +305,7 @@ def start_eagerly(coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None] | 
 
 
 class _Started(Coroutine[Any, Any, None]):
-    """Hands its task what the coroutine already waits for, and then passes everything on."""
+    """Wraps a started coroutine: it first yields the pending future, and then delegates."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, None], awaited: Any) -> None:
         self._coroutine = coroutine
@@ -321,7 +316,7 @@ class _Started(Coroutine[Any, Any, None]):
 
     def throw(self, *error: Any) -> Any:
         if self._awaited and (future := self._awaited.pop()) is not None:
-            future.cancel()  # The task was cancelled before it had got the future.
+            future.cancel()  # The task was cancelled before it received the future.
         return self._coroutine.throw(*error)
 
     def close(self) -> None:

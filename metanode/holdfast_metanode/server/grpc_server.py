@@ -27,7 +27,7 @@ from holdfast_metanode.services.registry import SERVICES
 
 _HEALTH_INTERVAL_S = 0.2
 CAUGHT_UP = "caught-up"
-"""The name under which the health service tells a rolling upgrade that it may go on."""
+"""The health check that a rolling upgrade polls before it restarts the next member."""
 
 
 class _Health(health.aio.HealthServicer):  # type: ignore[misc,name-defined,unused-ignore]
@@ -50,7 +50,7 @@ class _Health(health.aio.HealthServicer):  # type: ignore[misc,name-defined,unus
 
 
 class GrpcServer(grpc.GenericRpcHandler):  # type: ignore[misc,unused-ignore]
-    """`key_pair` returns the PEM key and chain for each new connection, or is None without TLS."""
+    """Serves the routes over gRPC. `key_pair` returns the PEM key and chain, if TLS is on."""
 
     def __init__(
         self,
@@ -75,7 +75,6 @@ class GrpcServer(grpc.GenericRpcHandler):  # type: ignore[misc,unused-ignore]
             self._server.add_secure_port(f"unix-abstract:{name}", self._credentials)
 
     async def start(self) -> None:
-        """Begins to serve."""
         await self._server.start()
 
     async def stop(self, grace_s: float) -> None:

@@ -28,9 +28,9 @@ _BACKLOG = 4096
 _ACCEPTS_PER_TURN_MAX = 64
 _DESCRIPTORS_MAX = 1 << 18
 _DESCRIPTORS_KEPT = 256
-"""For the log, the store, and this member's own connections."""
+"""The file descriptors reserved for the log, the store and this member's own connections."""
 _DESCRIPTORS_PER_CONNECTION = 3
-"""A relayed connection needs that many."""
+"""The file descriptors that a connection relayed to gRPC needs."""
 _PAUSE_S = 0.1
 
 
@@ -87,7 +87,7 @@ class Listener:
         self._is_full = False
 
     def start(self) -> None:
-        """Begins to accept."""
+        """Starts accepting connections."""
         for each in self._sockets:
             each.setblocking(False)
             self._loop.add_reader(each, self._accept, each)
@@ -138,7 +138,7 @@ class Listener:
         return not self._is_full
 
     async def _serve(self, accepted: socket.socket, peer: str) -> None:
-        with accepted, suppress(OSError):  # Also a timeout, or a failed TLS handshake.
+        with accepted, suppress(OSError):  # OSError includes timeouts and TLS failures.
             accepted.setblocking(False)
             tune(accepted)
             async with asyncio.timeout(AUTHENTICATION_S):
@@ -156,7 +156,7 @@ class Listener:
                 await self._serve_frames(accepted, peer, context)
 
     async def _first_bytes(self, accepted: socket.socket) -> bytes:
-        """Reads nothing behind the preface, so that no plain text can pass for part of TLS."""
+        """Reads at most the preface, so that no plain text is mistaken for TLS data."""
         first = b""
         while len(first) < PREFACE_BYTES and may_be_preface(first):
             if not (more := await self._loop.sock_recv(accepted, PREFACE_BYTES - len(first))):

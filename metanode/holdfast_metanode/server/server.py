@@ -1,4 +1,4 @@
-"""Joins the listener, the two protocols and the services."""
+"""Assembles the listener, the two protocols and the services into the member's server."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _LOOK_S = 0.5
 
 
 class Server:
-    """Binds the member's port. Raises FailedPrecondition if the address cannot be had."""
+    """Binds the member's port. Raises FailedPrecondition if it cannot listen there."""
 
     def __init__(
         self,
@@ -35,13 +35,13 @@ class Server:
         try:
             sockets = bind(listen)
         except OSError as error:
-            # Not ConfigInvalid: after a power cut the address may come up later than this member.
+            # This is not ConfigInvalid, because after a reboot the address may appear late.
             raise FailedPrecondition(
                 f"member.listen: cannot listen on {listen}: {error}"
             ) from error
         host, _, port = member.config.reached_at.rpartition(":")
         self.address = f"{host}:{sockets[0].getsockname()[1] if port == '0' else port}"
-        """Where the others reach this member."""
+        """The `host:port` at which others reach this member."""
         routes, dispatcher = routes_of(member), Dispatcher(member, metrics, key_uses)
         key_pair = None if tls is None else lambda: tls.current().key_pair
         context = None if tls is None else lambda: tls.current().server_context
@@ -51,7 +51,6 @@ class Server:
         self._listener = Listener(sockets, self._framed, self._grpc.relay, context)
 
     async def start(self) -> None:
-        """Begins to serve."""
         await self._grpc.start()
         self._listener.start()
 
@@ -68,7 +67,7 @@ class Server:
         await self._listener.close()
 
     async def _end_vain_waits(self) -> None:
-        """A member that no longer hears from a leader would never learn of a change."""
+        """Fails waiting reads while there is no leader, since no change would wake them."""
         host = self._member.host
         while True:
             known = host.status.configuration
@@ -89,6 +88,6 @@ class Server:
         return status.member_id in status.configuration.voters
 
     def _is_serving(self) -> bool:
-        """Serving means that the cluster is bootstrapped and a leader is known here."""
+        """Whether the cluster is bootstrapped and this member knows a leader."""
         with self._member.machine.view() as view:
             return view.bootstrapped() and self._member.host.role_status.leader is not None

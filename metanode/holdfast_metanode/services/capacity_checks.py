@@ -30,9 +30,9 @@ _NODES_NAMED_MAX = 5
 
 
 async def reported_loads(member: MemberContext) -> dict[int, meta.NodeLoad]:
-    """The nodes' loads, after a wait for heartbeats that a new leader or a new node still lacks.
+    """Returns the nodes' loads, after waiting for any first heartbeat that is still missing.
 
-    Raises NotLeader; Unavailable if those do not arrive within half of a command's deadline.
+    Raises NotLeader, or Unavailable if one does not arrive within half of a command's deadline.
     """
     deadline_ms = member.clock.monotonic_ms() + member.config.raft.command_deadline_ms // 2
     while True:
@@ -115,10 +115,10 @@ def check_rest_fits(
 def _needed_bytes(
     cluster_map: ClusterMap, planned: Int32Array, owners: int, loads: Loads
 ) -> dict[int, int]:
-    """Estimated durable use under `planned` of each reporting node that gains groups, by id, if all
-    data had `owners` owners. Keys are hashed to groups, so all groups are taken to be of one size.
+    """Estimates, by node id, the durable bytes under `planned` of each node that gains groups.
 
-    Copies that a move under way has made count twice, which errs on the side of refusing.
+    It assumes that all data has `owners` owners, and that all groups are equal in size. Copies that
+    a running move has made count twice, which errs on the side of refusing.
     """
     count = len(cluster_map.nodes)
     before = group_counts(cluster_map.owners[:, :owners], count)[-1].tolist()

@@ -81,7 +81,7 @@ _DESCRIPTORS = {
 SERVICES = tuple(_DESCRIPTORS[name].full_name for name in _SERVICERS)
 """Full names of this project's services."""
 _SCHEDULED = ("Tenancy", "Namespace", "Streams", "Triggers", "TenantAudit", "Roles")
-"""Operators and daemons are never queued behind tenants."""
+"""The services that pass the tenants' scheduler. Operators and daemons bypass it."""
 
 
 def routes_of(member: MemberContext) -> dict[str, Route]:

@@ -1,4 +1,4 @@
-"""What the spaces' redundancies survive now, as services send it."""
+"""Computes the current fault tolerance of each redundancy, as the services report it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from holdfast_proto import meta_pb2 as meta
 def survival_info(
     cluster_map: ClusterMap, redundancy: Redundancy, lacking: frozenset[int] = frozenset()
 ) -> meta.Survival:
-    """Of one redundancy, by this map."""
+    """Returns the fault tolerance of one redundancy. The nodes in `lacking` are rebuilding."""
     found = survival_of(cluster_map, redundancy, lacking)
     return meta.Survival(
         redundancy=str(redundancy),
@@ -32,7 +32,7 @@ def survival_info(
 
 
 class Survivals:
-    """Of every redundancy in use; computed anew when map, spaces or who rebuilds have changed."""
+    """Caches the fault tolerance of every redundancy in use, until the cluster changes."""
 
     def __init__(self) -> None:
         self._version = (-1, frozenset[int](), frozenset[int]())
@@ -40,7 +40,7 @@ class Survivals:
         self._redundancies = decoded_spaces(lambda spec: spec.redundancy)
 
     def of(self, view: StateView, nodes: Iterable[meta.NodeInfo]) -> list[meta.Survival]:
-        """In the order of their names. Raises Unavailable before the cluster was bootstrapped."""
+        """Returns one entry per redundancy, by name. Raises Unavailable before bootstrap."""
         lacking = frozenset(node.id for node in nodes if node.load.chunks_to_rebuild)
         former = former_spaces(view.reader)
         version = (view.counters().view_version, lacking, former)

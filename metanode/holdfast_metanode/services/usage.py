@@ -1,4 +1,4 @@
-"""The usage of tenants and spaces. That of blocks is in heartbeats, which only the leader gets."""
+"""Reports the usage of tenants and spaces. Only the leader knows how much their blocks take."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ _SHA256 = "SHA256"
 
 
 class Checkpoints:
-    """Calls of `publish` must not overlap; everything else is safe on any thread."""
+    """Manages the checkpoint files. It is thread-safe, but calls of `publish` must not overlap."""
 
     def __init__(self, folder: Path, secret: bytes) -> None:
         self._folder = folder
@@ -54,12 +54,12 @@ class Checkpoints:
         return self._folder / f"{_CHECKPOINT}{self.index}"
 
     def _intact_sha256(self) -> bytes | None:
-        """The releases before row checksums recorded no hash."""
+        """Returns the checkpoint's hash, or None if it is wrong. Old releases recorded none."""
         sha256, recorded = sha256_of(self.path, self._secret), self.path / _SHA256
         return sha256 if not recorded.exists() or recorded.read_bytes() == sha256 else None
 
     def check(self) -> None:
-        """Reads the newest checkpoint, and gives it up if it is damaged."""
+        """Verifies the newest checkpoint, and stops offering it if it is damaged."""
         newest = self.newest
         with suppress(OSError):
             if newest is None or sha256_of(self.path, self._secret) == newest.sha256:
@@ -72,10 +72,10 @@ class Checkpoints:
             self.newest = None
 
     def publish(self, folder: Path, checkpoint: Checkpoint) -> Checkpoint:
-        """Gives a folder that `seal` has completed its name, and then drops older checkpoints.
+        """Makes a sealed folder the newest checkpoint, drops older ones, and returns the newest.
 
-        Returns the newest one. That is not the copy where another of its index or a later one is
-        there already: a checkpoint was installed meanwhile, or nothing was applied since the last.
+        If a checkpoint of the same or a later index exists, that one is returned instead. This
+        happens when one was installed meanwhile, or when nothing was applied since the last one.
         """
         if self.index is None or self.index < checkpoint.index:
             folder.rename(self._folder / f"{_CHECKPOINT}{checkpoint.index}")
@@ -83,7 +83,7 @@ class Checkpoints:
             self.index, self.newest = checkpoint.index, checkpoint
             self._drop_older()
         elif self.newest is None and self.index == checkpoint.index:
-            for name in (EXPORTED, _SHA256):  # A crash in between leaves it damaged, as it was.
+            for name in (EXPORTED, _SHA256):  # A crash in between leaves it damaged as before.
                 (folder / name).replace(self.path / name)
             sync(self.path)
             self.newest = checkpoint
@@ -107,17 +107,16 @@ class Checkpoints:
     # ------------------------------------------------------------------------ transfers
 
     def pieces(self, index: int, offset: int) -> Iterator[bytes]:
-        """See `Store.pieces`."""
         checkpoint = self.newest
         if checkpoint is not None and checkpoint.index == index:
             with suppress(FileNotFoundError):
-                # Opened now, not at the first piece: it stays readable when it is replaced.
+                # Open the file now, so that it stays readable if the checkpoint is replaced.
                 file = (self._folder / f"{_CHECKPOINT}{index}" / EXPORTED).open("rb")
                 return self._read(file, checkpoint, offset)
         raise NotFound(f"this member has no checkpoint at index {index}: request a newer one")
 
     def _read(self, file: BinaryIO, checkpoint: Checkpoint, offset: int) -> Iterator[bytes]:
-        """A resumed transfer of damaged bytes fails at the receiver, which then starts at 0."""
+        """Yields the file's pieces. Only a read from offset 0 can verify the hash here."""
         digest = hashlib.sha256(self._secret)
         with file:
             file.seek(offset)
@@ -132,7 +131,6 @@ class Checkpoints:
         return self._folder / f"{_DOWNLOAD}{checkpoint.index}-{checkpoint.sha256.hex()}"
 
     def received_bytes(self, checkpoint: Checkpoint) -> int:
-        """See `Store.received_bytes`."""
         try:
             return self._download_of(checkpoint).stat().st_size
         except FileNotFoundError:

@@ -1,4 +1,4 @@
-"""Whole LMDB files that nobody is writing: describes, verifies and converts them."""
+"""Describes, verifies and converts LMDB files that are not open for writing."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from holdfast_proto import command_pb2 as records
 _CRASHES = (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE, signal.SIGILL)
 _POLL_S = 0.2
 _SILENT_POLLS_MAX = 3_000
-"""The child reports every 10,000 rows, and is given up after ten minutes without a report."""
+"""The child reports every 10,000 rows, and is killed after ten minutes without a report."""
 
 
 class ConfinedDamageError(DamageError):
-    """The first damage found is a row that fails its checksum, which every read of it notices."""
+    """A row has failed its checksum. Every read of that row notices such damage."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,11 +55,11 @@ class Copies:
         self._run(_argument(folder, Form(b"")), None)
 
     def rewrite(self, source: Path, source_form: Form, target: Path, target_form: Form) -> None:
-        """Verifies a file while it copies it into an empty folder, unsynced. Raises as `verify`."""
+        """Copies a file into an empty folder, unsynced, and verifies it as `verify` does."""
         self._run(_argument(source, source_form), _argument(target, target_form))
 
     def convert(self, folder: Path, form: Form, new_form: Form) -> None:
-        """Like `rewrite`, in place."""
+        """Rewrites the file in `folder` into `new_form`, in place."""
         beside = folder / "converted"
         beside.mkdir()
         self.rewrite(folder, form, beside, new_form)

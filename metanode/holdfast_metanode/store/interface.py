@@ -29,18 +29,17 @@ class Reader(Protocol):
     """
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of `key`, or None. Keys have 1 to 511 bytes."""
+        """Returns the value of `key`, or None. Keys have 1 to 511 bytes."""
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """(key, value) of every key that starts with `prefix`, in byte order, from the key
-        `prefix + start` on."""
+        """Yields the rows whose keys begin with `prefix`, in order, from `prefix + start` on."""
 
     def scan_backwards(self, prefix: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """As `scan`, in descending order, from the last key before `prefix + end` on."""
 
 
 class Writer(Reader, Protocol):
-    """A view that sees its own changes; they commit together when its context ends well."""
+    """A view that sees its own changes. They commit together unless its context raises."""
 
     @property
     def fingerprint(self) -> int:
@@ -57,7 +56,7 @@ class Writer(Reader, Protocol):
 
 
 class Transaction(Writer, Protocol):
-    """The writer of a store, whose changes another store with the same rows can take over."""
+    """The writer of a store. Its changes can be copied into a store with the same rows."""
 
     def changes(self) -> Changes:
         """Returns the present value of each row that this transaction has written.
@@ -66,9 +65,9 @@ class Transaction(Writer, Protocol):
         """
 
     def copy(self, changes: Changes) -> None:
-        """Stores the changes of another store's transactions, for less than `put` costs.
+        """Applies another store's `changes`, more cheaply than `put` would.
 
-        They are undone only with the whole transaction, and `changes` may leave them out.
+        A savepoint does not undo them, and this transaction's `changes` may leave them out.
         """
 
 
@@ -79,19 +78,19 @@ class Checkpoint:
     index: int
     term: int
     length_bytes: int
-    """Length of its content."""
+    """The length of the checkpoint's content."""
     sha256: bytes
-    """Of its data key and content, 32 bytes. So a release without encryption refuses the content
-    of an encrypted store."""
+    """The SHA-256 of the data key followed by the content. Including the key makes a release
+    without encryption refuse an encrypted checkpoint."""
     data_key: bytes = field(default=b"", repr=False)
     """The key of its values, if they are encrypted."""
 
 
 class Store(Protocol):
-    """Ordered bytes that survive a crash of the process, and checkpoints that survive power loss.
+    """An ordered key-value store that survives a process crash, with durable checkpoints.
 
-    A commit is not synced: the Raft log is the durable truth, and it is compacted only behind a
-    checkpoint. One thread writes; any thread reads.
+    A commit is not synced, because the Raft log can replay it: the log is compacted only up to a
+    checkpoint. One thread writes, and any thread may read.
     """
 
     @property
@@ -99,27 +98,27 @@ class Store(Protocol):
         """The size of the state."""
 
     def read(self) -> AbstractContextManager[Reader]:
-        """A view of the last commit. Short: it holds back reuse of space."""
+        """Returns a view of the last commit. Close it soon, since it keeps pages from reuse."""
 
     def write(self) -> AbstractContextManager[Transaction]:
-        """The next transaction; an exception in its context undoes it.
+        """Begins the next transaction, which an exception in its context rolls back.
 
-        Views of the same thread do not see it while it is open.
-        The writer is the same object each time, until a checkpoint is installed.
+        Views of the same thread do not see it while it is open. The writer is the same object each
+        time, until a checkpoint is installed.
         """
 
     def verify(self) -> None:
-        """Raises a HoldfastError unless every row is intact and none is missing; any thread.
+        """Raises a HoldfastError unless every row is intact and none is missing. Thread-safe.
 
-        A row that is lost stays missing from the totals. So what a read before this call did not
-        find was really absent. It takes as long as a checkpoint, and may raise OSError.
+        Success proves that what an earlier read did not find was really absent, because a lost row
+        would show in the totals. It takes as long as a checkpoint, and may raise OSError.
         """
 
     def take_checkpoint(self) -> Checkpoint:
-        """Copies and verifies the last commit; the copy then survives power loss.
+        """Makes a verified, durable copy of the last commit, which replaces the last checkpoint.
 
-        It replaces the checkpoint before. Safe beside the writer, one call at a time. Where a later
-        one is installed meanwhile, that one stays and is returned.
+        It may run while the writer does, but only one call at a time. If a later checkpoint is
+        installed meanwhile, that one stays and is returned.
         """
 
     def export(self, folder: Path) -> Checkpoint:
@@ -129,16 +128,16 @@ class Store(Protocol):
         """
 
     def newest_checkpoint(self) -> Checkpoint | None:
-        """The one that `take_checkpoint` or `install` made last, unless it is damaged."""
+        """Returns the last checkpoint that was taken or installed, unless it is damaged."""
 
     def pieces(self, index: int, offset: int = 0) -> Iterator[bytes]:
-        """Content of the checkpoint at `index` from `offset` on, `PIECE_BYTES` each.
+        """Yields the checkpoint at `index` from `offset` on, in pieces of `PIECE_BYTES`.
 
-        Raises NotFound when there is no such checkpoint any more, Corrupt if it is damaged.
+        Raises NotFound if that checkpoint no longer exists, and Corrupt if it is damaged.
         """
 
     def received_bytes(self, checkpoint: Checkpoint) -> int:
-        """How much an interrupted `stage` has kept of this checkpoint."""
+        """Returns how many bytes of `checkpoint` an interrupted `stage` has kept."""
 
     def stage(self, checkpoint: Checkpoint, pieces: Iterable[bytes], offset: int = 0) -> None:
         """Receives another member's checkpoint beside the live state; any thread.
@@ -149,19 +148,19 @@ class Store(Protocol):
         """
 
     def discard_staged(self) -> None:
-        """Drops what was staged and not installed. Never beside a call of `stage`."""
+        """Drops what was staged and not installed. It must not run while `stage` does."""
 
     def install(self, index: int) -> None:
-        """Makes the staged checkpoint the state, whole or not at all; the writer's thread.
+        """Atomically replaces the state by the staged checkpoint, on the writer's thread.
 
-        Its time does not grow with the state. Raises NotFound when no such checkpoint was staged.
+        Its time does not grow with the state. Raises NotFound if no such checkpoint was staged.
         """
 
     def empty_trash(self) -> None:
         """Frees the space of what `install` and `discard_staged` have dropped; any thread."""
 
     def close(self) -> None:
-        """Closes files; twice is fine."""
+        """Closes the store's files. A second call does nothing."""
 
 
 def read_applied(reader: Reader) -> records.AppliedRecord:

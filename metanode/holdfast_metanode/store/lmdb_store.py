@@ -39,7 +39,7 @@ _READERS_MAX = 512
 _LIVE = "live-"
 _INCOMING = "incoming-"
 _KEPT = "damaged-live"
-"""A damaged live environment, which may have rows that the damaged checkpoint lacks."""
+"""The folder that keeps a damaged live environment, in case it has rows that a checkpoint lost."""
 _BOOT = "BOOT"
 _CLOSED = "CLOSED"
 _DAMAGED = b"damaged"
@@ -65,7 +65,7 @@ class Live:
         self._retired = False
 
     def enter(self) -> bool:
-        """Keeps it open until `leave`. Returns False if it is retired."""
+        """Keeps the environment open until `leave`. Returns False if it is retired."""
         with self._lock:
             if not self._retired:
                 self._readers += 1
@@ -73,7 +73,7 @@ class Live:
             return False
 
     def leave(self) -> None:
-        """Ends one `enter`."""
+        """Releases the environment, and closes it if it is retired and now unused."""
         with self._lock:
             self._readers -= 1
             last = self._retired and self._readers == 0
@@ -90,7 +90,7 @@ class Live:
 
 
 def machine_boot_id() -> str:
-    """Names this boot of this machine's kernel."""
+    """Returns the kernel's id of the current boot."""
     return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
@@ -118,7 +118,7 @@ class LmdbStore:
         tolerates_damage: bool = False,
     ) -> None:
         self.damage = ""
-        """What was found damaged in the open state. It is never copied from then on."""
+        """Describes damage found in the open state. A damaged state is never copied."""
         self.repaired = ""
         """What was found damaged, and replaced from its other copy, when the store was opened."""
         self.on_damage: Callable[[], None] = lambda: None
@@ -129,15 +129,15 @@ class LmdbStore:
         self._data_key = data_key
         self._form = Form(b"" if data_key is None else data_key.secret)
         self._bytes_max = bytes_max
-        # The suffix makes the releases before row checksums distrust the environment, and back.
+        # The suffix keeps releases with and without row checksums from using each other's files.
         self._boot = f"{machine_boot_id() if boot_id is None else boot_id} 2".encode()
         self._closed = threading.Event()
         self._copies = Copies(bytes_max, self._closed)
         self._staged: Checkpoint | None = None
         self._writer = WriteBack(data_key)
         self._publishing = threading.Lock()
-        """Held while checkpoints get their names and older ones go: the writer's thread installs
-        while a job may be taking one."""
+        """Serializes the publishing of checkpoints, because the writer's thread may install one
+        while a job takes another."""
         folder.mkdir(parents=True, exist_ok=True)
         self._checkpoints = Checkpoints(folder, self._form.secret)
         self.discard_staged()
@@ -153,7 +153,7 @@ class LmdbStore:
 
     @property
     def used_bytes(self) -> int:
-        """What the state takes of `bytes_max`, not counting free pages. Raises Closed."""
+        """The bytes of all pages in use, which `bytes_max` limits. Raises Closed."""
         live = self._enter()
         try:
             stat = live.environment.stat()
@@ -165,7 +165,7 @@ class LmdbStore:
     # ------------------------------------------------------------------------ transactions
 
     def read(self) -> View:
-        """See `Store.read`. Raises Closed."""
+        """Returns a view of the last commit. Raises Closed."""
         return self._begin(is_writing=False)
 
     def _begin(self, *, is_writing: bool) -> View:
@@ -178,7 +178,7 @@ class LmdbStore:
             raise
 
     def _enter(self) -> Live:
-        """The live environment, which stays open until its `leave`."""
+        """Returns the live environment, which stays open until the caller calls `leave`."""
         live = self._live
         while not live.enter():
             if self._closed.is_set():
@@ -188,7 +188,7 @@ class LmdbStore:
 
     @contextmanager
     def write(self) -> Iterator[Transaction]:
-        """See `Store.write`. Raises Corrupt, and commits nothing, if it has met a damaged row."""
+        """Runs a transaction. If it meets a damaged row, it raises Corrupt and commits nothing."""
         try:
             with self._begin(is_writing=True) as view:
                 writer, is_committed = self._writer, False
@@ -204,7 +204,7 @@ class LmdbStore:
             raise self._report(error) from error
 
     def _report(self, error: Exception) -> HoldfastError:
-        """Keeps the live environment from being opened again, and returns the error to raise."""
+        """Marks the live environment as damaged, and returns the error to raise."""
         self.damage = self.damage or str(error)
         with suppress(OSError):
             (self._live.folder / _BOOT).write_bytes(_DAMAGED)
@@ -223,12 +223,10 @@ class LmdbStore:
     # ------------------------------------------------------------------------ checkpoints
 
     def verify(self) -> None:
-        """See `Store.verify`."""
         with self._checkpoints.scratch() as folder:
             self._copy_to(folder, None)
 
     def take_checkpoint(self) -> Checkpoint:
-        """See `Store.take_checkpoint`."""
         with self._checkpoints.scratch() as folder:
             checkpoint = self.export(folder)
             seal(folder, checkpoint)
@@ -242,7 +240,6 @@ class LmdbStore:
         return checkpoint
 
     def export(self, folder: Path) -> Checkpoint:
-        """See `Store.export`."""
         secret = self._form.secret
         with self.read() as reader:
             form = Form(secret, self.copies_have_checksums(reader))
@@ -262,7 +259,7 @@ class LmdbStore:
         try:
             live = self._enter()
             try:
-                # LMDB takes bytes, too; text that the locale cannot encode fails.
+                # Pass bytes, because LMDB fails on a path that the locale cannot encode.
                 live.environment.copy(os.fsencode(folder), compact=True)  # type: ignore[arg-type]
             finally:
                 live.leave()
@@ -274,19 +271,16 @@ class LmdbStore:
             raise self._report(error) from error
 
     def newest_checkpoint(self) -> Checkpoint | None:
-        """See `Store.newest_checkpoint`."""
         return self._checkpoints.newest
 
     def pieces(self, index: int, offset: int = 0) -> Iterator[bytes]:
-        """See `Store.pieces`."""
         return self._checkpoints.pieces(index, offset)
 
     def received_bytes(self, checkpoint: Checkpoint) -> int:
-        """See `Store.received_bytes`."""
         return self._checkpoints.received_bytes(checkpoint)
 
     def stage(self, checkpoint: Checkpoint, pieces: Iterable[bytes], offset: int = 0) -> None:
-        """See `Store.stage`. It prepares the next live environment as well."""
+        """Receives and verifies a checkpoint, and prepares a live environment from it."""
         secret = self._form.secret
         with self._checkpoints.scratch() as folder, self._checkpoints.scratch() as live:
             self._checkpoints.receive(checkpoint, pieces, offset, folder)
@@ -309,13 +303,11 @@ class LmdbStore:
             self._staged = staged
 
     def discard_staged(self) -> None:
-        """See `Store.discard_staged`."""
         self._staged = None
         for staged in self._folder.glob(f"{_INCOMING}*"):
             self._checkpoints.discard(staged)
 
     def install(self, index: int) -> None:
-        """See `Store.install`."""
         staged, self._staged = self._staged, None
         if staged is None or staged.index != index:
             raise NotFound(f"no checkpoint of index {index} was staged")
@@ -328,11 +320,9 @@ class LmdbStore:
         self._checkpoints.discard(retired.folder)
 
     def empty_trash(self) -> None:
-        """See `Store.empty_trash`."""
         self._checkpoints.empty_trash()
 
     def close(self) -> None:
-        """See `Store.close`."""
         with self._publishing:
             self._closed.set()
         self._live.retire()
@@ -342,7 +332,7 @@ class LmdbStore:
     # ------------------------------------------------------------------------ live environments
 
     def _find_live(self) -> Live | None:
-        """Opens the newest one, if it is intact and the kernel that wrote it still runs."""
+        """Opens the newest live environment, if it is intact and was written in this boot."""
         folder = max(self._folder.glob(f"{_LIVE}*"), key=_live_number, default=None)
         if folder is None:
             return None
@@ -388,7 +378,7 @@ class LmdbStore:
             return self._adopt(folder)
 
     def _copy_doubtful_checkpoint(self, folder: Path, tolerates_damage: bool) -> None:
-        """Its hash is wrong, but the damage may lie in unused space, or be confined to rows."""
+        """Copies a checkpoint whose hash is wrong, as the damage may be harmless or confined."""
         path = self._checkpoints.path
         if not (path / EXPORTED).exists():
             raise DamageError("the file is missing")

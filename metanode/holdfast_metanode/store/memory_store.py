@@ -37,7 +37,7 @@ class MemoryDisk:
 
 
 class _Table:
-    """A sorted map; `keys` is its order."""
+    """A sorted map: `values` holds the rows, and `keys` their keys in order."""
 
     def __init__(self, items: dict[bytes, bytes]) -> None:
         self.values = items
@@ -121,13 +121,11 @@ class MemoryStore:
 
     @property
     def used_bytes(self) -> int:
-        """See `Store.used_bytes`."""
         with self._lock:
             return sum(len(key) + len(value) for key, value in self._table.values.items())
 
     @contextmanager
     def read(self) -> Iterator[Reader]:
-        """See `Store.read`."""
         with self._lock:
             yield _View(self._committed())
 
@@ -143,17 +141,15 @@ class MemoryStore:
 
     @contextmanager
     def write(self) -> Iterator[Transaction]:
-        """See `Store.write`."""
         with self._lock:
             with self._writer.savepoint():
                 yield self._writer
             self._writer.undo.clear()
 
     def verify(self) -> None:
-        """See `Store.verify`."""
+        """Does nothing, because rows in memory cannot be damaged."""
 
     def take_checkpoint(self) -> Checkpoint:
-        """See `Store.take_checkpoint`."""
         with self._lock:
             applied = read_applied(_View(table := self._committed()))
             content: bytes = msgpack.packb(sorted(table.values.items()))
@@ -162,7 +158,6 @@ class MemoryStore:
             return checkpoint
 
     def export(self, folder: Path) -> Checkpoint:
-        """See `Store.export`."""
         with self._lock:
             applied = read_applied(_View(table := self._committed()))
             content: bytes = msgpack.packb(sorted(table.values.items()))
@@ -170,22 +165,18 @@ class MemoryStore:
         return _describe(applied.index, applied.term, content)
 
     def newest_checkpoint(self) -> Checkpoint | None:
-        """See `Store.newest_checkpoint`."""
         return self._disk.checkpoint
 
     def pieces(self, index: int, offset: int = 0) -> Iterator[bytes]:
-        """See `Store.pieces`."""
         checkpoint, content = self._disk.checkpoint, self._disk.content
         if checkpoint is None or checkpoint.index != index:
             raise NotFound(f"this member has no checkpoint at index {index}: request a newer one")
         return (content[at : at + PIECE_BYTES] for at in range(offset, len(content), PIECE_BYTES))
 
     def received_bytes(self, checkpoint: Checkpoint) -> int:
-        """See `Store.received_bytes`."""
         return len(self._disk.received.get(checkpoint, b""))
 
     def stage(self, checkpoint: Checkpoint, pieces: Iterable[bytes], offset: int = 0) -> None:
-        """See `Store.stage`."""
         received = [self._disk.received.pop(checkpoint, b"")[:offset]]
         try:
             received.extend(pieces)
@@ -199,12 +190,10 @@ class MemoryStore:
             self._disk.staged = {checkpoint.index: (checkpoint, content)}
 
     def discard_staged(self) -> None:
-        """See `Store.discard_staged`."""
         with self._lock:
             self._disk.staged.clear()
 
     def install(self, index: int) -> None:
-        """See `Store.install`."""
         with self._lock:
             staged = self._disk.staged.pop(index, None)
             if staged is None:
@@ -214,10 +203,10 @@ class MemoryStore:
             self._writer = _View(self._table)
 
     def empty_trash(self) -> None:
-        """See `Store.empty_trash`."""
+        """Does nothing, because this store has no trash."""
 
     def close(self) -> None:
-        """See `Store.close`."""
+        """Does nothing, because this store has no files."""
 
 
 def _load(content: bytes) -> _Table:

@@ -41,7 +41,7 @@ LMDB_DAMAGE = (
 EXIT_ROW_DAMAGED = 3
 EXIT_FILE_DAMAGED = 4
 _UNCOUNTED = (APPLIED, b"C")
-"""The applied position and the results of sessions have no fingerprint."""
+"""The key prefixes without a fingerprint: the applied position, and the results of sessions."""
 _ROWS_PER_STEP = 10_000
 
 
@@ -53,7 +53,7 @@ class RowDamageError(DamageError):
     """One row is damaged in a way that every read of it notices."""
 
     def __init__(self, key: bytes, fault: str = "does not match its checksum") -> None:
-        # The rest of a key can be the name of a tenant's file.
+        # Show only the key's start, because the rest can be the name of a tenant's file.
         super().__init__(f"the row whose key begins with 0x{key[:9].hex()} {fault}")
 
 
@@ -129,7 +129,7 @@ def _verified_rows(source: lmdb.Environment, has_checksums: bool) -> Iterator[tu
     with source.begin() as reading:
         for key, row in reading.cursor():
             stored = checked(key, row) if has_checksums else row
-            # A search goes through the branch pages, which a walk along the leaves does not read.
+            # Also look the key up, which checks the branch pages that a cursor does not read.
             if key <= previous or reading.get(key) != row:
                 raise DamageError("its rows are out of order")
             previous, count = key, count + 1

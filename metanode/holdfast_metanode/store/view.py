@@ -19,9 +19,9 @@ DAMAGE = (DamageError, *rows.LMDB_DAMAGE)
 
 
 class View:
-    """A `Reader`, and a context that closes it.
+    """A `Reader` over one LMDB transaction, which closes when its context ends.
 
-    `report` is told of damage, and returns the error to raise. `on_close` is called last.
+    `report` receives any damage, and returns the error to raise. `on_close` is called last.
     """
 
     __slots__ = ("_data_key", "_on_close", "_report", "cursor", "error", "transaction")
@@ -35,9 +35,9 @@ class View:
     ) -> None:
         self.transaction = transaction
         self.cursor = transaction.cursor()
-        """For single rows. Each scan has its own."""
+        """The cursor for lookups of single rows. Each scan opens its own."""
         self.error: HoldfastError | None = None
-        """What damage has raised in this transaction."""
+        """The error that was raised for damage in this transaction, if any."""
         self._data_key = data_key
         self._report = report
         self._on_close = on_close
@@ -46,9 +46,9 @@ class View:
         return self
 
     def __exit__(self, _type: object, _error: object, _traceback: object) -> None:
-        """Lets go of the transaction, which keeps one of LMDB's reader slots while it exists.
+        """Drops the transaction, which holds one of LMDB's reader slots while it exists.
 
-        A call that waits, such as each client's watch, may refer to its last view for long.
+        A waiting call, such as a client's watch, may keep a reference to a closed view for long.
         """
         try:
             self.transaction.abort()
@@ -57,7 +57,6 @@ class View:
             self._on_close()
 
     def get(self, key: bytes) -> bytes | None:
-        """See `Reader.get`."""
         found = self.find(key)
         return found if isinstance(found, bytes) else None
 
@@ -76,7 +75,6 @@ class View:
             raise self.damaged(error) from None
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """See `Reader.scan`."""
         try:
             with self.transaction.cursor() as cursor:
                 if _seek(cursor, prefix + start)[0]:
@@ -97,7 +95,6 @@ class View:
             raise self.damaged(error) from None
 
     def scan_backwards(self, prefix: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """See `Reader.scan_backwards`."""
         try:
             with self.transaction.cursor() as cursor:
                 previous = prefix + end
@@ -121,8 +118,8 @@ class View:
 def _seek(cursor: lmdb.Cursor[bytes], key: bytes) -> tuple[bytes, bytes]:
     """Moves to the last row before `key`, and returns its key, or b"", and that of the next row.
 
-    A search that a damaged key has misled ends beside that key, or between two rows that do not
-    enclose `key`. So two intact neighbours show that no row lies between them. Raises DamageError.
+    A search that a damaged key has misled ends next to that key, or between two rows that do not
+    enclose `key`. Two intact neighbors thus prove that no row lies between. Raises DamageError.
     """
     if not cursor.set_range(key):
         raise DamageError("its last rows are missing")

@@ -16,7 +16,7 @@ _CACHED_BYTES_MAX = 8 << 20
 
 
 class WriteBack:
-    """A `Transaction` from each `begin` to its `end`. The cache outlasts one that commits.
+    """A `Transaction` from each `begin` to its `end`. Its row cache survives a commit.
 
     Changes reach LMDB before a scan, before the fingerprint is read, and at the end.
     """
@@ -28,7 +28,7 @@ class WriteBack:
         self._cache = RowCache()
         self.get, self.put, self.delete = self._cache.get, self._cache.put, self._cache.put
         self._changes: Changes = {}
-        """What this transaction has given to LMDB."""
+        """The rows that this transaction has written to LMDB so far."""
         self._checksum_sum = self._fingerprint_sum = 0
 
     def begin(self, view: View) -> None:
@@ -42,9 +42,9 @@ class WriteBack:
         self._checksum_sum, self._fingerprint_sum = rows.TOTALS_VALUE.unpack(totals)
 
     def finish(self) -> None:
-        """Stores the changes and the totals, or raises again what damage has raised since `begin`.
+        """Stores the changes and the totals, or raises if any read has met damage since `begin`.
 
-        A command takes an error for its result, which the other members would not share.
+        A command may have caught that error as its result, which would differ on other members.
         """
         view = self._view
         if view.error is not None:
@@ -53,7 +53,7 @@ class WriteBack:
         view.transaction.put(TOTALS, rows.totals_row(self._checksum_sum, self._fingerprint_sum))
 
     def end(self, *, is_committed: bool) -> None:
-        """Lets go of the transaction."""
+        """Releases the transaction, and clears the cache unless it has committed."""
         del self._view
         self._cache.end()
         self._changes = {}
@@ -61,30 +61,25 @@ class WriteBack:
             self._cache.clear()
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """See `Reader.scan`."""
         return self._with_changes(self._view.scan(prefix, start))
 
     def scan_backwards(self, prefix: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """See `Reader.scan_backwards`."""
         return self._with_changes(self._view.scan_backwards(prefix, end))
 
     @property
     def fingerprint(self) -> int:
-        """See `Writer.fingerprint`."""
         self._store_changes()
         return self._fingerprint_sum % rows.MODULUS
 
     def savepoint(self) -> Savepoint[int]:
-        """See `Writer.savepoint`."""
         return Savepoint(self._cache.undo, self._cache.change_count)
 
     def changes(self) -> Changes:
-        """See `Transaction.changes`."""
         self._store_changes()
         return self._changes
 
     def copy(self, changes: Changes) -> None:
-        """See `Transaction.copy`. It bypasses the cache, and verifies each row that it replaces."""
+        """Writes `changes` past the cache, and verifies each row that they replace."""
         self._store_changes()
         self._cache.clear()
         try:
@@ -128,7 +123,7 @@ class WriteBack:
         added: list[bytes],
         added_values: list[bytes],
     ) -> None:
-        """Verifies each row that it takes off the totals, since the cache has answered for it."""
+        """Writes rows and updates the totals, verifying each stored row that it replaces."""
         cursor, keys, values = self._view.cursor, [], []
         checksum_sum, fingerprint_sum = self._checksum_sum, self._fingerprint_sum
         for key, stored, value in replaced:

@@ -55,11 +55,11 @@ from holdfast_proto.recovery_pb2 import BackupRecord
 
 _SLICES_PER_STEP = 1024
 _STEP_BYTES = 16 << 20
-"""A step copies about this much, or one larger slice. No more is in memory at once."""
+"""The bytes that one step copies and holds in memory, unless a single slice is larger."""
 _LISTED_PER_COMMAND = 2000
 _RECORDS_PER_ROUND = 256
 _RETRY = Backoff(1.0, 30.0)
-"""From a pass that left slices behind to the next."""
+"""The pause before the next pass, after one that failed to copy some slices."""
 _BUSY_S = 0.02
 _LOST = (
     "some data cannot be read: run `holdfast scan`, and write the lost files again or delete them"
@@ -76,13 +76,13 @@ _Name = tuple[int, int]
 
 @dataclass(slots=True)
 class _Pass:
-    """One pass through the queue of an owner."""
+    """One pass through the slices that a volume or topic has queued for copying."""
 
     serial: int = 0
     after: bytes = b""
     problem: str = ""
     failures: int = 0
-    """Of the passes before it, in a row."""
+    """The number of consecutive failed passes before this one."""
     resumes_at_s: float = 0.0
 
     def following(self) -> _Pass:
@@ -94,7 +94,7 @@ class _Pass:
 
 
 class Reencoder:
-    """All progress is in the state, so a new leader repeats at most one step."""
+    """Copies slices in steps. Progress is replicated, so a new leader repeats at most one step."""
 
     def __init__(self, member: MemberContext, counts: Counter[str]) -> None:
         self._member = member
@@ -102,7 +102,7 @@ class Reencoder:
         self._passes: dict[_Name, _Pass] = {}
         self._unreported = UnreportedCopies(member)
         self._checked = b""
-        """How far the stored records were searched for outdated ones."""
+        """The key at which the search for outdated re-encoding records continues."""
 
     async def step(self) -> float | None:
         """Gives each tenant one turn. Returns the pause that keeps the pace, or None when idle."""
@@ -153,7 +153,7 @@ class Reencoder:
             else:
                 await self._copy_next(step, owner, record, current)
         except Expired:
-            return  # The next turn sees the new change.
+            return  # The change was superseded, and the next turn reads the new one.
         except (QuotaExceeded, StorageFull) as error:
             current.problem = error.message
             self._passes[name] = current.following()
@@ -181,10 +181,10 @@ class Reencoder:
     async def _copy_next(
         self, step: pb.ReencodeSlices, owner: SliceOwner, record: pb.ReencodingRecord, now: _Pass
     ) -> None:
-        """Slices that fail stay in the queue, and the next pass tries them again."""
+        """Copies the next queued slices. Those that fail stay queued for the next pass."""
         with self._member.machine.view() as view:
             if self._member.detector.awaited(view.map(), self._member.clock.monotonic_ms()):
-                return  # The room on those nodes is not known yet.
+                return  # Some nodes have not reported their free flash yet.
             unreported = self._unreported.total(view.map())
             room = self._room_bytes(view.map(), owner, record) - unreported
             wanted, done, stored_bytes = _next_slices(view.reader, owner, now.after, room)
@@ -242,9 +242,9 @@ def _no_room(holding: Sequence[BackupRecord]) -> str:
 def _next_slices(
     reader: Reader, owner: SliceOwner, after: bytes, room: int
 ) -> tuple[list[bytes], list[bytes], int]:
-    """Returns the next queued slices: those that must be copied and fit, and those that need not.
+    """Returns the next queued slices to copy, those that need no copy, and a size in bytes.
 
-    The number is the flash that the copies take, or else that of the first one that does not fit.
+    The size is the flash that the copies take or, if none fits, what the first one would take.
     """
     prefix = owner_key(tables.REENCODING_QUEUE, owner.tenant_number, owner.id)
     wanted, done, nbytes, stored_bytes = list[bytes](), list[bytes](), 0, 0
@@ -266,7 +266,7 @@ def _next_slices(
 def _copy_chunks(
     chunks: Chunks, work: Mapping[tuple[tuple[SpaceAccess, ...], SpaceAccess], Sequence[bytes]]
 ) -> tuple[list[bytes], int, str]:
-    """Takes keys by their sources and target. Returns the whole slices, the bytes and a problem."""
+    """Copies chunks. Returns the completed slices, the bytes copied, and any problem as text."""
     failed: set[bytes] = set()
     nbytes, problem = 0, ""
     with chunks:

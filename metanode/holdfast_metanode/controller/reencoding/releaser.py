@@ -26,15 +26,15 @@ from holdfast_proto.meta_pb2 import NodeLoad
 from holdfast_proto.reencoding_pb2 import ReencodingRecord, ReleaseCopies
 
 _SLICES_PER_ROUND = 1 << 18
-"""Bounds the memory. Each round may read all rows of one tenant."""
+"""Bounds the memory of a round. It is large, since a round may read all rows of a tenant."""
 _SLICES_PER_PAGE = 500
 _CHANGING = "changing"
-"""Stands for the pool of an owner whose change runs. Its slices keep all their copies, for clients
-of 0.2.0, unless the change needs their room."""
+"""A placeholder pool for a volume or topic that is being re-encoded. Its slices keep all their
+copies, for clients of 0.2.0, unless the re-encoding needs the space."""
 
 
 class Releaser:
-    """It works for `scan.busy_percent` of the time at most."""
+    """Releases unneeded copies in rounds, working at most `scan.busy_percent` of the time."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -48,7 +48,7 @@ class Releaser:
         tenant_number, candidates = await self._candidates()
         if not candidates:
             return None
-        # The candidates were read first, so any user that these rows lack has raised `links`.
+        # The candidates were read first, so a reference that these rows miss has raised `links`.
         users = await asyncio.to_thread(
             self._rows_by_pool, tenant_number, self._member.detector.loads()
         )
@@ -77,7 +77,7 @@ class Releaser:
         for first in range(0, len(items), _SLICES_PER_PAGE):
             command = ReleaseCopies(grace_ms=grace_ms, items=items[first:][:_SLICES_PER_PAGE])
             await self._member.proposer.propose(records.Command(release_copies=command))
-        # Copies that clones still need are looked at again and again, so such rounds are rare.
+        # Rest longer after a round without releases, since copies that clones need keep coming up.
         rest_s = 0 if items else 10 * (time.monotonic() - began_s)
         return min(max(0.5, rest_s), self._member.config.scan.interval_s)
 

@@ -1,8 +1,8 @@
 """Compares the slice table with a census of the data nodes, in both directions.
 
 Chunks are matched by the *head* of their block id: the first eight bytes, which also choose the
-placement group. The table is read before the census, so a chunk that it required was complete by
-then. Groups are compared in as many ranges as it takes to bound the memory.
+placement group. The table is read before the census, so every chunk that it requires was written
+before the census began. Groups are compared in ranges, to bound the memory.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ COUNTED = np.dtype(
 )
 """A block as `Census.step` returns it."""
 _ORPHANS_MAX = 1 << 20
-"""Further orphans are counted, and left to a later scan."""
+"""The most orphans that one scan remembers. Further ones are only counted."""
 _SUSPECT_SLICES_MAX = 1 << 20
 _NODE_DEADLINE_MS = 5_000
 _SCANNER = 2**32 - 1
-"""The id in the node ticket of a census, which no data node has."""
+"""The node id in the ticket of a census. No real data node has this id."""
 
 Heads = npt.NDArray[np.uint64]
 Counted = npt.NDArray[Any]
@@ -64,7 +64,7 @@ class Differences:
 
 
 class Comparison:
-    """One comparison, by the cluster map and the pools of its beginning. It blocks its thread."""
+    """One blocking comparison, which uses the cluster map and the pools as of its creation."""
 
     def __init__(self, member: MemberContext, pages: Pages) -> None:
         self._member, self._pages = member, pages
@@ -82,7 +82,7 @@ class Comparison:
         self._found = Differences(ScanSummary(epoch=self._map.epoch), spaces, pools)
 
     def run(self) -> Differences:
-        """Raises HoldfastError, NativeError and what the pauses raise."""
+        """Returns the differences. Raises HoldfastError, NativeError or an error of `pause`."""
         first = 0
         while self._pools and first < self._map.group_count:
             groups, known, required = self._expect(range(first, self._map.group_count))
@@ -182,7 +182,7 @@ class Comparison:
             found.orphans = np.concatenate([found.orphans, blocks[:room]])
 
     def _note_short(self, short: Heads, parts: npt.NDArray[np.uint8]) -> None:
-        """Reads the table again, because a file may have been deleted meanwhile."""
+        """Counts the chunks that lack parts. It rereads the table, to skip files deleted since."""
         summary, suspects = self._found.summary, self._found.suspects
         # A read quorum may miss a chunk that is corrupt there, and intact on an absent node.
         slots = [at for at, node in enumerate(self._map.nodes) if node.id in summary.absent_nodes]
@@ -213,7 +213,7 @@ def stored_bytes(spaces: dict[int, SpaceSpec], blocks: Counted) -> int:
     """Returns the size of all copies and shards of blocks."""
     total = 0
     for number in np.unique(blocks["space"]).tolist():
-        # A block without parts on its holders has one on another node.
+        # A listed block with no part on its holders has one on some other node.
         spec, parts = spaces[number], blocks["parts"][blocks["space"] == number].clip(1)
         total += int(parts.sum()) * spec.redundancy.chunk_bytes(spec.block_bytes)
     return total

@@ -37,7 +37,7 @@ NAMES_MAX = 1 << 20
 
 
 class LostFiles:
-    """Fills in a scan's result. It reads all rows of volumes, so it runs only after a loss."""
+    """Adds lost files to a scan's result. It reads every row, so it runs only after a loss."""
 
     def __init__(self, pages: Pages, lost: Mapping[bytes, int], result: ScanResult) -> None:
         """`lost` has, for each damaged slice, a bit for each of its lost chunks."""
@@ -46,7 +46,7 @@ class LostFiles:
         """The keys of the inodes that refer to lost chunks, by the number of their rows."""
 
     def run(self) -> None:
-        """Blocks its thread."""
+        """Searches volumes, topics and the audit archive. It blocks its thread."""
         for key, value in self._pages.rows(tables.LAYER_ROWS):
             if is_paged(packed := extents_in(key[8:], value)):
                 # Pages are freed with their inode, so both are read in one transaction.
@@ -65,7 +65,7 @@ class LostFiles:
                 self._search_segment(key[:5], AuditSegment.FromString(value))
 
     def _search_segment(self, log: bytes, segment: AuditSegment) -> None:
-        """It is counted apart from the files, because nobody can write it again or delete it."""
+        """Notes a lost audit segment, apart from files, as nobody can rewrite or delete it."""
         if segment.slice not in self._lost:
             return
         self._result.summary.lost_audit_segments += 1
@@ -169,7 +169,7 @@ class LostFiles:
 
 
 def _bits(extent: FileExtent) -> int:
-    """Returns a bit for each chunk of its slice that an extent reads."""
+    """Returns a mask with a bit for each chunk of the slice that a file extent covers."""
     chunk_bytes = CHUNK_BYTES[extent.size_class]
     first = extent.slice_offset // chunk_bytes
     end = -(-(extent.slice_offset + extent.length) // chunk_bytes)

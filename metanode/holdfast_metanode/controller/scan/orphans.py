@@ -33,10 +33,10 @@ _LOG = structlog.get_logger("controller")
 _KEYS_PER_CALL = 2048
 _EXPLAINED_MIN, _EXPLAINED_MAX = 16, 4096
 _CHUNKS_PER_EXPLAINED = 1000
-"""Between those bounds, one whole orphan is accepted for this many chunks in use."""
+"""One whole orphan is tolerated per this many chunks in use, within the two bounds above."""
 
 Open = Callable[[Differences, int], tuple[Chunks, SpaceAccess]]
-"""Gives access to the space of a number."""
+"""Opens a client for the space with the given number."""
 
 
 def count_newer(found: Differences, epoch: int) -> int:
@@ -68,14 +68,14 @@ class Orphans:
         return self._deletable_at_s if len(self._seen) and not self._is_held else None
 
     def settle(self, found: Differences, approved_epoch: int, may_delete: bool) -> None:
-        """Deletes what may go, and notes the rest in the summary. Blocks."""
+        """Deletes the orphans that are safe to delete, and updates the summary. Blocks."""
         orphans, summary = found.orphans, found.summary
         is_old = np.isin(_versions(orphans), _versions(self._seen))
         old = orphans[is_old]
         lacking = (owners_of(found.spaces, old) - old["parts"])[_epochs(old) >= approved_epoch]
         whole = int((lacking <= 0).sum())
         explained = np.clip(summary.chunks // _CHUNKS_PER_EXPLAINED, _EXPLAINED_MIN, _EXPLAINED_MAX)
-        # Those that absent nodes may complete are kept too, but are no reason for an alarm yet.
+        # Orphans that may be whole once absent nodes return are kept too, but raise no alarm.
         self._is_held = bool((lacking <= len(summary.absent_nodes)).sum() > explained)
         if len(old) and (self._is_held or not may_delete):
             self._seen, summary.unexplained_chunks = old, whole if whole > explained else 0
@@ -95,7 +95,7 @@ class Orphans:
         self._pause()
         chunks, space = self._open(found, number)
         with self._member.machine.view() as view:
-            if not may_delete_chunks(self._member, view):  # Later scans find them again.
+            if not may_delete_chunks(self._member, view):  # A later scan finds these again.
                 return
         ids = np.stack([blocks["head"], blocks["tail"]], axis=1).tobytes()
         with chunks:

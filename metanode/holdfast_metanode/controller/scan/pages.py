@@ -16,11 +16,11 @@ _Value = TypeVar("_Value")
 
 @dataclass(frozen=True, slots=True)
 class Pages:
-    """A read finds every row that exists throughout it, and may find others."""
+    """Reads rows in pages. It sees every row that exists throughout, and perhaps others."""
 
     machine: StateMachine
     pause: Callable[[], None]
-    """Is called after each page. It may sleep, or raise to end the read."""
+    """A function that is called after each page. It may sleep, or raise to end the read."""
 
     def of(
         self, rows_from: Callable[[Reader, bytes], Iterator[tuple[bytes, _Value]]]

@@ -39,7 +39,7 @@ from holdfast_proto.recovery_pb2 import RecoveryCommand, Relocations, ScanSummar
 
 _LOOK_S = 0.25
 _SLICE_S = 0.02
-"""A background scan works for so long between two pauses."""
+"""How long a background scan works between two pauses."""
 _KEYS_PER_CALL = 2048
 _Result = TypeVar("_Result")
 
@@ -144,7 +144,7 @@ class Scanner:
             found.summary.unavailable_chunks
             and found.summary.lost_files < before.summary.lost_files
         ):
-            # A loss cannot be confirmed again while its owners are away.
+            # Keep the earlier findings: a loss cannot be confirmed while its owners are down.
             result.lost, found.summary.lost_files = before.lost, before.summary.lost_files
             found.summary.lost_chunks = before.summary.lost_chunks
         if stored.lost_files != found.summary.lost_files and member.has_level(levels.RECOVERY):
@@ -155,9 +155,9 @@ class Scanner:
         await self._member.proposer.propose(records.Command(recovery=step))
 
     async def _compare(self) -> tuple[Differences, bool]:
-        """After a restore, it first relocates lost slices that lie in other pools.
+        """Runs a comparison. After a restore, it first relocates lost slices found in other pools.
 
-        Also returns whether no orphan can be the copy of a lost slice.
+        Returns the differences, and whether it is certain that no orphan is a copy of a lost slice.
         """
         member, moved_before = self._member, set[bytes]()
         while True:
@@ -211,7 +211,7 @@ class Scanner:
             raise
 
     def _pause(self) -> None:
-        """Keeps a background scan to its share of the time, and ends one that is not wanted."""
+        """Sleeps to keep a scan to its share of time. Raises Unavailable if it must stop."""
         worked_s = min(time.monotonic() - self._working_since_s, 1.0)
         if worked_s >= _SLICE_S:
             if self._scans.awaited < self._scans.begun:
@@ -226,7 +226,7 @@ class Scanner:
             return Chunks(view.map(), self._member.node_ca()), space
 
     def _confirm(self, found: Differences) -> dict[bytes, int]:
-        """Asks for the suspects as a reader would. Returns the bits of each slice's lost chunks."""
+        """Looks up the suspect chunks as a client would. Returns a mask of lost ones by slice."""
         lost: dict[bytes, int] = defaultdict(int)
         batches: dict[int, list[bytes]] = defaultdict(list)
         for (number, slice_id), bits in found.suspects.items():
@@ -240,7 +240,7 @@ class Scanner:
 
     def _statuses(self, found: Differences, number: int, keys: list[bytes]) -> Sequence[int]:
         with self._member.machine.view() as view:
-            if not view.map().nodes:  # All were removed, so none can return with a chunk.
+            if not view.map().nodes:  # No data node is left that could return with a chunk.
                 return [KeyStatus.MISS] * len(keys)
         chunks, space = self._open(found, number)
         with chunks:

@@ -26,7 +26,7 @@ class _Slice(NamedTuple):
 
 
 class Search:
-    """One search for the suspects of a comparison. `run` blocks."""
+    """Searches other pools for the slices that a comparison found incomplete. `run` blocks."""
 
     def __init__(
         self, member: MemberContext, found: Differences, open_space: Open, pause: Callable[[], None]
@@ -35,10 +35,10 @@ class Search:
         self.items: list[Relocations.Item] = []
         """The slices that are whole in another pool."""
         self.is_in_doubt = False
-        """Whether some data nodes have not said if they have a chunk."""
+        """Whether some data node failed to report if it has a chunk."""
 
     def run(self) -> None:
-        """Raises HoldfastError, NativeError and what the pauses raise."""
+        """Fills in `items`. Raises HoldfastError, NativeError or an error of `pause`."""
         by_space: dict[int, list[bytes]] = defaultdict(list)
         for number, slice_id in self._found.suspects:
             by_space[number].append(slice_id)

@@ -1,4 +1,4 @@
-"""Removes replaced records from segments, and joins what remains. It runs in a thread."""
+"""Removes superseded records from topic segments, and joins the rest. It runs in a thread."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from holdfast_proto import streams_pb2 as pb
 
 _LOG = structlog.get_logger("controller")
 KEYS_PER_PASS = 3_000_000
-"""A pass takes no further segments once it has this many keys. Their table then has 100 MiB."""
+"""A pass indexes no more segments once it has this many keys, which take 100 MiB."""
 _KEYS_MAX = 3_600_000
 STEP_S = 0.25
-"""After this long, a call takes no further segments. Their size says little about their work."""
+"""The time budget of one call. Time is used because a segment's size says little about its work."""
 
 
 @dataclass(slots=True)
@@ -32,7 +32,7 @@ class Run:
     """The offsets, the size, the largest timestamp and the tombstones of `data`."""
     removed: int
     is_changed: bool
-    """Whether it has to be written."""
+    """Whether the run differs from its segments, and must be rewritten."""
 
 
 class Cleaner:
@@ -48,7 +48,7 @@ class Cleaner:
         self._retention_ms = settings_of(topic).delete_retention_ms
         self._keys = KeyMap(_KEYS_MAX, EXPANDED_BYTES_MAX)
         self._has_missed = False
-        """Whether a record may have escaped the pass. Its new tombstones then stay for ever."""
+        """Whether the pass may have missed a record. If so, its new tombstones never expire."""
         self.indexed_offset = partition.compacted_offset
         self.cleaned_offset = 0
 
@@ -58,7 +58,7 @@ class Cleaner:
         return len(self._keys) >= KEYS_PER_PASS
 
     def index(self, segments: Sequence[pb.Segment], found: Mapping[int, bytearray]) -> None:
-        """Notes the keys of the next dirty segments, until it is full or its time is up."""
+        """Indexes the keys of dirty segments, until the key table is full or `STEP_S` is over."""
         for segment in _in_time(segments):
             if self.is_full:
                 return
@@ -89,7 +89,7 @@ class Cleaner:
             yield run
 
     def _clean_one(self, segment: pb.Segment, stored: bytearray | None) -> Run | None:
-        """Returns None for a segment that has to stay as it is."""
+        """Returns what remains of a segment, or None if it is lost or cannot be parsed."""
         partition, since_ms = self._partition, segment.tombstones_since_ms
         is_dirty = segment.end_offset > partition.compacted_offset
         are_expired = not is_dirty and 0 < since_ms < self._now_ms - self._retention_ms
@@ -126,7 +126,7 @@ class Cleaner:
         return Run([segment], [data], kept, removed, not (is_same and segment.extent))
 
     def _may_join(self, run: Run, part: Run) -> bool:
-        """A segment expires with its newest record, and its tombstones with their newest."""
+        """Whether two runs are small enough to join, and close enough in age to expire together."""
         if not part.kept.bytes and not run.kept.bytes:
             return True
         times = run.kept.tombstones_since_ms, part.kept.tombstones_since_ms

@@ -40,26 +40,26 @@ from holdfast_proto import streams_pb2 as pb
 _LOG = structlog.get_logger("controller")
 _Result = TypeVar("_Result")
 _PASSES_MAX, _TENANT_PASSES_MAX = 4, 2
-"""They take turns, so that a large partition does not hold up the others."""
+"""The most concurrent passes. They take turns, so that a large partition delays no others."""
 _SEARCHED_MAX = 4096
 _SEARCH_PAUSE_MS = 500
 _PAUSE_MS_MIN = 10
 _ATTEMPTS_MAX = 4
-"""Of one step. Merges and retention may change its segments while it works."""
+"""The attempts of one step, whose segments a merge or retention may change meanwhile."""
 
 
 class Compactor:
-    """The loop only reads the index and proposes. Threads read, clean and write the records."""
+    """Schedules compaction passes. Records are read, cleaned and written off the event loop."""
 
     def __init__(self, member: MemberContext, counts: Counter[str]) -> None:
         self._member = member
         self._counts = counts
         self._passes: dict[tuple[int, int], tuple[int, AsyncIterator[bool]]] = {}
-        """By topic and partition: the tenant and the steps. The first has the next turn."""
+        """The tenant and steps of each running pass, by topic and partition, in turn order."""
         self._search_at_ms = 0
 
     async def step(self) -> float | None:
-        """Returns a pause as long as the step took, or None if no partition is due."""
+        """Runs one step, and returns an equally long pause, or None if no partition is due."""
         began_ms = self._member.clock.monotonic_ms()
         may_search = not self._passes or began_ms >= self._search_at_ms
         if may_search and len(self._passes) < _PASSES_MAX and not self._begin_pass():
@@ -73,7 +73,7 @@ class Compactor:
         return max(_PAUSE_MS_MIN, self._member.clock.monotonic_ms() - began_ms) / 1000
 
     def _begin_pass(self) -> bool:
-        """Returns False if no further partition is due, or may have its turn."""
+        """Starts a pass for the next due partition. Returns False if none may start."""
         busy = Counter(tenant_number for tenant_number, _ in self._passes.values())
         now_ms, passed_over = self._member.clock.unix_ms(), set()
         with self._member.machine.view() as view:
@@ -136,7 +136,7 @@ class _Pass:
             )
             self._counts["topic_compactions_postponed"] += 1
             end.due_ms = self._member.clock.unix_ms() + delay_ms
-        with suppress(Expired):  # The change of the topic has queued the partition again.
+        with suppress(Expired):  # If the topic changed, the partition is queued again anyway.
             await self._propose(pb.CompactSegments(end=end))
 
     async def _compact(self, cleaner: Cleaner, cleanable_offset: int) -> AsyncIterator[None]:
@@ -218,7 +218,7 @@ class _Pass:
         return await run_with_chunks(self._member, run)
 
     def _current(self, view: StateView) -> pb.TopicRecord:
-        """Raises Expired if the topic was deleted, configured or restored since the pass began."""
+        """Returns the topic. Raises Expired if it was deleted, reconfigured or restored since."""
         topic, before = topics.topic_of_id(view.reader, self._topic.id), self._topic
         if topic is None or (topic.settings, topic.offset_floor) != (
             before.settings,

@@ -57,7 +57,7 @@ class _Job:
 
 
 class Merger:
-    """Each step reads its work from the state."""
+    """Merges the small segments of topics. Each step finds its work in the state."""
 
     def __init__(self, member: MemberContext, counts: Counter[str]) -> None:
         self._member = member
@@ -104,7 +104,7 @@ class Merger:
 
 
 def _read_all(jobs: list[_Job], sources: Sources, chunks: Chunks) -> None:
-    """Gives each job its runs and their bytes."""
+    """Reads the small segments of each job, and adds the merged runs to its upload."""
     with chunks:
         for job in jobs:
             wanted = list(filter(is_small, job.plan.segments))
@@ -113,7 +113,7 @@ def _read_all(jobs: list[_Job], sources: Sources, chunks: Chunks) -> None:
             except (NativeError, Unavailable) as error:
                 job.upload.error = error
                 continue
-            # A segment that cannot be read would shift the offsets of those behind it.
+            # Skip unreadable segments, since merging them would shift the offsets of later ones.
             skipped = {segment.start_offset for segment in wanted} - found.keys()
             runs, job.merge.merged_offset = job.plan.runs(skipped)
             job.merge.seen_offset = job.plan.seen_offset

@@ -47,29 +47,29 @@ class Upload:
     spaces: list[SpaceAccess]
     redundancy: str
     fitted_to: str = ""
-    """The redundancy, if the slices may have fitted size classes. See `fitted_to`."""
+    """The topic's redundancy if slices may use fitted size classes, and otherwise empty."""
     data: dict[bytes, bytes] = field(default_factory=dict)
-    """By the ids of their slices."""
+    """The content of each new slice, by its id."""
     error: Exception | None = None
-    """Why they were not all written."""
+    """The error that kept some slices from being written."""
 
     def add(self, data: bytes) -> ns.SlicePiece:
-        """Returns where `data` will be."""
+        """Adds `data` as a new slice, and returns a reference to it."""
         piece = ns.SlicePiece(slice=os.urandom(SLICE_ID_BYTES), length=len(data))
         self.data[piece.slice] = data
         return piece
 
     def shape(self, slice_id: bytes) -> ns.SliceShape:
-        """Returns the chunks that one of its slices takes."""
+        """Returns the size class and the number of chunks of one of the new slices."""
         length = len(self.data[slice_id])
         size_class = size_class_for(length, len(self.spaces), self.fitted_to)
         return ns.SliceShape(size_class=size_class, chunks=chunks_for(length, size_class))
 
 
 def fitted_to(topic: pb.TopicRecord, sources: Iterable[pb.Segment]) -> str:
-    """Returns the topic's redundancy if a segment that is rewritten has a fitted size class.
+    """Returns the topic's redundancy if any of `sources` has a fitted size class, or else "".
 
-    Otherwise its clients may all be of 0.2.0, which reads only the standard classes.
+    Without such a segment, clients may still run 0.2.0, which reads only the standard classes.
     """
     return topic.redundancy if any(extents.has_fitted(it.extent) for it in sources) else ""
 
@@ -144,10 +144,10 @@ async def write_slices(member: MemberContext, uploads: Sequence[Upload]) -> None
 
 
 def _limit_tickets(member: MemberContext, uploads: Sequence[Upload], grace_ms: int) -> None:
-    """Has data nodes refuse puts that arrive after their slices may have been collected.
+    """Limits the tickets, so that data nodes refuse puts of slices that may have been collected.
 
-    That is two grace periods from now at the earliest. A deadline would not do: a put that
-    waits in a socket during a partition is delivered when the partition ends.
+    Collection starts two grace periods from now at the earliest. A deadline on the call would not
+    suffice: a put that is stuck in a socket during a network partition is delivered afterwards.
     """
     until_ms = member.clock.unix_ms() + grace_ms * 3 // 2
     with member.machine.view() as view:

@@ -10,8 +10,8 @@ from holdfast_proto import streams_pb2 as pb
 
 
 class Survey:
-    """Takes the segments in order. One is dirty until a whole pass has applied its keys to the
-    segments before it, and cleanable if it is dirty and older than the least lag."""
+    """Adds up a partition's segments, in order. A segment is dirty until a whole pass has applied
+    its keys to earlier segments, and cleanable if it is dirty and older than the minimum lag."""
 
     def __init__(self, topic: pb.TopicRecord, partition: pb.PartitionRecord, now_ms: int) -> None:
         self._topic = topic
@@ -27,7 +27,7 @@ class Survey:
         """The end of the cleanable segments."""
 
     def add(self, segments: Iterable[pb.Segment]) -> None:
-        """Takes the next segments."""
+        """Adds the next segments to the totals."""
         settings = self._settings
         for segment in segments:
             if segment.end_offset <= self._partition.compacted_offset:
@@ -46,7 +46,7 @@ class Survey:
             self._due_ms = min(self._due_ms, overdue_at_ms)
 
     def _note_tombstones(self, segment: pb.Segment) -> None:
-        """Tombstones wait a little longer than they must, so that they share their passes."""
+        """Schedules a pass for expired tombstones, a little late, so that one pass drops many."""
         retention_ms, partition = self._settings.delete_retention_ms, self._partition
         expiry_ms = segment.tombstones_since_ms + retention_ms
         if not segment.tombstones_since_ms:

@@ -34,13 +34,13 @@ from holdfast_proto import streams_pb2
 _Handler = Callable[[Any, Any], Awaitable[Any]]
 _BATCHES = (ns.ReadBatch, ns.WriteBatch)
 _READS = (ns.ReadBatch, streams_pb2.FetchRequest)
-"""These may wait for long, so they take their turns at the `ReadGate` alone."""
+"""Reads may wait long for changes, so they pass only the `ReadGate`, not the fair gate."""
 _ENTRIES_PER_OPERATION = 32
 """So many entries of a listing count as one more operation."""
 _SMALL_REPLY_BYTES = 512
-"""Too few for that many entries."""
+"""A reply of this size cannot hold `_ENTRIES_PER_OPERATION` entries, and is not examined."""
 _UNKNOWN_CALLERS = 0
-"""Calls with keys that this member does not know share one flow. Their handlers refuse them."""
+"""The tenant number under which all calls with unknown keys queue, until they are refused."""
 _WAIT_PART = 0.5
 """The part of a call's remaining time for which it may be kept waiting."""
 _LOGS_OF_REQUEST: dict[type, tuple[Category, ...]] = {
@@ -53,7 +53,8 @@ _LOGS_OF_REQUEST: dict[type, tuple[Category, ...]] = {
 _UNAUDITED_KNOWN_MAX = 64
 _APPEND_RECORDS = ns.WriteOperation.APPEND_RECORDS
 _NEVER_REFUSED = ("RevokeAccessKey", "DeleteRole", "DeleteVolume", "DeleteTopic", "DeleteSpace")
-"""They end a flood or free flash, and each needs an earlier call that can be refused."""
+"""Calls that are admitted even if the audit log is full, because they stop a flood or free flash.
+Each needs an earlier call that can be refused."""
 
 
 def schedule_calls(service: ServiceDescriptor, servicer: object, member: MemberContext) -> None:
@@ -118,8 +119,8 @@ def _admit(member: MemberContext, request: Any) -> tuple[int, meta.TenantQos]:
 
 
 def _operations(request: Any) -> int:
-    """Returns what a call counts for. Keeping a connection alive is free, so that a tenant at its
-    limit still gets tickets and the cluster map."""
+    """Returns how many operations a call counts as. Calls that keep a connection alive are free, so
+    that a tenant at its limit still gets tickets and the cluster map."""
     if isinstance(request, _BATCHES):
         return min(len(request.operations), BATCH_OPERATIONS_MAX)
     if isinstance(request, meta.OpenSpaceRequest):
@@ -128,10 +129,10 @@ def _operations(request: Any) -> int:
 
 
 def is_known_unaudited(member: MemberContext, request: Any) -> bool:
-    """Returns whether a request concerns only volumes or topics without an audit level. It may miss
-    that.
+    """Returns True if a request is known to touch only unaudited volumes or topics.
 
-    The present call must be authenticated. A change of a level ends its connection's `Identity`.
+    False is always safe. The current call must be authenticated. Results are cached in the
+    connection's `Identity`, which a change of an audit level invalidates.
     """
     identity, is_write = CALL.get().connection.identity, isinstance(request, ns.WriteBatch)
     if not isinstance(identity, Identity) or ADMITTED_CALLER.get() is not None:
@@ -201,7 +202,7 @@ def _is_recorded(reader: Reader, tenant_number: int, request: Any, category: Cat
     match request, category:
         case audit.AuditStatement(), _:
             return reader.get(statements_key(tenant_number)) is not None
-        case records.AccessKeyRecord(), _:  # The key of a role, whose renewal leaves no record.
+        case records.AccessKeyRecord(), _:  # Renewing the key of a role leaves no record.
             renewed = find_access_key(reader, request.info.id)
             return renewed is None or renewed.info.expires_at_ms <= request.info.created_at_ms
         case streams_pb2.FetchRequest(), _:

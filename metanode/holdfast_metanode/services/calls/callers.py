@@ -25,7 +25,7 @@ _SEARCHED_TENANTS_MAX = 256
 ADMITTED_CALLER: ContextVar[tuple[records.TenantRecord, Caller] | None] = ContextVar(
     "admitted_caller", default=None
 )
-"""Who makes the present call, if it has been admitted from another site or by a token."""
+"""The caller of the current call, if another site or a token has already authenticated it."""
 
 
 @dataclass(slots=True)
@@ -38,9 +38,9 @@ class Identity:
     key_id: str
     subject: str = ""
     basis: tuple[tuple[str, str], int] | None = None
-    """The credential and the `StateMachine.cluster_changes` for which it holds."""
+    """The credential and the `StateMachine.cluster_changes` for which this entry is valid."""
     unaudited: set[int | str] = field(default_factory=set)
-    """The ids of some volumes, and the names of some topics, that have no audit level."""
+    """A cache of the volume ids and topic names that are known to have no audit level."""
 
 
 def authenticate(
@@ -67,7 +67,7 @@ def require_active(tenant: records.TenantRecord) -> None:
 
 
 def _identify(member: MemberContext, view: StateView | None) -> tuple[records.TenantRecord, Caller]:
-    """A connection's key is looked up again after each command that could have revoked it."""
+    """Returns the connection's cached identity, renewed if its key may have been revoked."""
     call = CALL.get()
     connection, basis = call.connection, (call.credential, member.machine.cluster_changes)
     found = connection.identity
@@ -127,7 +127,7 @@ def _by_access_key(
     tenant = view.tenant_of_number(record.tenant_number)
     if name not in ("", tenant.name):
         raise Unauthenticated(f"access key {key_id} does not belong to tenant {name!r}")
-    # The record of an expired key's refusal names the key.
+    # Set the caller first, so that the audit record names a key that has expired.
     call = CALL.get()
     call.tenant, call.actor, call.key = tenant, f"key:{key_id}", key_id
     call.subject = record.info.subject
@@ -137,7 +137,7 @@ def _by_access_key(
 
 
 async def authenticate_writer(member: MemberContext) -> tuple[records.TenantRecord, Caller]:
-    """As `authenticate`, for a change. Raises NotLeader."""
+    """Authenticates the caller of a change, on the leader. Raises NotLeader elsewhere."""
     member.require_leader()
     try:
         return authenticate(member)

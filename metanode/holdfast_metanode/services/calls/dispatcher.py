@@ -62,7 +62,7 @@ _TOKEN_OF_SERVICE = {
 }
 _CATEGORY_OF_SERVICE = {
     **dict.fromkeys(_TENANT_SERVICES, Category.ADMIN),
-    "Gateway": Category.AUTHENTICATION,  # Strangers can make a gateway call it.
+    "Gateway": Category.AUTHENTICATION,  # Anyone can make a gateway call this service.
     "SiteLink": Category.AUTHENTICATION,
     "TokenExchange": Category.AUTHENTICATION,
 }
@@ -71,7 +71,7 @@ TENANT = "holdfast-tenant"
 KEY = "holdfast-key"
 
 REQUEST_BYTES_MAX = 1 << 20
-"""Of one request, except for the data of sites and the reports of data nodes."""
+"""The largest request, except for data from other sites and reports of data nodes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,11 +79,11 @@ class Route:
     """One method of a service."""
 
     path: str
-    """Its full name, such as `/holdfast.v1.Namespace/Read`."""
+    """The method's full name, such as `/holdfast.v1.Namespace/Read`."""
     service: str
     name: str
     operation: str
-    """As metrics name it."""
+    """The method's label in metrics, such as `Namespace/Read`."""
     handler: Callable[..., Any]
     rule: AuditRule | None
     request_type: type[Message]
@@ -121,7 +121,7 @@ class Route:
 
 
 class Dispatcher:
-    """Its calls take and return serialized messages, and raise only HoldfastError."""
+    """Runs calls. Its methods take and return serialized messages, and raise only HoldfastError."""
 
     def __init__(self, member: MemberContext, metrics: RequestMetrics, key_uses: KeyUses) -> None:
         self._member = member
@@ -166,7 +166,7 @@ class Dispatcher:
     def end(
         self, route: Route, call: AuditCall, body: bytes, started_s: float, error: Exception | None
     ) -> HoldfastError | None:
-        """Counts a call that `begin` has started. Returns what the caller is told of `error`."""
+        """Counts a call that `begin` started, and returns the error to send for `error`."""
         refusal = None if error is None else self._refusal(route, call, error)
         self._key_uses.note(call, route.path, body)
         code = OK if refusal is None else refusal.code
@@ -206,7 +206,7 @@ class Dispatcher:
     # ------------------------------------------------------------------------ credentials
 
     def _check(self, route: Route, call: AuditCall, body: bytes | None) -> None:
-        """Checks the credential. That of a tenant is checked later, by the service."""
+        """Verifies a token or signature. A tenant's key is only noted: its service checks it."""
         headers = call.connection.headers
         if (token := headers.get(GATEWAY_HEADER)) is not None:
             call.is_from_gateway = self._is_gateway(token, call.connection)
@@ -269,7 +269,7 @@ class Dispatcher:
     def _refusal(
         self, route: Route, call: AuditCall, error: Exception, target: str | None = None
     ) -> HoldfastError:
-        """Returns what the caller is told. `target` is None unless the call is audited."""
+        """Audits `error`, and returns the error to send. Only an audited call has a `target`."""
         if not isinstance(error, HoldfastError):
             _LOG.error("request failed", method=route.path, exc_info=error)
             return Internal(
@@ -285,7 +285,7 @@ class Dispatcher:
         return error
 
     def _count_refusal(self, route: Route, call: AuditCall, error: HoldfastError) -> AuditRecord:
-        """Returns the record, from which all that an unknown caller claims has been removed."""
+        """Queues and returns the audit record of a refusal, without unverified secrets."""
         record = call.record()
         record.action = record.action or route.name
         record.code, record.detail = error.code, error.message
@@ -324,7 +324,7 @@ def _act(route: Route, rule: AuditRule, request: Any) -> AuditRecord:
     elif route.service == "Admin":
         act.tenant = getattr(request, "tenant", "") or getattr(request, "name", "")
     elif route.service == "TokenExchange":
-        # A stranger may have put a secret into any field, so the service adds the others later.
+        # Any field of an unauthenticated request may hold a secret, so the service adds them later.
         act.tenant, act.detail = request.tenant, ""
     elif route.service == "SiteAdmin":
         act.tenant, act.volume = request.tenant, cleaned(getattr(request, "volume", ""))

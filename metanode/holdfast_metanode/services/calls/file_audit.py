@@ -1,4 +1,4 @@
-"""Audits what the command of a batch does not: reads, and denied operations."""
+"""Audits reads and denied operations, which no Raft command records by itself."""
 
 from __future__ import annotations
 
@@ -60,10 +60,10 @@ async def store_reads(
     found: Sequence[audit.AuditRecord],
     disclosed: bytes,
 ) -> None:
-    """Stores the records of a read, unless an earlier attempt of it has. Raises NotLeader, Busy.
+    """Stores the audit records of a read, unless an earlier attempt did. Raises NotLeader, Busy.
 
-    A client could give any read the number of an earlier one. So the command's sequence ends with a
-    keyed hash of the records, and of what the response discloses beyond them.
+    A client could reuse a sequence number to hide a different read. The command's sequence
+    therefore ends with a keyed hash of the records, and of what the response discloses beyond them.
     """
     member.require_leader()
     append = AppendAudit(records=found)

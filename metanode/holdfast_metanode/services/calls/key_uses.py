@@ -30,12 +30,12 @@ _KEYS_MAX = 100_000
 
 
 class KeyUses:
-    """For one event loop."""
+    """Collects the last use of each access key at this member. It is used on one event loop."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._noted_ms: LruCache[str, int] = LruCache(_KEYS_MAX)
-        """Monotonic times."""
+        """When each key was last noted, on the monotonic clock."""
         self._waiting: dict[str, int] = {}
 
     def note(self, call: AuditCall, method: str, body: bytes) -> None:
@@ -68,7 +68,7 @@ class KeyUses:
 
 
 def _renews(method: str, body: bytes) -> bool:
-    """Returns whether a gateway makes this call also for a client that it has only cached."""
+    """Returns whether a gateway makes this call to renew its cache, even for an idle client."""
     if method.endswith("Tenancy/OpenSpace"):
         return bool(meta.OpenSpaceRequest.FromString(body).number)
     return method.endswith(("Tenancy/Authenticate", "Tenancy/GetMap"))

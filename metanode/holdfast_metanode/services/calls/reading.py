@@ -24,9 +24,9 @@ async def read(
     *,
     has_read_point: bool = False,
 ) -> _Result:
-    """Returns what `function` makes of a view that has everything acknowledged before the call.
+    """Runs `function` on a view that has everything acknowledged before the call.
 
-    `has_read_point` says that the call has read before. Raises Busy, and as `authenticate` does.
+    `has_read_point` skips the wait for that. Raises Busy, or an error of `authenticate`.
     """
     if not has_read_point:
         await member.proposer.read_point()
@@ -39,7 +39,8 @@ async def read(
             await turn
         except asyncio.CancelledError:
             if not turn.cancelled() and turn.exception() is None:
-                gate.leave(number, WEIGHT_DEFAULT, 0.0)  # It was cancelled after it got its turn.
+                # The call was cancelled after its turn began.
+                gate.leave(number, WEIGHT_DEFAULT, 0.0)
             raise
         finally:
             timer.cancel()

@@ -1,4 +1,4 @@
-"""Lets a read wait for the changes that mounts have in memory."""
+"""Makes a read wait for the changes that mounts have deferred under a subtree lease."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from holdfast_metanode.state.namespace.subtree_leases import (
 from holdfast_proto import command_pb2 as records
 
 Blockers = set[tuple[int, SubtreeLeaseName]]
-"""Delegations, each with the id of its volume."""
+"""The subtree leases that block a read, each with the id of its volume."""
 _WAIT_MS = 1_000
-"""Shorter than a client's attempt. It sends again what is still held back then."""
+"""The longest wait. It is below a client's timeout, and the client resends what stays blocked."""
 
 
 async def recall_and_wait(member: MemberContext, blockers: Blockers) -> None:
-    """Recalls delegations, and waits a while for their release. Raises NotLeader."""
+    """Recalls subtree leases, and waits a while for their release. Raises NotLeader."""
     keys = {recall_key(volume, name): wakeup_key(volume, name.id) for volume, name in blockers}
     if missing := sorted(key for key in keys if not member.machine.current().reader.get(key)):
         member.require_leader()

@@ -17,14 +17,14 @@ from holdfast_proto import namespace_pb2 as ns
 _Kind = ns.WriteOperation
 _OWN_RESULTS = {_Kind.PUT, _Kind.CREATE, _Kind.SYMLINK, _Kind.COPY}
 _OWN_RESULTS |= {_Kind.PUT_PART, _Kind.COPY_PART, _Kind.COMPLETE_UPLOAD}
-"""They describe only what the caller has sent, or may read at its source."""
+"""These results need no redaction: they hold only what the caller sent or may read anyway."""
 _ON_PATHS = (Action.READ, Action.LIST, Action.CREATE, Action.WRITE)
 
 
 def redact_volume(caller: Caller, volume: ns.VolumeRecord) -> ns.VolumeRecord:
-    """Changes and returns the record of a volume, and adds what the key may do in it.
+    """Redacts a volume's record in place for the caller's key, and adds the key's rights.
 
-    Another site caches the record for all its keys, and redacts it for each.
+    Another site gets the whole record, which it caches and redacts for each of its keys.
     """
     volume.ClearField("merge")
     if caller.key is None or caller.site:
@@ -46,7 +46,7 @@ def redact_volume(caller: Caller, volume: ns.VolumeRecord) -> ns.VolumeRecord:
 def redact_results(
     machine: StateMachine, caller: Caller, operations: Sequence[_Kind], reply: ns.BatchResults
 ) -> None:
-    """Changes the results of a batch of changes."""
+    """Redacts the results of a write batch in place, for the caller's access key."""
     by_volume: dict[int, VolumeRights] = {}
     for operation, result in zip(operations, reply.results, strict=False):
         has_entry = operation.kind not in _OWN_RESULTS and result.HasField("entry")

@@ -27,7 +27,7 @@ def claim(record: audit.AuditRecord, tenant: str, key_id: str) -> None:
 
 
 def count_event(refusals: Aggregator, view: StateView, record: audit.AuditRecord) -> None:
-    """Completes a record and queues it. It has no `code` if it is an act that changed nothing."""
+    """Completes an audit record and queues it. A successful call's record has no `code`."""
     is_denied = record.code in (Unauthenticated.code, PermissionDenied.code)
     record.outcome = "denied" if is_denied else "failed" if record.code else "done"
     if record.code == Unauthenticated.code:
@@ -37,7 +37,7 @@ def count_event(refusals: Aggregator, view: StateView, record: audit.AuditRecord
     claimed = record.tenant
     _find_tenant(view, record)
     if claimed not in ("", record.tenant) and record.category == Category.AUTHENTICATION:
-        # It may be a secret that was typed into the wrong place.
+        # The claimed tenant may be a secret that was typed into the wrong field.
         record.detail = record.detail.replace(repr(claimed), "***")
     record.detail = cleaned(record.detail)
     refusals.add(record)
@@ -49,7 +49,7 @@ def count_reported(
     reported: Sequence[audit.Refusal],
     reporter: audit.AuditRecord,
 ) -> None:
-    """Queues what a gateway or a data node has refused. `reporter` has the field that names it."""
+    """Queues the refusals that a gateway or a data node, named in `reporter`, has reported."""
     if len(reported) > REPORTED_MAX:
         raise InvalidArgument(f"a report has at most {REPORTED_MAX} refusals")
     for refusal in reported:

@@ -1,9 +1,9 @@
 """Admits the writes of framed connections in rounds, without a task, future or timer for each.
 
-While one round's commands are on their way through Raft, new calls wait as bytes. The next round
-makes the checks of the dispatcher and of `admission` for all of them, and proposes them together.
-A call that is refused before it is proposed, or that must wait for its tenant's limit, is given to
-the dispatcher. So the queue only ever says yes, and every such refusal has one source.
+While one round's commands go through Raft, new calls wait as bytes. The next round makes the checks
+of the dispatcher and of `admission` for all of them, and proposes them together. A call that fails
+a check, or that must wait for its tenant's limit, is passed to the dispatcher, so that the errors
+of those checks are produced in one place only.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ WRITE = "/holdfast.v1.Namespace/Write"
 _SWEEP_S = 0.05
 """How often deadlines are checked."""
 _HELD_S_MAX = 0.25
-"""A round that does not end, as at a leader that is cut off, holds up the next for this long."""
+"""The longest time that a stuck round, as on a partitioned leader, delays the next one."""
 
 
 class Origin(Protocol):
@@ -59,14 +59,14 @@ class Origin(Protocol):
         """Whether nobody waits for the response any more."""
 
     def respond(self, reply: bytes | HoldfastError) -> None:
-        """Ends the call."""
+        """Sends the call's response."""
 
     def dispatch(self, route: Route, body: bytes) -> None:
         """Lets the dispatcher run the call."""
 
 
 class _Write:
-    """A call from its arrival on. Admission sets the attributes that have no value at first."""
+    """One queued call. The attributes that `__init__` omits are set when it is admitted."""
 
     __slots__ = (
         *("arrived_s", "body", "call", "caller", "counted", "due_s", "is_proposed", "origin"),
@@ -79,7 +79,7 @@ class _Write:
     """The operations that were taken from its tenant's limit."""
     turn: Turn
     due_s: float
-    """The end of its wait for the turn, and later of that for its result."""
+    """The deadline of its current wait: first for its turn, and then for its result."""
 
     def __init__(self, origin: Origin, body: bytes) -> None:
         self.origin, self.body, self.arrived_s = origin, body, monotonic()
@@ -87,7 +87,7 @@ class _Write:
 
 
 class WriteQueue:
-    """Used on the event loop."""
+    """Admits and proposes write calls in rounds. It is used on the event loop."""
 
     def __init__(self, member: MemberContext, dispatcher: Dispatcher, route: Route) -> None:
         self._member = member
@@ -97,7 +97,7 @@ class WriteQueue:
         self._context = Context()
         self._arrived: list[_Write] = []
         self._admitted: set[_Write] = set()
-        """Each has a turn, which may not have started yet."""
+        """The calls that are at the fair gate, whether their turn has started or not."""
         self._started: list[_Write] = []
         self._in_flight = 0
         self._ended: list[tuple[_Write, bytes | HoldfastError]] = []
@@ -110,7 +110,7 @@ class WriteQueue:
         return not (self._arrived or self._admitted)
 
     def add(self, origin: Origin, body: bytes) -> None:
-        """Takes a call of `WRITE`."""
+        """Queues a call of the method `WRITE`."""
         self._arrived.append(_Write(origin, body))
         if not self._in_flight:
             self._schedule()
@@ -123,7 +123,7 @@ class WriteQueue:
             self._loop.call_soon(self._round, context=self._context)
 
     def _round(self) -> None:
-        """New calls get their turns before the old ones leave, so that all compete for the room."""
+        """Runs a round. New calls queue before old ones leave, so that all compete fairly."""
         ended, self._ended = self._ended, []
         begins, self._is_overdue = self._is_overdue or not self._in_flight, False
         try:
@@ -156,7 +156,7 @@ class WriteQueue:
             write.origin.dispatch(self._route, write.body)
 
     def _enter(self, write: _Write) -> bool:
-        """Gets the call a turn. Returns False if it must wait for its tenant's limit."""
+        """Checks a call and queues it at the fair gate. Returns False if it is throttled."""
         member, scheduler, connection = self._member, self._member.scheduler, write.origin.context
         write.call = self._dispatcher.begin(self._route, write.body, connection)
         write.request = request = self._route.parse(write.body)
@@ -204,7 +204,7 @@ class WriteQueue:
                 self._hand_over(write)
 
     def _propose(self, write: _Write, stamp: bytes, deadline_ms: int) -> None:
-        """The key is checked again, since it may have been revoked while the call waited."""
+        """Proposes a write. It checks the key again, which may have been revoked meanwhile."""
         member, request = self._member, write.request
         CALL.set(write.call)
         tenant, write.caller = authenticate(member)
@@ -219,7 +219,7 @@ class WriteQueue:
     # ------------------------------------------------------------------------ responses
 
     def _end(self, write: _Write, outcome: bytes | HoldfastError) -> None:
-        if write.is_proposed:  # Otherwise it has ended at its deadline.
+        if write.is_proposed:  # A write that has timed out is no longer proposed.
             write.is_proposed, write.due_s = False, math.inf
             self._in_flight -= 1
             self._ended.append((write, outcome))
@@ -242,19 +242,19 @@ class WriteQueue:
 
     def _leave(self, write: _Write, not_run: int) -> None:
         scheduler, turn = self._member.scheduler, write.turn
-        del write.turn  # It refers back to the call.
+        del write.turn  # Break the reference cycle between the turn and the write.
         self._admitted.remove(write)
         scheduler.leave(turn)
         if not_run > 0:
             scheduler.refund(turn.tenant, not_run)
 
     def _sweep(self) -> None:
-        """Ends what is late. The host does that too, but not while a sync hangs."""
+        """Fails overdue calls. The host does so too, but cannot while a sync hangs."""
         self._timer, now_s = None, monotonic()
         for write in [it for it in self._admitted if it.due_s < now_s]:
             if write.is_proposed:
                 self._end(write, outcome_unknown())
-            elif write.due_s < now_s:  # It may have got the place of the one before.
+            elif write.due_s < now_s:  # Failing an earlier call may have started this one.
                 self._respond(write, overloaded())
         if not self.is_idle:
             self._timer = self._loop.call_later(_SWEEP_S, self._sweep, context=self._context)

@@ -25,7 +25,7 @@ def check_batch(operations: int) -> None:
 
 
 def session_id(caller: Caller, client_id: bytes) -> bytes:
-    """Returns the id under which the results of a client are kept, or nothing if it has none."""
+    """Returns the session id under which a client's results are kept, or b"" for none."""
     client_id = client_id and caller.session_prefix + client_id
     return hashlib.sha256(client_id).digest() if caller.site and client_id else client_id
 
@@ -33,7 +33,7 @@ def session_id(caller: Caller, client_id: bytes) -> bytes:
 def write_command(
     member: MemberContext, caller: Caller, request: ns.WriteBatch, stamp: bytes = b""
 ) -> records.Command:
-    """Returns the command of the present call, with the serialised fields of `stamp`."""
+    """Builds the command of the current call, on top of the serialized fields in `stamp`."""
     command = records.Command.FromString(stamp + _origin(member, caller))
     batch, command.is_only_open = command.write_files, request.is_only_open
     batch.operations.extend(request.operations)

@@ -12,7 +12,7 @@ from holdfast_proto.clock_pb2_grpc import ClocksServicer
 
 
 class ClocksService(ClocksServicer):
-    """Callers know the cluster secret."""
+    """Reads and confirms this member's time, for callers that have the cluster secret."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member

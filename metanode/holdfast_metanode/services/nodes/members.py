@@ -13,7 +13,7 @@ from holdfast_proto.members_pb2_grpc import MembersServicer
 
 
 class MembersService(MembersServicer):
-    """Callers know the cluster's secret."""
+    """Serves surveys and bootstrap requests, for callers that have the cluster secret."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member

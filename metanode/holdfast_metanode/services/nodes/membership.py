@@ -1,4 +1,4 @@
-"""What data nodes ask: join, heartbeats, moves, the view that they serve by."""
+"""The service for data nodes: joins, heartbeats, finished moves and the cluster view."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class MembershipService(MembershipServicer):
         self._updates = NodeUpdates()
         self._demands = DemandTable(4 * member.config.nodes.heartbeat_interval_ms)
         self._serving = (0, 0)
-        """An epoch, and the number of nodes that serve in it."""
+        """A cached epoch, and the number of nodes that serve in it."""
 
     @audited("id")
     async def Join(self, request: meta.JoinRequest, context: Any) -> meta.JoinReply:
@@ -60,7 +60,7 @@ class MembershipService(MembershipServicer):
         self._check_tls(request.tcp_address)
         if request.is_id_from_flash:
             self._check_not_running(request)
-        # The reply is made from logged marks, and the join replaces this node's last heartbeat.
+        # Commit flash marks first: the reply needs them, and the join drops the last heartbeat.
         await log_reported_marks(member)
         command = records.Command(
             join_node=records.JoinNode(
@@ -73,7 +73,7 @@ class MembershipService(MembershipServicer):
                 rack=request.rack,
                 weight=whole_weight(request.weight) or 1,
                 capacity_bytes=request.capacity_bytes,
-                # Told again by a heartbeat once the cluster can note it.
+                # Below that level, a later heartbeat makes the node join again.
                 takes_durable=request.takes_durable and level >= levels.DURABLE,
             )
         )
@@ -93,7 +93,7 @@ class MembershipService(MembershipServicer):
         return reply
 
     def _hear_witness(self, witness: Witness) -> None:
-        """Raises NotLeader. A member that lacks what the node has seen must not become one."""
+        """Raises NotLeader on a follower, after noting the log position that the node saw."""
         if not self._member.leads():
             self._member.host.guard.hear_witness(witness)
         self._member.require_leader()
@@ -110,7 +110,7 @@ class MembershipService(MembershipServicer):
         )
 
     def _hear_clock(self, view: StateView, node_id: int, context: Any, boot_id: str = "") -> None:
-        """A node of an earlier release tells its time only by its signature, in whole seconds."""
+        """Notes a node's time of day. An earlier release reveals it only in its signature."""
         try:
             node = view.map().node(node_id)
         except NotFound:
@@ -120,7 +120,7 @@ class MembershipService(MembershipServicer):
         if told.isdecimal() and len(told) < _TIME_DIGITS_MAX:
             unix_ms = int(told)
         elif context.is_framed:
-            return  # Its signature is as old as its connection.
+            return  # The signature of a framed connection is as old as the connection.
         else:
             unix_ms = signed_time_s(metadata[SIGNATURE_HEADER]) * 1000 + 500
         self._member.clock.hear(f"data node {node.id}", boot_id or node.boot_id, unix_ms)
@@ -164,7 +164,7 @@ class MembershipService(MembershipServicer):
             has_usage = heard.usage is not None
         is_news = node.takes_durable != request.takes_durable
         join_again = not known or (is_news and cluster_map.level >= levels.DURABLE)
-        # Shorter than the silence after which a node is marked down, by a margin for clock drift.
+        # The node lease is shorter than `down_after_ms`, by a margin for clock drift.
         lease_ms = member.config.nodes.down_after_ms * 3 // 4
         return meta.HeartbeatReply(
             epoch=cluster_map.epoch,
@@ -196,7 +196,7 @@ class MembershipService(MembershipServicer):
 
     @audited("id")
     async def Leave(self, request: meta.LeaveRequest, context: Any) -> meta.LeaveReply:
-        # It stops in order, probably to come back: not asked from now on, groups as they are.
+        # A node that shuts down will probably return, so it is marked down and keeps its groups.
         self._member.require_leader()
         command = records.Command(
             set_node_state=records.SetNodeState(
@@ -208,7 +208,7 @@ class MembershipService(MembershipServicer):
         detector = self._member.detector
         heard = detector.heard_from(request.id)
         if heard is not None and heard.incarnation == request.incarnation:
-            detector.left(request.id)  # before anybody sees it down, and has just heard it
+            detector.left(request.id)  # Keeps its recent heartbeat from marking it up again.
         await self._member.proposer.propose(command)
         detector.left(request.id)
         return meta.LeaveReply()
@@ -251,8 +251,8 @@ class MembershipService(MembershipServicer):
     @not_audited
     async def PeerTicket(self, request: meta.PeerTicketRequest, context: Any) -> meta.Ticket:
         with self._member.machine.view() as view:
-            # After a silence a node needs this ticket for its first heartbeat, and the ticket
-            # may need the node's vote on the time.
+            # Note the node's clock here too: a node needs this ticket for its first heartbeat after
+            # an outage, and issuing the ticket may need the node's vote on the time.
             self._hear_clock(view, request.id, context)
             node, cluster = view.map().node(request.id), view.cluster()
         if node.incarnation != request.incarnation:

@@ -1,4 +1,4 @@
-"""What metadata members say to each other: Raft messages, checkpoints, entering the cluster."""
+"""The service between metadata members: Raft messages, checkpoints and joins."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _PROGRESS_INTERVAL_MS = 50
 
 
 class RaftService(RaftServicer):
-    """Callers know the cluster's secret."""
+    """Serves other members, which have the cluster secret."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -46,14 +46,14 @@ class RaftService(RaftServicer):
     async def Exchange(
         self, request_iterator: AsyncIterator[meta.RaftBatch], context: Any
     ) -> meta.RaftDone:
-        # A connection stays with one process, so one batch with both ids settles them.
+        # Once one batch has shown the right cluster and recipient, later ones skip these checks.
         async for batch in request_iterator:
             own = self._own_id = self._own_id or self._cluster_id()
             # Before the cluster is bootstrapped its members have no id yet.
             if own and batch.cluster_id and batch.cluster_id != own:
                 raise WrongCluster(batch.cluster_id.hex(), own.hex())
             if batch.rows:
-                continue  # They count only once both ids are settled.
+                continue  # Rows are accepted only after those checks.
             self._check_recipient(batch)
             if batch.HasField("greeting"):
                 self._member.host.guard.hear(batch.greeting)
@@ -72,10 +72,10 @@ class RaftService(RaftServicer):
         self._member.host.submit(RowsReceived(rows) if rows else Received(batch.messages))
 
     def _check_recipient(self, batch: meta.RaftBatch) -> None:
-        """Ends a stream that is meant for a member that listened here before: then its sender looks
-        elsewhere. Raises WrongNode."""
+        """Raises WrongNode for a stream to a member that listened here earlier, so that the sender
+        tries another address."""
         own = self._member.config.member.id
-        with contextlib.suppress(RaftMessageError):  # counted where it is read
+        with contextlib.suppress(RaftMessageError):  # The host logs a malformed message.
             recipient = RaftMessage.parse(batch.messages[0]).to if batch.messages else own
             if recipient != own:
                 raise WrongNode(
@@ -151,7 +151,7 @@ class RaftService(RaftServicer):
     @audited("id")
     async def JoinMember(self, request: meta.MemberRequest, context: Any) -> meta.JoinMemberReply:
         if self._cluster_id():
-            # Also where nobody leads: members that moved, most of them at once, are found again.
+            # Note the address even without a leader, so that a majority that moved can reconnect.
             self._member.peer_addresses.configure(request.id, request.address)
         self._member.require_leader()
         await add_member(self._member, request)

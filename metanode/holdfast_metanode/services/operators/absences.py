@@ -1,4 +1,4 @@
-"""Checks whether durable data can do without a node for good, or a host for a while."""
+"""Checks whether durable data survives a node's removal, or a host's maintenance."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ def _without(cluster_map: ClusterMap, hosts: Collection[str], lacking: set[int])
 
 
 def _lacks_moved(cluster_map: ClusterMap, redundancy: Redundancy) -> bool:
-    """The new owners of a moving group may have nothing yet, so the previous ones must suffice."""
+    """Whether the previous owners, on which moving groups rely, are too few to read."""
     before = np.where(cluster_map.previous != HOLE, cluster_map.previous, cluster_map.owners)
     is_up = np.array([node.is_asked for node in cluster_map.nodes] + [False])
     return bool((is_up[before[:, : redundancy.owners]].sum(axis=1) < redundancy.data).any())
@@ -131,7 +131,10 @@ def _lacks_moved(cluster_map: ClusterMap, redundancy: Redundancy) -> bool:
 def _check_members(
     member: MemberContext, cluster_map: ClusterMap, host: str, windows: Collection[str]
 ) -> None:
-    """A member is taken to be on a host if it has that name, or an address of only that host."""
+    """Raises FailedPrecondition if the members would lose their majority without `host`.
+
+    A member counts as being on a host if its address is that host's name or unique address.
+    """
     hosts_at: dict[str, set[str]] = {}
     for node in cluster_map.nodes:
         for name in (node.host, split_address(node.tcp_address.removeprefix(TLS_SCHEME))[0]):

@@ -15,7 +15,7 @@ from holdfast_proto import activity_pb2 as pb
 from holdfast_proto import meta_pb2 as meta
 
 _TENANTS_MAX = 1024
-"""Tenants that are active at once and still have a history."""
+"""The most tenants for which one point of the history is recorded."""
 
 
 def read_activity(
@@ -54,7 +54,7 @@ async def _add_point(member: MemberContext) -> None:
     point: dict[int | None, pb.Activity] = {None: _of_cluster(member, loads)}
     for number, reports in list(by_tenant(loads).items())[:_TENANTS_MAX]:
         point[number] = summarize(reports)
-        await asyncio.sleep(0)  # Raft's messages share the event loop.
+        await asyncio.sleep(0)  # Yield, because Raft shares this event loop.
     member.activity.append(member.clock.unix_ms(), point)
 
 
@@ -68,7 +68,7 @@ def _of_cluster(member: MemberContext, loads: Collection[meta.NodeLoad]) -> pb.A
 
 
 def _recent_loads(member: MemberContext) -> dict[int, meta.NodeLoad]:
-    """Leaves out nodes that have stopped reporting, whose last rates no longer hold."""
+    """Returns the loads of the nodes that still report. Others' last rates are stale."""
     silence_ms = max(STEP_S * 1000, 3 * member.config.nodes.heartbeat_interval_ms)
     oldest_ms = member.clock.monotonic_ms() - silence_ms
     return {

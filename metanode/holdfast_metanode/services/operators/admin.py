@@ -1,4 +1,4 @@
-"""What operators ask: tenants, data nodes, members. Callers know the cluster's secret."""
+"""The `Admin` service, with which operators manage tenants, data nodes and members."""
 
 from __future__ import annotations
 
@@ -55,13 +55,13 @@ class AdminService(AdminServicer):
         self._survivals = Survivals()
         self._demand = DurableDemandCache()
         self._taking_out = asyncio.Lock()
-        """Each check whether a node can be spared sees what the one before it has led to."""
+        """Serializes drains and maintenance, so that each safety check sees the previous change."""
         self._changing_keys = asyncio.Lock()
-        """The audit record of a change names the API keys that the change before it has left."""
+        """Serializes changes of API keys, so that audit records name the right revoked keys."""
 
     @not_audited
     async def Status(self, request: meta.StatusRequest, context: Any) -> meta.StatusReply:
-        # Answers without a leader too: that is when it is needed most.
+        # Status needs no leader, because operators need it most when there is none.
         member = self._member
         role_status = member.host.role_status
         report_rollback(member)
@@ -158,7 +158,7 @@ class AdminService(AdminServicer):
     async def _revoke_keys(
         self, command: records.Command, request: meta.TenantRequest, kept: int
     ) -> records.Result:
-        """Proposes a command that keeps only so many of a tenant's present API keys."""
+        """Proposes a command that keeps `kept` API keys, and audits which ones it revokes."""
         self._member.require_leader()
         async with self._changing_keys:
             with await self._member.confirmed_view() as view:
@@ -168,7 +168,7 @@ class AdminService(AdminServicer):
             return await self._propose(command, request)
 
     def _stored_key(self, key: str, request: Any, tenant: records.TenantRecord) -> str:
-        """`key`, or what an earlier try has made of another line of the secret."""
+        """Returns the key that was stored. A retry may have derived it from another secret."""
         nonce = request.client_id + request.sequence.to_bytes(8, "big")
         secrets = self._member.secret.accepted
         others = (api_keys.derive_key(each, request.name, nonce) for each in secrets)
@@ -273,8 +273,8 @@ class AdminService(AdminServicer):
             return await self._change_node(command, request)
 
     async def _check_spared(self, node_id: int) -> None:
-        """Raises FailedPrecondition where durable blocks cannot do without this node."""
-        await self._member.proposer.read_point()  # a new leader must see drains under way
+        """Raises FailedPrecondition if durable blocks cannot do without this node."""
+        await self._member.proposer.read_point()  # A new leader must see the drains in progress.
         await check_enough_remain(self._member, node_id)
         cluster_map = self._layout()[0]
         if cluster_map.durable and cluster_map.node(node_id).owns:
@@ -383,7 +383,7 @@ class AdminService(AdminServicer):
 
 
 def whole_weight(weight: float) -> int:
-    """A weight as the map counts it. Raises InvalidArgument."""
+    """Converts a weight to the integer that the map stores. Raises InvalidArgument."""
     if not (0 <= weight < 2**32 and weight == int(weight)):
         raise InvalidArgument(f"weight is {weight}, it must be a whole number of 0 to {2**32 - 1}")
     return int(weight)

@@ -28,13 +28,13 @@ _LOST_PER_REPLY = 500
 
 
 class BackupsService(BackupsServicer):
-    """Keeps the copy for one backup in `member.data`, until it has been read or another begins."""
+    """Serves backups. One export at a time is kept in `member.data`, until it has been read."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
         self._folder = member.config.member.data / "backup.partial"
         self._copy: tuple[int, asyncio.Task[pb.BackupManifest]] | None = None
-        """The id of that backup, and the task that copies the state."""
+        """The id of the current backup, and the task that exports the state for it."""
         self._beginning = asyncio.Lock()
         shutil.rmtree(self._folder, ignore_errors=True)
 
@@ -101,8 +101,8 @@ class BackupsService(BackupsServicer):
     ) -> pb.RecoveryRecord:
         member = self._member
         member.require_leader()
-        # The operator may give up on data nodes that never report. It is a step of its own, so
-        # that nothing is deleted before the files could be checked.
+        # While data nodes are awaited, this call only stops waiting for them. A second call ends
+        # recovery mode, so that nothing is deleted before the operator has checked the files.
         if self._recovery().awaits_nodes:
             await self._propose(pb.RecoveryCommand(resume=member.reports.highest), request)
         else:

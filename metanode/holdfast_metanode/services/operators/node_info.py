@@ -1,4 +1,4 @@
-"""Data nodes and members as operators see them, and the changes that the leader refuses."""
+"""Describes data nodes and members for operators, and checks whether a node may drain."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from holdfast_proto.jobs_pb2 import DaemonJobs
 def node_infos(
     member: MemberContext, cluster_map: ClusterMap, demand: DurableDemand
 ) -> list[meta.NodeInfo]:
-    """Every data node, by id. Ages and loads are known to the leader alone."""
+    """Describes every data node. Only the leader can fill in heartbeat ages and loads."""
     moving = groups_to_move(cluster_map).tolist()
     if not cluster_map.nodes:
         return []
@@ -55,7 +55,7 @@ def node_infos(
 
 
 def lacking_chunks(member: MemberContext, node_id: int) -> int:
-    """Returns what a node has found missing, or what writers say that it has missed."""
+    """Returns how many chunks a node lacks, by its own count or by that of writers."""
     heard = member.detector.heard_from(node_id)
     missed = member.missed_writes.unrepaired(member.host.role_status.term, node_id)
     return max(missed, heard.load.chunks_to_rebuild if heard else 0)
@@ -64,12 +64,12 @@ def lacking_chunks(member: MemberContext, node_id: int) -> int:
 def node_info(
     member: MemberContext, cluster_map: ClusterMap, demand: DurableDemand, node_id: int
 ) -> meta.NodeInfo:
-    """One data node. Raises NotFound."""
+    """Describes one data node. Raises NotFound."""
     return node_infos(member, cluster_map, demand)[cluster_map.slot_of(node_id)]
 
 
 def member_statuses(member: MemberContext) -> list[meta.MemberStatus]:
-    """Every metadata member, by id; positions and reachability as the leader knows them."""
+    """Describes every member. Only the leader knows their log positions and reachability."""
     status = member.host.status
     progress = {found.member_id: found for found in status.progress}
     configuration = status.configuration

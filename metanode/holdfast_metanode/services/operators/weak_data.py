@@ -16,7 +16,7 @@ _LISTED_MAX = 50
 
 
 def find_weak_data(view: StateView) -> WeakData:
-    """It also lists those whose change runs, and leaves out volumes whose home is elsewhere."""
+    """Lists weak volumes and topics, and those being re-encoded, except replicas of other sites."""
     reader, found = view.reader, WeakData(allowed=default_redundancy(view.map()))
     failures = Redundancy.parse(found.allowed).failures
     weak = {

@@ -32,7 +32,7 @@ _TAG_MAX = 2**22
 
 
 class SiteAdminService(SiteAdminServicer):
-    """Every change returns the list of sites."""
+    """Manages sites, links and residency policies. A change of a site returns the list of sites."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -58,7 +58,7 @@ class SiteAdminService(SiteAdminServicer):
         invite = pb.Invite(
             certificate=certificate, expires_at_ms=expires_at_ms, labels=request.labels
         )
-        # Without a session: a retry must store the certificate that it returns.
+        # Use no session, so that a retry stores the new certificate that it returns.
         sites = await self._change(pb.SiteCommand(invite=invite), pb.SiteRequest())
         content = pb.Invitation(site=sites.local, certificate=certificate, private_key=key)
         text = base64.urlsafe_b64encode(content.SerializeToString()).decode()
@@ -72,7 +72,7 @@ class SiteAdminService(SiteAdminServicer):
         invitation.site.labels.clear()  # Policies trust labels, so no site may choose its own.
         invitation.site.labels.update(request.labels)
         check_site(invitation.site)
-        if (act := CALL.get().act) is not None:  # Only the token names the site.
+        if (act := CALL.get().act) is not None:  # The request names the site only inside its token.
             act.target = f"name={invitation.site.name}"
         with await self._member.confirmed_view() as view:
             local = records.local_site(view.reader)
@@ -171,7 +171,7 @@ class SiteAdminService(SiteAdminServicer):
 
 
 def check_site(info: pb.SiteInfo) -> None:
-    """Raises InvalidArgument for what no site can be."""
+    """Raises InvalidArgument for a malformed name, address, label, certificate or tag."""
     check_volume_name("site", info.name)
     _check_address(info.address)
     _check_labels(dict(info.labels))

@@ -29,11 +29,11 @@ CHANGES = ("write", "update", "snapshot", "rollback", "delete_snapshot")
 _TRANSFER_BYTES_MAX = 16 << 20
 _KEY_BYTES = {"fetch": SLICE_ID_BYTES + 2, "push": WRITE_SECRET_BYTES + 1}
 _DEADLINE_S = 1.9
-"""Less than one attempt of a client, which then learns why the call has failed."""
+"""The deadline of a relayed call. It is below a client's, so that the client gets the reason."""
 
 
 def check_transfer(caller: Caller, call: pb.SiteCall, size_classes: int) -> None:
-    """As on data nodes, a chunk needs the action and its unguessable key."""
+    """Checks a chunk transfer as a data node would: the key's permission, and the chunk keys."""
     kind = call.WhichOneof("call")
     if kind not in ("fetch", "push", "adopt"):
         return

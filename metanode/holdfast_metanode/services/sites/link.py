@@ -30,7 +30,7 @@ from holdfast_proto.sites_pb2_grpc import SiteLinkServicer
 _LONG_POLL_MS = 700
 _LOOK_S = 0.27
 _GATHER_S = 0.01
-"""A busy state is looked at no more often than this."""
+"""The least time between two checks of a state that keeps changing."""
 _STORED = (
     "merge_directory",
     "begin_import",
@@ -42,7 +42,7 @@ _STORED = (
 
 
 class SiteLinkService(SiteLinkServicer):
-    """The gateway passes on what it gets. Decisions are made here."""
+    """Serves the site gateway, which only forwards calls. All decisions are made here."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -87,7 +87,8 @@ class SiteLinkService(SiteLinkServicer):
         if kind == "resume_import":  # A new leader may not have applied the last page yet.
             await self._member.proposer.read_point()
         with self._member.machine.view() as view:
-            if request.certificate:  # The directory of a removed site is not its namesake's.
+            # Go by certificate, since a new site may reuse a removed one's name.
+            if request.certificate:
                 request.site = _peer_of(view.reader, request.certificate).info.name
                 request.certificate = b""
             request.volume = records.stored_id(records.local_site(view.reader), request.volume)
@@ -108,7 +109,7 @@ class SiteLinkService(SiteLinkServicer):
                 for load in (await reported_loads(self._member)).values()
             ]
             request.chunk_bytes_max = min(filter(None, limits), default=0)
-        if kind == "merge_directory":  # The gateway may have read the time while it was in doubt.
+        if kind == "merge_directory":  # The gateway's time may come from a clock in doubt.
             asked = request.merge_directory
             asked.asked_at_ms = min(asked.asked_at_ms, self._member.clock.unix_ms())
         request.grace_ms = self._member.config.volumes.gc_grace_s * 1000
@@ -126,7 +127,7 @@ class SiteLinkService(SiteLinkServicer):
         return await propose(self._member, pb.SiteCommand(add_peer=joining))
 
     async def _poll(self, site: str, request: pb.SiteCall) -> pb.SiteReply:
-        """A lease that is reported as held was not recalled when the call began."""
+        """Answers a site's long poll. A read lease listed as held was unrecalled at its start."""
         poll = request.poll
         if poll.released:
             released = pb.Serials(serials=poll.released)

@@ -63,7 +63,7 @@ def list_policies(view: StateView, request: pb.PolicyRequest) -> pb.PolicyList:
                 status.rules.extend(volume.residency)
                 status.problems.extend(_earlier_clones(view.reader, volume, known))
                 _report(view.reader, status, [volume], records.purges(view.reader, volume.id))
-        for purge in () if request.volume else purges:  # Only those of deleted volumes have rules.
+        for purge in () if request.volume else purges:  # Deleted volumes' purges carry rules.
             status = pb.PolicyStatus(tenant=tenant.name, volume=purge.entry.name, rules=purge.rules)
             _report(view.reader, status, [], [purge])
             found.policies.extend([status] if status.purging else [])
@@ -110,7 +110,7 @@ def _report(
                     keepers.add(copy.site)
                     status.problems.insert(0, diverged.advice(volume.name, copy))
         if diverged.find(reader, volume) is not None:
-            continue  # It gets no replicas.
+            continue  # A diverged copy gets no replicas.
         replicas = shared.sharing.replicas if shared else ()
         complete = [
             site
@@ -139,7 +139,7 @@ def _forbids(reader: Reader, rules: Sequence[pb.ResidencyRule], site: str, use: 
 def _earlier_clones(
     reader: Reader, source: ns.VolumeRecord, volumes: Sequence[ns.VolumeRecord]
 ) -> Iterator[str]:
-    """Includes clones of clones, and those whose home has moved away."""
+    """Yields a problem for each clone, even an indirect or moved one, with a weaker policy."""
     clones_of: dict[str, list[ns.VolumeRecord]] = {}
     for volume in volumes:
         clones_of.setdefault(volume.origin.partition("@")[0], []).append(volume)

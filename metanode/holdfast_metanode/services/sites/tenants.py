@@ -54,7 +54,7 @@ _WORK_MAX = 4000
 
 
 class SitesService(SitesServicer):
-    """Forwarded calls count against the tenant's limits at the home, and are audited there."""
+    """Forwards tenants' calls to a volume's home, where they are rate-limited and audited."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -96,7 +96,7 @@ class SitesService(SitesServicer):
             tenant, caller = authenticate(self._member, view)
             volume, shared = _open(view.reader, caller, request.volume)
             local = records.local_site(view.reader)
-            # A change may have been applied where it was sent first, so only that site may say no.
+            # Do not redirect a change: the old home may have applied it, and only it can tell.
             if request.site != shared.sharing.home and kind not in (*CHANGES, "fetch", "push"):
                 raise moved(volume.name, volume.id, shared.sharing.home)
             check_not_suspended(shared)
@@ -105,7 +105,7 @@ class SitesService(SitesServicer):
             if request.site != local.info.name or kind != "adopt":
                 records.linked_peer(view.reader, request.site, tenant.number)
             check_transfer(caller, request, len(shared.cache_spaces))
-            # Only what a client may choose is copied.
+            # Copy only the fields that a client may choose.
             call = pb.SiteCall(
                 site=request.site, volume=volume.id, tenant=tenant.name, key=caller.key
             )
@@ -127,7 +127,7 @@ class SitesService(SitesServicer):
     async def _ask_gateway(
         self, local: pb.LocalSite, call: pb.SiteCall, caller: Caller, volume: ns.VolumeRecord
     ) -> pb.SiteReply:
-        """Falls back on the snapshots in this site's replica."""
+        """Relays a call to the home. If that is unreachable, the replica serves snapshots."""
         try:
             reply = await self._relay.call(local, call)
         except Unavailable:
@@ -228,7 +228,7 @@ def _open(reader: Reader, caller: Caller, number: int) -> tuple[ns.VolumeRecord,
     volume = catalog.volume_of_id(reader, number)
     if volume is None or volume.tenant_number != caller.tenant_number:
         raise records.not_shared()
-    if volume.sharing_epoch and not volume.home:  # The client has known it as a shared one.
+    if volume.sharing_epoch and not volume.home:  # The volume was shared earlier.
         shared = records.new_shared(reader, volume)
     else:
         _, shared = records.get_shared(reader, number)
@@ -251,7 +251,7 @@ def _stored_slices(reader: Reader, volume: ns.VolumeRecord, chunks: pb.Chunks) -
 def describe_snapshot(
     reader: Reader, volume: ns.VolumeRecord, request: ns.VolumeRequest
 ) -> ns.VolumeRecord | None:
-    """Returns the snapshot that a request names, if the replica has it. Ids are between sites."""
+    """Returns the named snapshot if the replica has it. Its id has the form used between sites."""
     for snapshot in _snapshots(reader, volume.id).values():
         if request.name == f"{volume.name}@{snapshot.snapshot}" and request.id in (0, snapshot.id):
             return snapshot
@@ -277,7 +277,7 @@ def answer_reads(
     volume_id: int,
     waiting: list[tuple[ns.ReadOperation, ns.OperationResult]],
 ) -> None:
-    """Replaces results. The client sends those again that are left when the limits are reached."""
+    """Answers `waiting` from the replica, up to a limit of work. The client resends the rest."""
     snapshots, reads, nbytes = _snapshots(reader, volume_id), Reads(reader, caller), 0
     for operation, result in waiting:
         if operation.volume not in snapshots or nbytes > _BYTES_MAX or reads.work > _WORK_MAX:
@@ -292,7 +292,7 @@ def answer_reads(
 
 
 def _snapshots(reader: Reader, volume_id: int) -> dict[int, ns.VolumeRecord]:
-    """Leaves out those that the home has deleted, and all if it must record every read."""
+    """Returns the replica's undeleted snapshots, or none if the home must audit every read."""
     replica, shared = records.replica_of(reader, volume_id), records.find_shared(reader, volume_id)
     if shared is None or not replica.HasField("head") or replica.head.record.audit == "all":
         return {}

@@ -40,7 +40,7 @@ async def propose(member: MemberContext, command: pb.SiteCommand) -> pb.SiteRepl
 
 
 class VolumeCalls:
-    """Calls on files run through the `Namespace` service, with its limits and audit records."""
+    """Serves other sites. File calls go through the `Namespace` service, its limits and audit."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -48,7 +48,7 @@ class VolumeCalls:
         schedule_calls(ns.DESCRIPTOR.services_by_name["Namespace"], self._namespace, member)
 
     async def serve(self, call: pb.SiteCall, peer: pb.PeerRecord, context: Any) -> pb.SiteReply:
-        """The state must be as new as the call. Raises PermissionDenied unless it is admitted."""
+        """Serves one call, or raises PermissionDenied. A read point must precede it."""
         kind, site, present = call.WhichOneof("call"), peer.info.name, CALL.get()
         require_known(self._member, call.key)
         with self._member.machine.view() as view:
@@ -86,10 +86,10 @@ class VolumeCalls:
             raise InvalidArgument("the call is not known: upgrade the home")
         ADMITTED_CALLER.set((tenant, caller))
         calls.translate_call(call, lambda each: records.stored_id(local, each))
-        # A site's cache gives a result to all keys with the same prefixes.
+        # A site's cache shares a result among keys with equal prefixes, so some must not be cached.
         paths, rights = (it.path for it in call.read.operations), caller.rights_in(volume.name)
         is_inherited = any(rights.inherits_read(it) and not rights.may_stat(it) for it in paths)
-        if caller.key is not None and caller.key.scope.read_prefixes:  # A link may lead to those.
+        if caller.key is not None and caller.key.scope.read_prefixes:  # A symlink may lead there.
             resolve = ns.ReadOperation.RESOLVE
             is_inherited |= any(
                 it.follow_links or it.kind == resolve for it in call.read.operations
@@ -98,7 +98,7 @@ class VolumeCalls:
             may_cache=not (volume.audit == "all" or site in shared.sharing.uncached or is_inherited)
         )
         if kind in ("read", "describe") and call.holder and reply.may_cache:
-            # Before the read, so that no change lies between the two.
+            # Grant the read lease before the read, so that no change falls between the two.
             reply.lease = await self._lease(volume, shared, site, call.holder[:16])
         await self._call_namespace(kind, getattr(call, kind), volume, reply, context)
         calls.translate_reply(reply, lambda each: records.wire_id(local, each))
@@ -122,7 +122,7 @@ class VolumeCalls:
                 kind == "push" and name not in (volume.home, sharing.previous_home)
             ):
                 raise Expired("the volume's home has moved during this call: start again")
-            # A partition can hold a push up until its slice has been collected.
+            # A network partition can delay a push until its slice has been collected.
             pools = set()
             for secret in {key[:-1] for key in call.push.keys}:
                 if (record := _leased(reader, volume, slice_id_of(secret), now_ms)) is None:
@@ -228,7 +228,7 @@ def _staged(
 def find_admitted(
     view: StateView, peer: pb.PeerRecord, tenant: command_pb2.TenantRecord, call: pb.SiteCall
 ) -> tuple[ns.VolumeRecord, pb.SharedVolume]:
-    """Returns the volume of another site's call, or raises PermissionDenied. Each passes here."""
+    """Returns the volume of another site's call, or raises PermissionDenied if it has no access."""
     reader, site, kind = view.reader, peer.info.name, call.WhichOneof("call")
     number = records.stored_id(records.local_site(reader), call.volume)
     if records.find_shared(reader, number) is not None:

@@ -30,11 +30,11 @@ from holdfast_proto import audit_pb2_grpc as stubs
 from holdfast_proto import command_pb2 as records
 
 _READERS_MAX = 4
-"""Threads that read the archive. Only calls in progress wait for one."""
+"""The number of threads that read the audit archive."""
 
 
 class _Queries:
-    """Any member serves them, from its own copy of the logs and from the archive."""
+    """Queries of the audit logs, which any member serves from its own state and the archive."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -79,7 +79,7 @@ def _page(files: AuditSegmentFiles, search: Search) -> audit.AuditPage:
     def load(segment: audit.AuditSegment) -> Sequence[audit.AuditEntry]:
         try:
             return files.read(segment)
-        except Corrupt:  # Like a damaged row, it is left to verification.
+        except Corrupt:  # Skip the segment. Verification reports the damage.
             return ()
 
     with files:
@@ -87,7 +87,7 @@ def _page(files: AuditSegmentFiles, search: Search) -> audit.AuditPage:
 
 
 def _entries(files: AuditSegmentFiles, segment: audit.AuditSegment) -> Sequence[audit.AuditEntry]:
-    """From the entry that stands for a damaged segment, an older client finds records missing."""
+    """Returns a segment's entries, or one that marks it as damaged, so a verifier sees a gap."""
     try:
         with files:
             return files.read(segment)
@@ -134,7 +134,7 @@ class TenantAuditService(_Queries, stubs.TenantAuditServicer):
 
     @not_audited
     async def RecordStatement(self, request: audit.AuditStatement, context: Any) -> audit.AuditAck:
-        """The actor is whoever makes this call, so no key can speak for another."""
+        """Records an SQL statement, with the caller as its actor, so that none can be forged."""
         check_choice("action", request.action, STATEMENT_ACTIONS)
         if len(request.text) > STATEMENT_CHARACTERS_SENT:
             raise InvalidArgument(f"text has more than {STATEMENT_CHARACTERS_SENT} characters")

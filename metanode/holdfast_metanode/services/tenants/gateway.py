@@ -22,7 +22,7 @@ from holdfast_proto.gateway_pb2_grpc import GatewayServicer
 
 
 class GatewayService(GatewayServicer):
-    """Anyone can make a gateway ask for an id, so finding ids is batched and is not audited."""
+    """Serves gateways. Lookups of key ids are not audited, because anyone can cause them."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -63,7 +63,7 @@ class GatewayService(GatewayServicer):
     async def Announce(self, request: pb.GatewayAnnouncement, context: Any) -> pb.GatewayList:
         member = self._member
         member.require_leader()
-        await member.proposer.read_point()  # A deposed leader must not renew a lease.
+        await member.proposer.read_point()  # A deposed leader must not renew a gateway lease.
         member.require_leader()
         now_ms = member.clock.monotonic_ms()
         member.gateways.announce(request, now_ms)

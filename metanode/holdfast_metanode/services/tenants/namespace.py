@@ -81,27 +81,25 @@ from holdfast_proto.namespace_pb2_grpc import NamespaceServicer
 
 _POINT_READS = (ns.ReadOperation.STAT, ns.ReadOperation.OPEN)
 _KEPT_READS_MAX = 512
-"""So many callers keep their volumes open from one such read to the next, until a write."""
+"""The most callers whose opened volumes are cached between point reads, until the next write."""
 _WAIT_MS_MAX = 30_000
 _NAME_CHARACTERS_MAX = 64
 _READ_WORK_MAX = 2_000
 _READ_BYTES_MAX = 4 << 20
 """A batch of reads ends after this much, because Raft's messages share the event loop."""
 _REVOCATIONS_MAX = 16
-"""In one period, of the keys with one parent and scope."""
+"""How often the derived key of one parent and scope can be revoked within one period."""
 
 
 class NamespaceService(NamespaceServicer):
-    """Permissions for changes are checked when their command is applied.
+    """Serves files, volumes and access keys. Changes are authorized when their command is applied.
 
-    Batches are audited by operation instead of by call, as the levels of their volumes say.
+    Batches are audited by operation instead of by call, according to their volumes' audit levels.
     """
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
         self._grace_ms = member.config.volumes.gc_grace_s * 1000
-
-    # ------------------------------------------------------------------------ files
 
     @not_audited
     async def Write(self, request: ns.WriteBatch, context: Any) -> ns.BatchResults:
@@ -151,7 +149,7 @@ class NamespaceService(NamespaceServicer):
             result = reply.results.add()
             try:
                 reads.run(operation, result)
-                # Another site's gateway makes its own batches, and does not say who asks.
+                # Skip the check for another site, whose batches mix clients of any release.
                 if not (request.knows_fitted or caller.site) and operation.kind == operation.OPEN:
                     refuse_fitted(result.entry.inode.extents)
             except HoldfastError as error:
@@ -165,8 +163,6 @@ class NamespaceService(NamespaceServicer):
         if not reads.is_audited:
             return reply, [], reads.blockers
         return reply, read_records(view.reader, reads.volumes, operations, reply), reads.blockers
-
-    # ------------------------------------------------------------------------ volumes
 
     @audited("name")
     async def CreateVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:
@@ -255,13 +251,13 @@ class NamespaceService(NamespaceServicer):
     async def MergeVolume(self, request: ns.MergeRequest, context: Any) -> ns.MergeOutcome:
         _, caller = await authenticate_writer(self._member)
         self._check_store()
-        Selection.of_paths(request.paths)  # What is too long must not reach the log.
+        Selection.of_paths(request.paths)  # Rejects overlong paths before they reach the log.
         request.DiscardUnknownFields()
         with self._member.machine.view() as view:
             name = request.name[:_NAME_CHARACTERS_MAX].partition("@")[0]
             clone = catalog.find_volume(view.reader, caller.tenant_number, name)
         if clone is not None and (act := CALL.get().act) is not None:
-            act.volume = origin_name(clone) or clone.name  # That is the volume that changes.
+            act.volume = origin_name(clone) or clone.name  # The merge changes the origin.
         batch = write_command(self._member, caller, ns.WriteBatch()).write_files
         address = CALL.get().connection.headers.get(CLIENT_ADDRESS_HEADER, "")
         set_client_address(batch.caller, address)
@@ -286,8 +282,6 @@ class NamespaceService(NamespaceServicer):
         )
         getattr(command, operation).CopyFrom(arguments)
         return redact_volume(caller, (await self._propose(command, caller, request)).volume)
-
-    # ------------------------------------------------------------------------ access keys
 
     @audited("description")
     async def CreateAccessKey(
@@ -344,8 +338,6 @@ class NamespaceService(NamespaceServicer):
         result = await self._propose(records.Command(revoke_access_key=revoke), caller, request)
         return ns.AccessKeyReply(key=result.access_key.info)
 
-    # ------------------------------------------------------------------------ shared
-
     async def _propose(
         self,
         command: records.Command,
@@ -383,7 +375,7 @@ def _list_access_keys(
 
 
 def _has_no_news(request: ns.ReadBatch, reply: ns.BatchResults) -> bool:
-    """Returns whether a batch is a single read of a change log or a lease that is unchanged."""
+    """Returns whether a batch polls one change log or subtree lease, and found no change."""
     operation, result = request.operations[0], reply.results[0]
     if len(request.operations) == 1 and operation.kind == operation.LEASE:
         return result.lease.state == ns.SubtreeLease.HELD
@@ -398,8 +390,8 @@ def derived_info(
 ) -> ns.AccessKeyInfo:
     """Returns a derived key without its id. Raises InvalidArgument and PermissionDenied.
 
-    A derived key is short-lived and within the caller's own; a catalog hands it to query engines.
-    Its id is a hash of its parent, scope and period. Equal requests therefore find the same key,
+    A derived key is short-lived, has a subset of the caller's rights, and is for query engines. Its
+    id is a hash of its parent, scope and period. Equal requests therefore find the same key,
     whichever gateway sends them, and only the first one writes.
     """
     if len(request.scope.volumes) != 1 or len(request.scope.prefixes) != 1:

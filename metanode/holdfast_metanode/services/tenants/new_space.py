@@ -1,4 +1,4 @@
-"""What the leader asks of a new space, volume or topic, and the wait until it has owners."""
+"""Checks new spaces, volumes and topics on the leader, and waits until they have owners."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ from holdfast_metanode.state.topology.requirements import (
 from holdfast_metanode.state.view import StateView
 
 SPACES_MAX = 1 << 20
-"""Spaces of a cluster: data nodes are told all of them in one message."""
+"""The most spaces in a cluster, because data nodes receive all of them in one message."""
 _TICKET_VERSION_WITH_RIGHTS = 3
 
 
 def check_new_space(view: StateView, spec: SpaceSpec, *, force: bool, write_quorum: int) -> None:
-    """write_quorum: what the caller named, 0 for nothing.
+    """Checks that the cluster can hold a new space. `write_quorum` is 0 if none was requested.
 
-    Raises QuotaExceeded; FailedPrecondition where its blocks would have too few nodes among those
-    that groups are placed on, or fewer than the write quorum.
+    Raises QuotaExceeded, or FailedPrecondition if there are too few data nodes for the space's
+    redundancy or write quorum.
     """
     if view.counters().spaces >= SPACES_MAX:
         raise QuotaExceeded(
@@ -45,7 +45,7 @@ def check_new_space(view: StateView, spec: SpaceSpec, *, force: bool, write_quor
         placed = replace(cluster_map, nodes=placed_on(cluster_map))
         check_shard_requirements(placed, spec.redundancy, force=force)
     if not spec.is_durable or view.cluster().level < DURABLE:
-        return  # below that level nodes do not tell of their flash, and the command is refused
+        return  # Below that level, nodes report no flash, and the command is refused anyway.
     taking = check_durable_requirements(cluster_map, spec, force=force)
     if taking < write_quorum:
         raise FailedPrecondition(
@@ -55,11 +55,11 @@ def check_new_space(view: StateView, spec: SpaceSpec, *, force: bool, write_quor
 
 
 async def wait_placed(member: MemberContext, spec: SpaceSpec, what: str, *, created: bool) -> None:
-    """Returns once every group has as many owners as `spec` needs; most have them already.
+    """Waits until every placement group has as many owners as `spec` needs.
 
     Before that, a caller would put blocks to too few owners. A new erasure-coded or durable space
-    also waits for nodes that have just joined. Raises Unavailable, naming `what`, if it was
-    `created` just now; an older space is served as well as possible.
+    also waits for nodes that have just joined. At the deadline it raises Unavailable, naming
+    `what`, if the space was just `created`; for an older space it simply returns.
     """
     all_up = created and (spec.redundancy.is_erasure_coded or spec.is_durable)
     try:
@@ -113,7 +113,7 @@ async def durable_chunk_bytes_max(member: MemberContext, what: str) -> int:
 
 
 def reencoding_room_bytes(member: MemberContext, redundancy: str) -> int | None:
-    """Returns the flash that a change to `redundancy` may add, if a command can carry that."""
+    """Returns the flash that a change to `redundancy` may use, or None below its feature level."""
     if not member.has_level(DISK_FAULTS):
         return None
     with member.machine.view() as view:

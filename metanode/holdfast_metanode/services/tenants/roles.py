@@ -41,7 +41,7 @@ _SESSION_NAME = re.compile(r"[\w+=,.@-]{0,64}", re.ASCII)
 
 
 class RolesService(RolesServicer):
-    """Only a tenant's own API key may call it."""
+    """Manages roles. Only a tenant's own API key may call this service."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -103,7 +103,7 @@ class RolesService(RolesServicer):
 
 
 class TokenExchangeService(TokenExchangeServicer):
-    """A caller learns nothing about tenants or roles before its token's signature is verified."""
+    """Exchanges OIDC tokens for keys. It reveals nothing before it has verified the signature."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -145,7 +145,7 @@ class TokenExchangeService(TokenExchangeServicer):
         request: pb.AssumeRoleRequest,
         claims: dict[str, Any],
     ) -> records.AccessKeyRecord:
-        """A session keeps its key's id, to which the results of retried calls are bound."""
+        """Returns a session's key. Its id is stable, so that retried calls find their results."""
         whose = json.dumps([role.tenant_number, request.name, claims["iss"], claims["sub"]])
         digest = hashlib.blake2b(whose.encode(), key=request.session, person=b"hf session id")
         now_ms, longest_ms = self._member.clock.unix_ms(), role.trust.lifetime_ms
@@ -161,7 +161,7 @@ class TokenExchangeService(TokenExchangeServicer):
         renewed = access.find_access_key(view.reader, info.id)
         if renewed is None and self._member.is_store_overdrawn():
             raise StorageFull(STORE_FULL)
-        # A secret that has expired never works again.
+        # Keep the secret only while it is valid, so that an expired one never works again.
         salt = renewed.secret.salt if renewed and renewed.info.expires_at_ms > now_ms else b""
         return access_keys.record_of(self._member.secret, role.tenant_number, info, salt)
 

@@ -43,17 +43,15 @@ from holdfast_proto import streams_pb2 as pb
 from holdfast_proto.streams_pb2_grpc import StreamsServicer
 
 _GROUPS_PER_PAGE = limits.GROUPS_MAX
-"""Of one topic. So no page ends within a topic while a member may run an earlier release."""
+"""A page holds all groups of a topic, since an earlier release cannot resume within one."""
 
 
 class StreamsService(StreamsServicer):
-    """Permissions for changes are checked when their command is applied."""
+    """Serves topics. The permission for a change is checked when its command is applied."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
         self._grace_ms = member.config.volumes.gc_grace_s * 1000
-
-    # ------------------------------------------------------------------------ changes
 
     @audited("topic")
     async def CreateTopic(self, request: pb.TopicRequest, context: Any) -> pb.TopicRecord:
@@ -121,8 +119,6 @@ class StreamsService(StreamsServicer):
         getattr(command, operation).CopyFrom(arguments)
         client_id = request.client_id and caller.session_prefix + request.client_id
         return (await self._member.proposer.propose(command, client_id, request.sequence)).topic
-
-    # ------------------------------------------------------------------------ reads
 
     @not_audited
     async def DescribeTopic(self, request: pb.TopicRequest, context: Any) -> pb.TopicRecord:

@@ -1,4 +1,4 @@
-"""What tenants ask: who am I, spaces, the cluster map."""
+"""The `Tenancy` service: a tenant's authentication, its spaces, and the cluster map."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class TenancyService(TenancyServicer):
     ) -> meta.AuthenticateReply:
         with await self._member.confirmed_view() as view:
             (tenant, caller), cluster = authenticate(self._member, view), view.cluster()
-        # A mapping cannot be revoked, so only a gateway is trusted with one for an access key.
+        # A memory mapping cannot be revoked, so an access key gets one only through a gateway.
         may_map = CALL.get().is_from_gateway and caller.reads_everything
         return meta.AuthenticateReply(
             cluster_id=cluster.cluster_id,
@@ -127,7 +127,7 @@ class TenancyService(TenancyServicer):
                 f"space {spec.name!r} is durable, and this client is too old to wait for the write "
                 "quorum: upgrade it"
             )
-        omit_act()  # A creation was recorded by its command.
+        omit_act()  # If the space was created, its command has the audit record.
         if request.create:
             await wait_placed(self._member, spec, f"space {spec.name!r}", created=created)
         with self._member.machine.view() as view:
@@ -169,7 +169,7 @@ class TenancyService(TenancyServicer):
             return view.space(tenant, request.name)
 
     async def _is_absent_here(self, name: str) -> bool:
-        """Whether the leader can go straight to creating it: one round less."""
+        """Whether this member leads and lacks the space, so that creating it needs no read."""
         if not self._member.host.role_status.leads:
             return False
         tenant, _ = await authenticate_writer(self._member)
@@ -196,7 +196,7 @@ class TenancyService(TenancyServicer):
             storage_class=request.storage_class,
             write_quorum=request.write_quorum,
         )
-        # What is not valid is refused before it is logged, copied and synced; any number will do.
+        # Validate before the command is logged. The space number does not matter for that.
         spec = spec_of(operation, tenant.name, number=1)
         loads: dict[int, meta.NodeLoad] = {}
         if spec.is_durable:
@@ -261,7 +261,7 @@ class TenancyService(TenancyServicer):
     ) -> AsyncIterator[meta.MapReply]:
         notifier = self._member.notifier
         await self._member.proposer.read_point()
-        await notifier.client_turn()  # After an election, all watches get their read point at once.
+        await notifier.client_turn()  # Paces the watches that all resume after an election.
         sent = -1
         while True:
             with self._member.machine.view() as view:
@@ -296,7 +296,7 @@ def _selected_number(reader: Reader, tenant_number: int, request: meta.OpenSpace
 
 
 def _check_cache(reader: Reader, space: int) -> None:
-    """Gives no ticket for the cache of a volume whose home has suspended the tenant."""
+    """Raises if `space` caches a volume whose home site has suspended the tenant."""
     for _, shared in shared_volumes(reader):
         if shared.is_suspended and space in shared.cache_spaces:
             check_not_suspended(shared)
@@ -308,7 +308,7 @@ def _rights(caller: Caller, space: records.SpaceRecord, name: str) -> Rights:
         caller.require_space(name)
         actions = [action for action in _RIGHTS if caller.covers_space(name, action)]
     elif caller.may_move_chunks():
-        # Reading a chunk takes its unguessable key, and putting it a write key. The leader deletes.
+        # A read needs the chunk's unguessable key, a put a write key. Only the leader deletes.
         actions = list(filter(caller.may_move_chunks, (Action.READ, Action.WRITE)))
     else:
         raise PermissionDenied("this access key cannot use volumes or topics")

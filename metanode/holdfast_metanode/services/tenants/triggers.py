@@ -23,7 +23,7 @@ _PAGE = 200
 
 
 class TriggersService(TriggersServicer):
-    """Permissions for changes are checked when their command is applied."""
+    """Serves triggers. The permission for a change is checked when its command is applied."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -81,7 +81,7 @@ class TriggersService(TriggersServicer):
         if self._member.is_store_full():
             trigger.problem = STORE_FULL
         trigger.ClearField("deleted_volume")
-        # Callers need to know only that a scan is under way.
+        # Callers need to know only that a scan is running.
         if trigger.progress.HasField("scan"):
             trigger.progress.scan.Clear()
         return trigger
