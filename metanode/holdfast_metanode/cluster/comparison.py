@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from contextlib import suppress
 
-import grpc.aio
-
+from holdfast_kvstore.errors import HoldfastError
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.repair import RepairNeededError, note_diverged
 from holdfast_metanode.raft.channels import Channels
 from holdfast_metanode.state.levels import LEVEL_MAX
-from holdfast_proto import recovery_pb2
-from holdfast_proto.meta_pb2_grpc import RaftStub
+from holdfast_proto.recovery_pb2 import StateQuery, StateReport
 
 DAMAGED = "metadata_damaged"
 DIVERGED = "metadata_diverged"
@@ -27,16 +26,14 @@ _REPAIR_SHOWN_MS = 86_400_000
 _CHECK_HARDWARE = "check the disk and the memory of that machine"
 
 
-async def report_state(
-    member: MemberContext, request: recovery_pb2.StateQuery
-) -> recovery_pb2.StateReport:
+async def report_state(member: MemberContext, request: StateQuery) -> StateReport:
     """Answers a peer's query. Another release gets no fingerprint, as its bytes may differ."""
     for _ in range(_CATCH_UP_POLLS_MAX):
         if member.host.role_status.applied >= request.index:
             break
         await asyncio.sleep(_POLL_S)
     fingerprints = dict(member.machine.fingerprints.copy())
-    return recovery_pb2.StateReport(
+    return StateReport(
         fingerprint=fingerprints.get(request.index) if request.level_max == LEVEL_MAX else None,
         repair=next((it.found for it in member.problems.current() if it.check == REPAIRED), ""),
         jobs=member.jobs.report(),
@@ -75,7 +72,7 @@ class Comparison:
             member.problems.clear(REPAIRED)
         voters = member.host.status.configuration.voters
         index, own = member.machine.fingerprints[-1]
-        query = recovery_pb2.StateQuery(index=index, level_max=LEVEL_MAX)
+        query = StateQuery(index=index, level_max=LEVEL_MAX)
         others = [voter for voter in voters if voter != own_id]
         reports = await asyncio.gather(*(self._ask(other, query) for other in others))
         member.peer_jobs.clear()
@@ -103,17 +100,10 @@ class Comparison:
                 is_urgent=True,
             )
 
-    async def _ask(
-        self, member_id: int, query: recovery_pb2.StateQuery
-    ) -> recovery_pb2.StateReport:
-        if (address := self._member.peer_addresses.address_of(member_id)) is None:
-            return recovery_pb2.StateReport()
-        metadata = self._channels.signed(_METHOD, query.SerializeToString())
-        try:
-            async with self._channels.shared(address) as channel:
-                report: recovery_pb2.StateReport = await RaftStub(channel).CompareState(
-                    query, metadata=metadata, timeout=_CALL_DEADLINE_S
+    async def _ask(self, member_id: int, query: StateQuery) -> StateReport:
+        if (address := self._member.peer_addresses.address_of(member_id)) is not None:
+            with suppress(HoldfastError):  # The peer is down, or runs an earlier release.
+                return await self._channels.call(
+                    address, _METHOD, query, StateReport, _CALL_DEADLINE_S
                 )
-        except grpc.aio.AioRpcError:  # The peer is down, or runs an earlier release.
-            return recovery_pb2.StateReport()
-        return report
+        return StateReport()

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import grpc.aio
-
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.qos.scheduler import EXCHANGE_INTERVAL_S
-from holdfast_metanode.raft.channels import Channels, error_of
+from holdfast_metanode.raft.channels import Channels
 from holdfast_proto import meta_pb2 as meta
-from holdfast_proto.meta_pb2_grpc import RaftStub
 
 _METHOD = "/holdfast.v1.Raft/ExchangeDemand"
 _CALL_DEADLINE_S = 2.0
@@ -44,12 +41,6 @@ class DemandExchange:
             return sum_demand(self._member, report)
         if (leader := self._member.leader_address()) is None:
             return None
-        metadata = self._channels.signed(_METHOD, report.SerializeToString())
-        try:
-            async with self._channels.shared(leader) as channel:
-                totals: meta.DemandTotals = await RaftStub(channel).ExchangeDemand(
-                    report, metadata=metadata, timeout=_CALL_DEADLINE_S
-                )
-        except grpc.aio.AioRpcError as error:
-            raise error_of(error) from error
-        return totals
+        return await self._channels.call(
+            leader, _METHOD, report, meta.DemandTotals, _CALL_DEADLINE_S
+        )

@@ -6,17 +6,14 @@ import asyncio
 import os
 from contextlib import suppress
 
-import grpc.aio
-
 from holdfast_kvstore.errors import HoldfastError, NotLeader
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.controller.audit_archiver import AuditArchiver
-from holdfast_metanode.raft.channels import Channels, error_of
+from holdfast_metanode.raft.channels import Channels
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.audit.logs import has_expired_records, read_state
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2 as records
-from holdfast_proto.audit_pb2_grpc import MemberAuditStub
 
 _APPEND = "/holdfast.v1.MemberAudit/AppendRecords"
 _INTERVAL_S = 0.25
@@ -87,11 +84,4 @@ class AuditWriter:
         address = self._member.leader_address()
         if address is None:
             raise NotLeader(None)
-        metadata = self._channels.signed(_APPEND, self._batch.SerializeToString())
-        async with self._channels.shared(address) as channel:
-            try:
-                await MemberAuditStub(channel).AppendRecords(
-                    self._batch, metadata=metadata, timeout=_CALL_DEADLINE_S
-                )
-            except grpc.aio.AioRpcError as error:
-                raise error_of(error) from error
+        await self._channels.call(address, _APPEND, self._batch, audit.AuditAck, _CALL_DEADLINE_S)

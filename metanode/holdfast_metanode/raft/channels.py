@@ -10,12 +10,13 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any
+from typing import Any, TypeVar
 
 import grpc
 import grpc.aio
 import msgpack
 import structlog
+from google.protobuf.message import Message
 
 from holdfast_kvstore.errors import ConfigInvalid, Corrupt, HoldfastError, Unavailable, from_wire
 from holdfast_kvstore.metadata import frames
@@ -62,6 +63,7 @@ _KEPT_MAX = 16
 _CONNECT_S = 5.0
 _PROBE_S = 10
 _SILENCE_MS_MAX = 30_000
+_Reply = TypeVar("_Reply", bound=Message)
 
 
 def tune(connection: socket.socket) -> None:
@@ -179,6 +181,19 @@ class Channels:
             raise
         if len(self._kept) >= _KEPT_MAX or self._kept.setdefault(address, channel) is not channel:
             await channel.close()
+
+    async def call(
+        self, address: str, method: str, request: Message, reply: type[_Reply], deadline_s: float
+    ) -> _Reply:
+        """Makes a signed unary call on a shared channel. Raises what `error_of` returns."""
+        body = request.SerializeToString()
+        metadata = self.signed(method, body)
+        try:
+            async with self.shared(address) as channel:
+                send: Any = channel.unary_unary(method)
+                return reply.FromString(await send(body, metadata=metadata, timeout=deadline_s))
+        except grpc.aio.AioRpcError as error:
+            raise error_of(error) from error
 
     async def close(self) -> None:
         """Closes the channels that were kept."""

@@ -5,20 +5,18 @@ from __future__ import annotations
 from itertools import islice
 from typing import Any
 
-import grpc.aio
-
 from holdfast_kvstore.errors import NotLeader
 from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_metanode.audit.call import AuditCall
 from holdfast_metanode.audit.rules import not_audited
 from holdfast_metanode.clock import Clock
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.raft.channels import Channels, error_of
+from holdfast_metanode.raft.channels import Channels
 from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
-from holdfast_proto.namespace_pb2_grpc import MemberKeysServicer, MemberKeysStub
+from holdfast_proto.namespace_pb2_grpc import MemberKeysServicer
 
 _NOTE = "/holdfast.v1.MemberKeys/NoteKeyUses"
 _RESOLUTION_MS = 60_000
@@ -80,14 +78,7 @@ async def _store(member: MemberContext, channels: Channels, uses: ns.KeyUses) ->
         return
     if (address := member.leader_address()) is None:
         raise NotLeader(None)
-    metadata = channels.signed(_NOTE, uses.SerializeToString())
-    async with channels.shared(address) as channel:
-        try:
-            await MemberKeysStub(channel).NoteKeyUses(
-                uses, metadata=metadata, timeout=_CALL_DEADLINE_S
-            )
-        except grpc.aio.AioRpcError as error:
-            raise error_of(error) from error
+    await channels.call(address, _NOTE, uses, ns.KeyUses, _CALL_DEADLINE_S)
 
 
 class MemberKeysService(MemberKeysServicer):
