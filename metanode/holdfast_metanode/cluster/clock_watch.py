@@ -93,27 +93,19 @@ class ClockWatch:
     def _report(self) -> None:
         clock, problems = self._member.clock, self._member.problems
         skews = sorted(it for it in clock.skews_ms().items() if abs(it[1]) > _REPORTED_SKEW_MS)
-        if skews:
-            named = [
-                f"{name} is {abs(ms) // 1000} s {'ahead' if ms > 0 else 'behind'}"
-                for name, ms in skews[:_NAMED_MAX]
-            ]
-            named += [f"and {len(skews) - _NAMED_MAX} more"] if skews[_NAMED_MAX:] else []
-            found = f"some clocks differ from the cluster's time ({', '.join(named)})"
-            problems.report("clock_skew", found, "synchronize them with NTP")
-        else:
-            problems.clear("clock_skew")
-        if clock.is_in_doubt:
-            found = "changes are refused until enough clocks agree on the time"
-            advice = f"start the other nodes and correct their clocks, or {_CONFIRM}"
-            problems.report("clock_doubt", found, advice, is_urgent=True)
-        else:
-            problems.clear("clock_doubt")
-        if ahead_ms := clock.state_ahead_ms:
-            found = (
-                f"the metadata's time is {ahead_ms // 1000} s ahead of the clocks, so nothing is "
-                "deleted and new keys may count as expired"
-            )
-            problems.report("clock_ahead", found, _CONFIRM, is_urgent=True)
-        else:
-            problems.clear("clock_ahead")
+        named = [
+            f"{name} is {abs(ms) // 1000} s {'ahead' if ms > 0 else 'behind'}"
+            for name, ms in skews[:_NAMED_MAX]
+        ]
+        named += [f"and {len(skews) - _NAMED_MAX} more"] if skews[_NAMED_MAX:] else []
+        found = f"some clocks differ from the cluster's time ({', '.join(named)})"
+        problems.update("clock_skew", found, "synchronize them with NTP", exists=bool(skews))
+        found = "changes are refused until enough clocks agree on the time"
+        advice = f"start the other nodes and correct their clocks, or {_CONFIRM}"
+        problems.update("clock_doubt", found, advice, exists=clock.is_in_doubt, is_urgent=True)
+        ahead_ms = clock.state_ahead_ms
+        found = (
+            f"the metadata's time is {ahead_ms // 1000} s ahead of the clocks, so nothing is "
+            "deleted and new keys may count as expired"
+        )
+        problems.update("clock_ahead", found, _CONFIRM, exists=ahead_ms > 0, is_urgent=True)

@@ -77,10 +77,8 @@ class Comparison:
         reports = await asyncio.gather(*(self._ask(other, query) for other in others))
         member.peer_jobs.clear()
         member.peer_jobs.update(zip(others, (report.jobs for report in reports), strict=True))
-        if repairs := [report.repair for report in reports if report.repair]:
-            member.problems.report(_PEER_REPAIRED, "; ".join(repairs), _CHECK_HARDWARE)
-        else:
-            member.problems.clear(_PEER_REPAIRED)
+        repairs = "; ".join(report.repair for report in reports if report.repair)
+        member.problems.update(_PEER_REPAIRED, repairs, _CHECK_HARDWARE, exists=bool(repairs))
         differing = {
             other: report.fingerprint
             for other, report in zip(others, reports, strict=True)

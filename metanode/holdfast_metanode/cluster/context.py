@@ -67,6 +67,15 @@ class Problems:
         if self._by_check.pop(check, None) is not None:
             _LOG.info("a problem has ended", check=check)
 
+    def update(
+        self, check: str, found: str, advice: str, *, exists: bool, is_urgent: bool = False
+    ) -> None:
+        """Reports the problem of a check if it `exists`, and clears it otherwise."""
+        if exists:
+            self.report(check, found, advice, is_urgent=is_urgent)
+        else:
+            self.clear(check)
+
     def current(self) -> list[Problem]:
         """Returns the problems in the order of their checks."""
         return sorted(self._by_check.copy().values(), key=lambda problem: problem.check)

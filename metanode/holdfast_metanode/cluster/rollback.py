@@ -82,12 +82,10 @@ def report_rollback(member: MemberContext) -> None:
     """Shows why the cluster has entered recovery mode by itself, for as long as that lasts."""
     with member.machine.view() as view:
         record = recovery_of(view.reader)
-    if not (record.is_recovering and record.cause):
-        member.problems.clear("metadata_rolled_back")
-        return
-    member.problems.report(
+    member.problems.update(
         "metadata_rolled_back",
         f"the metadata is older than it should be, so nothing is deleted: {record.cause}",
         'see "Old disk images" in docs/operations/metadata.md before `holdfast backup finish`',
+        exists=record.is_recovering and bool(record.cause),
         is_urgent=True,
     )

@@ -98,28 +98,25 @@ class Survey:
 
     def _report_store(self) -> None:
         member = self._member
-        if not member.is_store_nearly_full():
-            member.problems.clear("metadata_store")
-            return
         state = "is full, so writes fail" if member.is_store_full() else "will soon be full"
         advice = (
             "raise raft.state_bytes_max, or delete files, versions or abandoned consumer groups "
             "(`holdfast tenant list` shows whose they are)"
         )
-        member.problems.report("metadata_store", f"the metadata store {state}", advice)
+        found = f"the metadata store {state}"
+        member.problems.update(
+            "metadata_store", found, advice, exists=member.is_store_nearly_full()
+        )
 
     def _report_forks(self) -> None:
         problems, own_id = self._member.problems, self._member.config.member.id
-        if forked := sorted(self._guard.forked):
-            problems.report(
-                "metadata_forked",
-                f"member {own_id} and members {forked} have committed different changes, because "
-                "some member was started from an old disk image",
-                'keep all data folders, and see "Old disk images" in docs/operations/metadata.md',
-                is_urgent=True,
-            )
-        else:
-            problems.clear("metadata_forked")
+        forked = sorted(self._guard.forked)
+        found = (
+            f"member {own_id} and members {forked} have committed different changes, because "
+            "some member was started from an old disk image"
+        )
+        advice = 'keep all data folders, and see "Old disk images" in docs/operations/metadata.md'
+        problems.update("metadata_forked", found, advice, exists=bool(forked), is_urgent=True)
         if not (foreign := self._guard.foreign):
             problems.clear("second_cluster")
         for other, cluster_id in foreign.items():
@@ -134,13 +131,11 @@ class Survey:
     def _report_lag(self) -> None:
         host, problems = self._member.host, self._member.problems
         last, committed = host.status.last_index, self._guard.committed_index
-        if host.role_status.leader is None and last < committed:
-            problems.report(
-                "metadata_behind",
-                f"member {host.status.member_id} cannot lead: its log ends at entry {last}, and "
-                f"entry {committed} was committed",
-                "start the other members; if none of them has that entry, see "
-                "`holdfast member recover`",
-            )
-        else:
-            problems.clear("metadata_behind")
+        problems.update(
+            "metadata_behind",
+            f"member {host.status.member_id} cannot lead: its log ends at entry {last}, and "
+            f"entry {committed} was committed",
+            "start the other members; if none of them has that entry, see "
+            "`holdfast member recover`",
+            exists=host.role_status.leader is None and last < committed,
+        )

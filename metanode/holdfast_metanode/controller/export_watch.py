@@ -41,17 +41,14 @@ class ExportWatch:
             if len(page) == _RECORDS_PER_LOOK:
                 self._cursor = page[-1][0].removeprefix(tables.VOLUMES) + b"\0"
                 return _NEXT_PAGE_S
-        if self._count:
-            more = self._count - len(self._named)
-            member.problems.report(
-                "export",
-                f"exports are overdue: {', '.join(self._named)}"
-                + f", and {more} more" * bool(more),
-                "see the log of the job that runs `holdfast volume export`, or end the reports "
-                "with `holdfast volume export VOLUME HASH --forget`",
-            )
-        else:
-            member.problems.clear("export")
+        more = self._count - len(self._named)
+        member.problems.update(
+            "export",
+            f"exports are overdue: {', '.join(self._named)}" + f", and {more} more" * bool(more),
+            "see the log of the job that runs `holdfast volume export`, or end the reports "
+            "with `holdfast volume export VOLUME HASH --forget`",
+            exists=self._count > 0,
+        )
         self._cursor, self._named, self._count = b"", [], 0
         return None
 

@@ -37,12 +37,9 @@ async def _look(member: MemberContext) -> None:
 
 def _report_jobs(member: MemberContext) -> None:
     crashed = [f"{job.name} of {name} ({job.last_error})" for name, job in _crashed_jobs(member)]
-    if not crashed:
-        member.problems.clear("job_crashed")
-        return
     found = f"background jobs fail unexpectedly: {'; '.join(crashed[:_NAMED_MAX])}"
     advice = "they are retried; see `holdfast status --jobs`, and report the traceback in the log"
-    member.problems.report("job_crashed", found, advice)
+    member.problems.update("job_crashed", found, advice, exists=bool(crashed))
 
 
 def _crashed_jobs(member: MemberContext) -> Iterator[tuple[str, JobReport]]:

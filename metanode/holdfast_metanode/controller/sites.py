@@ -111,10 +111,7 @@ class SiteJobs:
                 for volume_id, site in newer_homes(view.reader).items()
                 if (volume := volume_of_id(view.reader, volume_id))
             )
-        if found:
-            names = ", ".join(found[:_NAMED_MAX])
-            text = f"these restored volumes have a newer home, and are read-only here: {names}"
-            advice = "copy what was written to them since the restore, and delete them here"
-            member.problems.report("two_homes", text, advice, is_urgent=True)
-        else:
-            member.problems.clear("two_homes")
+        names = ", ".join(found[:_NAMED_MAX])
+        text = f"these restored volumes have a newer home, and are read-only here: {names}"
+        advice = "copy what was written to them since the restore, and delete them here"
+        member.problems.update("two_homes", text, advice, exists=bool(found), is_urgent=True)

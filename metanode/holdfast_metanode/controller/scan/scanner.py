@@ -273,42 +273,26 @@ class Scanner:
         problems = self._member.problems
         with self._member.machine.view() as view:
             found = self._scans.summary(view.reader) or ScanSummary()
-        if found.lost_files:
-            files = "1 file is" if found.lost_files == 1 else f"{found.lost_files} files are"
-            advice = (
-                "run `holdfast scan --last` for their names, and write them again or delete them"
-            )
-            problems.report("lost_data", f"{files} lost", advice, is_urgent=True)
-        else:
-            problems.clear("lost_data")
-        if self._scans.last is not None and found.unexplained_chunks:
-            problems.report(
-                "unexplained_orphans",
-                f"{found.unexplained_chunks} chunks that no file refers to cannot come from "
-                "interrupted writes, so the metadata may have lost files; no orphan is deleted",
-                "check the files, then restore a newer backup or run "
-                "`holdfast scan --delete-orphans`",
-                is_urgent=True,
-            )
-        else:
-            problems.clear("unexplained_orphans")
-        if found.lost_held_chunks:
-            text = (
-                f"{found.lost_held_chunks} chunks of deleted files that backups refer to are lost"
-            )
-            problems.report("backup_damaged", text, "take a new backup, and release the old ones")
-        else:
-            problems.clear("backup_damaged")
-        if found.lost_audit_segments:
-            text = f"{found.lost_audit_segments} segments of the audit archive are lost"
-            problems.report("audit_damaged", text, "run `holdfast scan --last` for their records")
-        else:
-            problems.clear("audit_damaged")
-        if short := found.degraded_chunks + found.unavailable_chunks:
-            text = f"{short} of {found.chunks} chunks lack copies or shards"
-            if found.unavailable_chunks:
-                text += f", and {found.unavailable_chunks} of them cannot be read now"
-            advice = "restart the data nodes that are down, wait for rebuilds, or add nodes"
-            problems.report("degraded_data", text, advice)
-        else:
-            problems.clear("degraded_data")
+        text = "1 file is lost" if found.lost_files == 1 else f"{found.lost_files} files are lost"
+        advice = "run `holdfast scan --last` for their names, and write them again or delete them"
+        problems.update("lost_data", text, advice, exists=found.lost_files > 0, is_urgent=True)
+        problems.update(
+            "unexplained_orphans",
+            f"{found.unexplained_chunks} chunks that no file refers to cannot come from "
+            "interrupted writes, so the metadata may have lost files; no orphan is deleted",
+            "check the files, then restore a newer backup or run `holdfast scan --delete-orphans`",
+            exists=self._scans.last is not None and found.unexplained_chunks > 0,
+            is_urgent=True,
+        )
+        text = f"{found.lost_held_chunks} chunks of deleted files that backups refer to are lost"
+        advice = "take a new backup, and release the old ones"
+        problems.update("backup_damaged", text, advice, exists=found.lost_held_chunks > 0)
+        text = f"{found.lost_audit_segments} segments of the audit archive are lost"
+        advice = "run `holdfast scan --last` for their records"
+        problems.update("audit_damaged", text, advice, exists=found.lost_audit_segments > 0)
+        short = found.degraded_chunks + found.unavailable_chunks
+        text = f"{short} of {found.chunks} chunks lack copies or shards"
+        if found.unavailable_chunks:
+            text += f", and {found.unavailable_chunks} of them cannot be read now"
+        advice = "restart the data nodes that are down, wait for rebuilds, or add nodes"
+        problems.update("degraded_data", text, advice, exists=short > 0)
