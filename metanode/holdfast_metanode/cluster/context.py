@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 import structlog
 
-from holdfast_kvstore.errors import NotLeader
+from holdfast_kvstore.errors import NotLeader, StorageFull
 from holdfast_kvstore.runtime.jobs import Jobs
 from holdfast_kvstore.security.secret import Secret
 from holdfast_metanode.audit.aggregator import Aggregator
@@ -23,6 +23,7 @@ from holdfast_metanode.cluster.node_reports import NodeReports
 from holdfast_metanode.cluster.notifiers import AppendNotifier, WatchNotifier
 from holdfast_metanode.cluster.scan_results import ScanResults
 from holdfast_metanode.cluster_clock import ClusterClock
+from holdfast_metanode.commands.files.context import STORE_FULL
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
 from holdfast_metanode.qos.scheduler import OperationScheduler
@@ -178,3 +179,9 @@ class MemberContext:
         to the current term, even right after an election."""
         if self.leadership.look() is None:
             raise NotLeader(self.leader_address())
+
+
+def check_store_room(member: MemberContext) -> None:
+    """Raises StorageFull if tenants must not make the metadata store grow any more."""
+    if member.is_store_full():
+        raise StorageFull(STORE_FULL)

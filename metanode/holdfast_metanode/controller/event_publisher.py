@@ -9,12 +9,11 @@ from itertools import islice
 
 import structlog
 
-from holdfast_kvstore.errors import HoldfastError, StorageFull
+from holdfast_kvstore.errors import HoldfastError
 from holdfast_kvstore.qos import WEIGHT_DEFAULT
 from holdfast_kvstore.streams.records import Record, encode_batch, partition_for
 from holdfast_kvstore.triggers import CONTENT_TYPE
-from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.commands.files.context import STORE_FULL
+from holdfast_metanode.cluster.context import MemberContext, check_store_room
 from holdfast_metanode.state import tables, triggers
 from holdfast_metanode.state.trigger_events import Step, has_work
 from holdfast_proto import command_pb2 as records
@@ -115,8 +114,7 @@ class EventPublisher:
 
     def _next_events(self, tenant_number: int, name: str) -> records.PublishEvents:
         member, now_ms = self._member, self._member.clock.unix_ms()
-        if member.is_store_full():
-            raise StorageFull(STORE_FULL)
+        check_store_room(member)
         with member.machine.view() as view:
             trigger = triggers.get_trigger(view.reader, tenant_number, name)
             topic = triggers.target_of(view.reader, trigger, now_ms)

@@ -23,7 +23,7 @@ from holdfast_metanode.cluster.chunks import (
     slice_spaces,
     space_access,
 )
-from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.context import MemberContext, check_store_room
 from holdfast_metanode.cluster.flash_room import (
     FILL_PERCENT,
     PAUSED,
@@ -31,7 +31,6 @@ from holdfast_metanode.cluster.flash_room import (
     UnreportedCopies,
     room_bytes,
 )
-from holdfast_metanode.commands.files.context import STORE_FULL
 from holdfast_metanode.commands.volumes.reencode import keeps_pools_needlessly
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting.owners import stored_chunk_bytes
@@ -166,8 +165,7 @@ class Reencoder:
         return await self._member.proposer.propose(command)
 
     async def _list(self, step: pb.ReencodeSlices, owner: SliceOwner, cursor: bytes) -> None:
-        if self._member.is_store_full():
-            raise StorageFull(STORE_FULL)
+        check_store_room(self._member)
         with self._member.machine.view() as view:
             if (latest := find_owner(view.reader, owner.id)) is None:
                 return

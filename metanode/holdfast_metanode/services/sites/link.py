@@ -6,12 +6,11 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from holdfast_kvstore.errors import InvalidArgument, StorageFull, Unauthenticated
+from holdfast_kvstore.errors import InvalidArgument, Unauthenticated
 from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import not_audited
-from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.commands.files.context import STORE_FULL
+from holdfast_metanode.cluster.context import MemberContext, check_store_room
 from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.services.sites.admin import check_site
 from holdfast_metanode.services.sites.volume_calls import VolumeCalls, propose
@@ -101,8 +100,8 @@ class SiteLinkService(SiteLinkServicer):
             )
         if kind not in _STORED:
             raise InvalidArgument("the site gateway cannot give this command")
-        if kind == "import_rows" and self._member.is_store_full():
-            raise StorageFull(STORE_FULL)
+        if kind == "import_rows":
+            check_store_room(self._member)
         if needs_pool:
             limits = [
                 load.durable_block_bytes_max

@@ -13,7 +13,6 @@ from holdfast_kvstore.errors import (
     HoldfastError,
     InvalidArgument,
     PermissionDenied,
-    StorageFull,
 )
 from holdfast_kvstore.objects.access import DEFAULT_ACTIONS, PART_OF, Action
 from holdfast_kvstore.objects.extents import refuse_fitted
@@ -26,9 +25,8 @@ from holdfast_metanode.audit.call import CALL, set_client_address
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.auth import access_keys
 from holdfast_metanode.auth.access_keys import checked_rules, stored_scope
-from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.context import MemberContext, check_store_room
 from holdfast_metanode.commands.files.batch import set_error
-from holdfast_metanode.commands.files.context import STORE_FULL
 from holdfast_metanode.commands.machine import CHANGE_LOG
 from holdfast_metanode.services.calls.callers import (
     authenticate,
@@ -171,7 +169,7 @@ class NamespaceService(NamespaceServicer):
             exists = catalog.find_volume(view.reader, tenant.number, request.name) is not None
         chunk_bytes_max = 0
         if not exists:
-            self._check_store()
+            check_store_room(self._member)
             chunk_bytes_max = await durable_chunk_bytes_max(self._member, "a volume")
         volume = await self._manage("create_volume", request, chunk_bytes_max)
         await wait_pool_placed(self._member, volume, f"volume {volume.name!r}")
@@ -221,7 +219,7 @@ class NamespaceService(NamespaceServicer):
         if not request.redundancy:
             return await self._manage("update_volume", request)
         await authenticate_writer(self._member)
-        self._check_store()
+        check_store_room(self._member)
         what = f"the storage for {request.redundancy[:32]}"
         chunk_bytes_max = await durable_chunk_bytes_max(self._member, what)
         room_bytes = reencoding_room_bytes(self._member, request.redundancy)
@@ -235,12 +233,12 @@ class NamespaceService(NamespaceServicer):
 
     @audited("name", "target")
     async def SnapshotVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:
-        self._check_store()
+        check_store_room(self._member)
         return await self._manage("snapshot_volume", request)
 
     @audited("name", "target")
     async def CloneVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:
-        self._check_store()
+        check_store_room(self._member)
         return await self._manage("clone_volume", request)
 
     @audited("name", "target")
@@ -250,7 +248,7 @@ class NamespaceService(NamespaceServicer):
     @audited("name")
     async def MergeVolume(self, request: ns.MergeRequest, context: Any) -> ns.MergeOutcome:
         _, caller = await authenticate_writer(self._member)
-        self._check_store()
+        check_store_room(self._member)
         Selection.of_paths(request.paths)  # Rejects overlong paths before they reach the log.
         request.DiscardUnknownFields()
         with self._member.machine.view() as view:
@@ -290,7 +288,7 @@ class NamespaceService(NamespaceServicer):
         tenant, caller = await authenticate_writer(self._member)
         caller.require_tenant_key("creating an access key")
         require_ticket_rights(self._member, "an access key")
-        self._check_store()
+        check_store_room(self._member)
         secret, now_ms = self._member.secret, self._member.clock.unix_ms()
         key = access_keys.new_access_key(secret, tenant.number, request, now_ms)
         require_known(self._member, key.info)
@@ -314,7 +312,7 @@ class NamespaceService(NamespaceServicer):
         if key is None:
             require_ticket_rights(member, "an access key")
             require_known(member, info)
-            self._check_store()
+            check_store_room(self._member)
             info.created_at_ms = now_ms
             new = access_keys.record_of(secret, tenant.number, info)
             result = await self._propose(records.Command(create_access_key=new), caller, request)
@@ -346,10 +344,6 @@ class NamespaceService(NamespaceServicer):
     ) -> records.Result:
         client_id = session_id(caller, request.client_id)
         return await self._member.proposer.propose(command, client_id, request.sequence)
-
-    def _check_store(self) -> None:
-        if self._member.is_store_full():
-            raise StorageFull(STORE_FULL)
 
 
 def require_known(member: MemberContext, key: ns.AccessKeyInfo) -> None:

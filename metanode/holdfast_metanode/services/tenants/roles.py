@@ -19,7 +19,7 @@ from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.auth import access_keys
 from holdfast_metanode.auth.issuers import Issuer, check_times, refusal, signed_claims
 from holdfast_metanode.auth.trust import check_claims, check_trust
-from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.context import MemberContext, check_store_room
 from holdfast_metanode.commands.files.context import STORE_FULL
 from holdfast_metanode.services.calls.admission import scheduled
 from holdfast_metanode.services.calls.callers import (
@@ -60,8 +60,7 @@ class RolesService(RolesServicer):
                 "must add exactly this URL to identity.issuers on the metadata nodes"
             )
         require_ticket_rights(member, "a role")
-        if member.is_store_full():
-            raise StorageFull(STORE_FULL)
+        check_store_room(member)
         wanted = ns.AccessKeyRequest(description=request.description, scope=request.scope)
         info = access_keys.new_key_info(wanted, member.clock.unix_ms())
         info.role.name, info.role.id = request.name, info.id

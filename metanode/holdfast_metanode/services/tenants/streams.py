@@ -7,15 +7,14 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any
 
-from holdfast_kvstore.errors import InvalidArgument, PermissionDenied, StorageFull
+from holdfast_kvstore.errors import InvalidArgument, PermissionDenied
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import PAGE_MAX
 from holdfast_kvstore.streams import limits, settings
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.audit.text import cleaned
-from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.commands.files.context import STORE_FULL
+from holdfast_metanode.cluster.context import MemberContext, check_store_room
 from holdfast_metanode.services.calls.callers import (
     authenticate,
     authenticate_writer,
@@ -60,8 +59,7 @@ class StreamsService(StreamsServicer):
             exists = topics.find_topic(view.reader, tenant.number, request.topic) is not None
         chunk_bytes_max = 0
         if not exists:
-            if self._member.is_store_full():
-                raise StorageFull(STORE_FULL)
+            check_store_room(self._member)
             chunk_bytes_max = await durable_chunk_bytes_max(self._member, "a topic")
         topic = await self._manage("create_topic", request, chunk_bytes_max)
         await wait_pool_placed(self._member, topic, f"topic {topic.name!r}")
@@ -72,8 +70,7 @@ class StreamsService(StreamsServicer):
         if not request.redundancy:
             return await self._manage("update_topic", request)
         await authenticate_writer(self._member)
-        if self._member.is_store_full():
-            raise StorageFull(STORE_FULL)
+        check_store_room(self._member)
         what = f"the storage for {request.redundancy[:32]}"
         chunk_bytes_max = await durable_chunk_bytes_max(self._member, what)
         room_bytes = reencoding_room_bytes(self._member, request.redundancy)

@@ -6,10 +6,10 @@ import contextlib
 from itertools import islice
 from typing import Any
 
-from holdfast_kvstore.errors import HoldfastError, PermissionDenied, StorageFull
+from holdfast_kvstore.errors import HoldfastError, PermissionDenied
 from holdfast_kvstore.triggers import check_spec, next_tick_ms
 from holdfast_metanode.audit.rules import audited, not_audited
-from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.context import MemberContext, check_store_room
 from holdfast_metanode.commands.files.context import STORE_FULL
 from holdfast_metanode.services.calls.callers import authenticate, authenticate_writer
 from holdfast_metanode.state import triggers
@@ -60,8 +60,7 @@ class TriggersService(TriggersServicer):
         arguments = records.TriggerCommand(principal=caller.principal, request=request)
         if operation == "put_trigger":
             check_spec(request.spec)
-            if self._member.is_store_full():
-                raise StorageFull(STORE_FULL)
+            check_store_room(self._member)
             if schedule := request.spec.schedule:
                 arguments.due_at_ms = next_tick_ms(schedule, self._member.clock.unix_ms())
         command = records.Command()
