@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from google.protobuf.descriptor_pool import Default
+
 from holdfast_metanode.audit.rules import check_declared
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.services.calls.admission import schedule_calls
@@ -29,19 +31,6 @@ from holdfast_metanode.services.tenants.roles import RolesService, TokenExchange
 from holdfast_metanode.services.tenants.streams import StreamsService
 from holdfast_metanode.services.tenants.tenancy import TenancyService
 from holdfast_metanode.services.tenants.triggers import TriggersService
-from holdfast_proto import (
-    audit_pb2,
-    clock_pb2,
-    gateway_pb2,
-    identity_pb2,
-    members_pb2,
-    namespace_pb2,
-    recovery_pb2,
-    sites_pb2,
-    streams_pb2,
-    triggers_pb2,
-)
-from holdfast_proto import meta_pb2 as meta
 
 _SERVICERS: dict[str, Callable[[MemberContext], object]] = {
     "Tenancy": TenancyService,
@@ -65,20 +54,9 @@ _SERVICERS: dict[str, Callable[[MemberContext], object]] = {
     "AdminAudit": AdminAuditService,
     "MemberAudit": MemberAuditService,
 }
-_DESCRIPTORS = {
-    **audit_pb2.DESCRIPTOR.services_by_name,
-    **clock_pb2.DESCRIPTOR.services_by_name,
-    **recovery_pb2.DESCRIPTOR.services_by_name,
-    **identity_pb2.DESCRIPTOR.services_by_name,
-    **members_pb2.DESCRIPTOR.services_by_name,
-    **meta.DESCRIPTOR.services_by_name,
-    **sites_pb2.DESCRIPTOR.services_by_name,
-    **namespace_pb2.DESCRIPTOR.services_by_name,
-    **streams_pb2.DESCRIPTOR.services_by_name,
-    **triggers_pb2.DESCRIPTOR.services_by_name,
-    **gateway_pb2.DESCRIPTOR.services_by_name,
-}
-SERVICES = tuple(_DESCRIPTORS[name].full_name for name in _SERVICERS)
+_DESCRIPTORS = {name: Default().FindServiceByName(f"holdfast.v1.{name}") for name in _SERVICERS}
+"""The descriptor of each service, which its servicer's module has registered on import."""
+SERVICES = tuple(service.full_name for service in _DESCRIPTORS.values())
 """Full names of this project's services."""
 _SCHEDULED = ("Tenancy", "Namespace", "Streams", "Triggers", "TenantAudit", "Roles")
 """The services that pass the tenants' scheduler. Operators and daemons bypass it."""
