@@ -353,15 +353,15 @@ def load_config(path: Path) -> MetanodeConfig:
     Raises ConfigInvalid that names the file and each invalid field.
     """
     values = read_toml(path)
-    for section, field in (("cluster", "secret"), ("metrics", "token")):
+    for section, field, resolve in (
+        ("cluster", "secret", reference_beside),
+        ("metrics", "token", reference_beside),
+        ("member", "ready_file", resolve_path),
+        ("nodes", "ca_file", resolve_path),
+        ("backup", "directory", resolve_path),
+    ):
         if (text := _text_of(values, section, field)) is not None:
-            values[section][field] = reference_beside(path, text)
-    if (text := _text_of(values, "member", "ready_file")) is not None:
-        values["member"]["ready_file"] = resolve_path(path, text)
-    if (text := _text_of(values, "nodes", "ca_file")) is not None:
-        values["nodes"]["ca_file"] = resolve_path(path, text)
-    if (text := _text_of(values, "backup", "directory")) is not None:
-        values["backup"]["directory"] = resolve_path(path, text)
+            values[section][field] = resolve(path, text)
     resolve_key_paths(path, values)
     _resolve_issuer_paths(path, values.get("identity"))
     # Earlier releases resolved these paths against the working directory.

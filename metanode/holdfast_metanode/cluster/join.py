@@ -70,19 +70,14 @@ class Registrar:
         )
 
     def _follows(self) -> bool:
-        return self._bootstrapped() and not self._member.host.role_status.leads
-
-    def _bootstrapped(self) -> bool:
         with self._member.machine.view() as view:
-            return view.bootstrapped()
+            return view.bootstrapped() and not self._member.host.role_status.leads
 
     async def _register(self) -> None:
         with self._member.machine.view() as view:
             found = [known for known in view.members() if known.id == self._wanted.id]
-        if found and (found[0].address, found[0].level_max) == (
-            self._wanted.address,
-            self._wanted.level_max,
-        ):
+        wanted = self._wanted.address, self._wanted.level_max
+        if found and (found[0].address, found[0].level_max) == wanted:
             return
         leader = self._member.leader_address()
         # A member that has moved knows no leader, because the leader sends to its old address.

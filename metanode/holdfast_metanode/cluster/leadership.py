@@ -58,11 +58,10 @@ class Leadership:
             return None
         if role_status.term != self._term or self._interrupted:
             self.since_ms = now_ms
-        if role_status.term != self._term:
             self._number += 1
+        if role_status.term != self._term:
             self._detector.start(now_ms)
         elif self._interrupted:
-            self._number += 1
             self._detector.resume(now_ms)
         self._term, self._interrupted = role_status.term, False
         return self._number

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -63,31 +63,30 @@ def make_only_member(config: MetanodeConfig) -> None:
     """Applies the member's whole log and makes it the only voter. Raises the errors of `look`."""
     data, bytes_max = config.member.data, config.raft.state_bytes_max
     scratch = data / _SCRATCH
-    with _held_log(config) as (log, data_key):
-        store = LmdbStore(data / "state", bytes_max, data_key=data_key)
+    with (
+        _held_log(config) as (log, data_key),
+        closing(LmdbStore(data / "state", bytes_max, data_key=data_key)) as store,
+    ):
+        recovered = recover(log, StateMachine(store), store, ())
+        shutil.rmtree(scratch, ignore_errors=True)
+        beside = LmdbStore(scratch, bytes_max, data_key=data_key)
         try:
-            recovered = recover(log, StateMachine(store), store, ())
-            shutil.rmtree(scratch, ignore_errors=True)
-            beside = LmdbStore(scratch, bytes_max, data_key=data_key)
-            try:
-                _copy(store, beside)
-                machine = StateMachine(beside)
-                _apply_whole_log(machine, recovered, config.member.id)
-                with machine.view() as view:
-                    if not view.bootstrapped():
-                        raise FailedPrecondition(
-                            f"{data} holds no bootstrapped cluster: use the data folder of another "
-                            "member"
-                        )
-                continue_alone(beside, config.member.id, recovered.term, SystemClock().unix_ms())
-                forget_peers(data)
-                _copy(beside, store)
-            finally:
-                beside.close()
-                shutil.rmtree(scratch)
-            recover(log, StateMachine(store), store, ())
+            _copy(store, beside)
+            machine = StateMachine(beside)
+            _apply_whole_log(machine, recovered, config.member.id)
+            with machine.view() as view:
+                if not view.bootstrapped():
+                    raise FailedPrecondition(
+                        f"{data} holds no bootstrapped cluster: use the data folder of another "
+                        "member"
+                    )
+            continue_alone(beside, config.member.id, recovered.term, SystemClock().unix_ms())
+            forget_peers(data)
+            _copy(beside, store)
         finally:
-            store.close()
+            beside.close()
+            shutil.rmtree(scratch)
+        recover(log, StateMachine(store), store, ())
 
 
 @contextmanager
@@ -110,10 +109,8 @@ def _held_log(config: MetanodeConfig) -> Iterator[tuple[RaftLog, EncryptionKey |
         raise FailedPrecondition(f"{data} is in use by a running member: stop it first") from error
     except RaftLogError as error:
         raise Corrupt(f"{error}: use the folder of another member, or a copy") from error
-    try:
+    with closing(log):
         yield log, data_key
-    finally:
-        log.close()
 
 
 def _copy(source: LmdbStore, target: LmdbStore) -> None:

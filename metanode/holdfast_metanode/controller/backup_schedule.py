@@ -50,11 +50,9 @@ class BackupSchedule:
             if not view.bootstrapped():
                 return
             backups, recovery = kept_backups(view.reader), recovery_of(view.reader)
-            cluster, has_data = (
-                view.cluster().cluster_id.hex()[:8],
-                view.counters().durable_spaces,
-            )
-        self._report_age(backups, has_data=bool(has_data))
+            cluster = view.cluster().cluster_id.hex()[:8]
+            has_data = view.counters().durable_spaces > 0
+        self._report_age(backups, has_data=has_data)
         self._report_space(backups)
         is_paused = recovery.is_recovering or member.clock.monotonic_ms() < self._retry_at_ms
         directory = self._settings.directory

@@ -426,8 +426,7 @@ class RaftHost:
     def _note_level(self) -> None:
         if not self._are_members_current:
             with self._machine.view() as view:
-                level = view.cluster().level if view.bootstrapped() else 0
-            self._are_members_current = level >= levels.RECOVERY
+                self._are_members_current = levels.has_level(view.reader, levels.RECOVERY)
 
     def _apply_if_due(self) -> Iterator[None]:
         is_first = True

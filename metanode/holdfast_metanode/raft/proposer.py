@@ -22,6 +22,7 @@ from holdfast_metanode.raft.requests import (
     Read,
 )
 from holdfast_metanode.raft.waiters import no_leader, outcome_unknown
+from holdfast_metanode.state.levels import has_level
 from holdfast_metanode.state.recovery import check_resumed
 from holdfast_proto import command_pb2 as records
 
@@ -129,15 +130,13 @@ class Proposer:
     async def _check_level(self, command: records.Command) -> None:
         """Raises if the cluster's feature level is too low, since older members would crash on the
         command. The level never falls, so only a refusal needs an up-to-date state."""
-        if not self._is_at(command.version):
+        with self._machine.view() as view:
+            is_reached = has_level(view.reader, command.version)
+        if not is_reached:
             await self.read_point()
             with self._machine.view() as view:
                 check_level(command, view.cluster().level)
         self._level_seen = max(self._level_seen, command.version)
-
-    def _is_at(self, level: int) -> bool:
-        with self._machine.view() as view:
-            return view.bootstrapped() and view.cluster().level >= level
 
     async def change_members(self, *steps: MemberStep) -> None:
         """Changes the Raft membership, and returns once the change is applied here."""

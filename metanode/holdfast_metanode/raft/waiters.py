@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import heapq
+import sys
 from dataclasses import dataclass, field
 
 from holdfast_kvstore.errors import HoldfastError, OutcomeUnknown, Unavailable
@@ -53,11 +54,7 @@ class EntryWaiters:
 
     def end(self) -> list[Outcome]:
         """Fails all callers, because the host stops."""
-        found: list[Outcome] = [
-            (waiting.done, outcome_unknown()) for waiting in self._waiting.values()
-        ]
-        self._waiting.clear()
-        return found
+        return self.expire(sys.maxsize)
 
 
 def _lost() -> HoldfastError:
@@ -157,14 +154,7 @@ class ReadWaiters:
 
     def end(self) -> list[Outcome]:
         """Fails all reads, because the host stops."""
-        over: list[Outcome] = []
-        for reads in self._rounds.values():
-            self._fresh.extend(reads)
-        self._fresh.extend(served.read for served in self._served)
-        over.extend((read.done, no_leader()) for read in self._fresh)
-        self._rounds.clear()
-        self._served, self._fresh = [], []
-        return over
+        return self.expire(sys.maxsize)
 
 
 def no_leader() -> HoldfastError:

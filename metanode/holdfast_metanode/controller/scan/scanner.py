@@ -131,10 +131,8 @@ class Scanner:
             recovery = recovery_of(view.reader)
         if recovery.is_searching and is_search_over and not recovery.is_recovering:
             await self._propose(RecoveryCommand(end_search=True))
-        found.summary.started_at_ms, found.summary.ended_at_ms = (
-            started_at_ms,
-            member.clock.unix_ms(),
-        )
+        found.summary.started_at_ms = started_at_ms
+        found.summary.ended_at_ms = member.clock.unix_ms()
         with member.machine.view() as view:
             stored = stored_summary(view.reader) or ScanSummary()
             if recovery_of(view.reader).is_recovering:

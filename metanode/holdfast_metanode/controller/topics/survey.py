@@ -59,10 +59,8 @@ class Survey:
     @property
     def is_due(self) -> bool:
         """Whether a pass should run now."""
-        total, ratio = (
-            self._clean_bytes + self._cleanable_bytes,
-            self._settings.min_cleanable_dirty_ratio,
-        )
+        total = self._clean_bytes + self._cleanable_bytes
+        ratio = self._settings.min_cleanable_dirty_ratio
         return self._due_ms <= self._now_ms or self._cleanable_bytes >= max(1, ratio * total)
 
     def next_due_ms(self, delay_ms: int) -> int:

@@ -103,10 +103,8 @@ class SiteLinkService(SiteLinkServicer):
         if kind == "import_rows":
             check_store_room(self._member)
         if needs_pool:
-            limits = [
-                load.durable_block_bytes_max
-                for load in (await reported_loads(self._member)).values()
-            ]
+            loads = await reported_loads(self._member)
+            limits = [load.durable_block_bytes_max for load in loads.values()]
             request.chunk_bytes_max = min(filter(None, limits), default=0)
         if kind == "merge_directory":  # The gateway's time may come from a clock in doubt.
             asked = request.merge_directory

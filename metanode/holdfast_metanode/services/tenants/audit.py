@@ -66,10 +66,8 @@ class _Queries:
             log, start = log_id(number, request.category), min(request.after + 1, POSITION_MAX)
             if (segment := next(archive.segments(view.reader, log, start), None)) is None:
                 return queries.read_log(view.reader, number, request.category, request.after)
-            head, files = (
-                read_head(view.reader, log),
-                AuditSegmentFiles(self._member, view, [segment]),
-            )
+            head = read_head(view.reader, log)
+            files = AuditSegmentFiles(self._member, view, [segment])
         entries = await asyncio.wrap_future(self._readers.submit(_entries, files, segment))
         wanted = [entry for entry in entries if entry.position >= start]
         return audit.AuditReadReply(head=head, entries=wanted, more=bool(wanted))
