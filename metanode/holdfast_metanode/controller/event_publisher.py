@@ -9,12 +9,11 @@ from itertools import islice
 
 import structlog
 
-from holdfast_kvstore.errors import HoldfastError, StorageFull
+from holdfast_kvstore.errors import HoldfastError
 from holdfast_kvstore.qos import WEIGHT_DEFAULT
 from holdfast_kvstore.streams.records import Record, encode_batch, partition_for
 from holdfast_kvstore.triggers import CONTENT_TYPE
-from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.commands.files.context import STORE_FULL
+from holdfast_metanode.cluster.context import MemberContext, check_store_room
 from holdfast_metanode.state import tables, triggers
 from holdfast_metanode.state.trigger_events import Step, has_work
 from holdfast_proto import command_pb2 as records
@@ -25,11 +24,11 @@ _IDLE_S = 0.5
 _POLL_S = 0.05
 _PAGE = 100
 _STEPS_MAX = 16
-"""Steps in progress at a time. Each tenant has at most one."""
+"""The most steps in progress at a time. Each tenant has at most one."""
 _RETRY_S = 1.0
 _TURN_S = 5.0
 _STEP_OPERATIONS = 100
-"""What a step counts for in its tenant's fair share of this member."""
+"""The number of operations that one step is charged in its tenant's fair share."""
 
 
 class EventPublisher:
@@ -43,9 +42,9 @@ class EventPublisher:
         self._slots = asyncio.Semaphore(_STEPS_MAX)
         self._busy_tenants: set[int] = set()
         self._paused_until_s: dict[int, float] = {}
-        """By the id of a trigger whose last step failed."""
+        """When to retry each trigger whose last step failed, by the trigger's id."""
         self.counts = {"trigger_events": 0, "trigger_failures": 0}
-        """The values of the metrics of these names. Any thread may read them."""
+        """Counters by metric name. Any thread may read them."""
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
@@ -55,7 +54,7 @@ class EventPublisher:
             )
 
     async def _search(self, tasks: asyncio.TaskGroup) -> float:
-        """Goes once through all triggers, in pages, and rests for most of the time."""
+        """Scans all triggers page by page, starts those with work, and returns the next pause."""
         now_s, start = time.monotonic(), b""
         self._paused_until_s = {k: v for k, v in self._paused_until_s.items() if v > now_s}
         due: dict[int, list[str]] = defaultdict(list)
@@ -84,7 +83,7 @@ class EventPublisher:
                 async with self._slots:
                     await self._step(tenant_number, name)
                 await asyncio.sleep(0)
-        except Exception as error:  # It would end the task group, and with it the member.
+        except Exception as error:  # An escaping error would stop the whole member.
             self._member.jobs.note_error("publish_events", error)
             await asyncio.sleep(_RETRY_S)
         self._busy_tenants.remove(tenant_number)
@@ -106,8 +105,8 @@ class EventPublisher:
                     self.counts["trigger_events"] += max(0, events)
                     return
         except HoldfastError:
-            pass  # The trigger's owner sees a lasting cause in its state.
-        # Tenants choose what is read here. A bug that it provokes must not stop every leader.
+            pass  # If the cause persists, the trigger's status shows it to its owner.
+        # Tenants control the input here, and a bug that it triggers must not crash each leader.
         except Exception:
             _LOG.exception("a trigger failed unexpectedly", tenant=tenant_number, trigger=name)
         self.counts["trigger_failures"] += 1
@@ -115,8 +114,7 @@ class EventPublisher:
 
     def _next_events(self, tenant_number: int, name: str) -> records.PublishEvents:
         member, now_ms = self._member, self._member.clock.unix_ms()
-        if member.is_store_full():
-            raise StorageFull(STORE_FULL)
+        check_store_room(member)
         with member.machine.view() as view:
             trigger = triggers.get_trigger(view.reader, tenant_number, name)
             topic = triggers.target_of(view.reader, trigger, now_ms)

@@ -39,7 +39,7 @@ from holdfast_proto.recovery_pb2 import RecoveryCommand, Relocations, ScanSummar
 
 _LOOK_S = 0.25
 _SLICE_S = 0.02
-"""A background scan works for so long between two pauses."""
+"""How long a background scan works between two pauses."""
 _KEYS_PER_CALL = 2048
 _Result = TypeVar("_Result")
 
@@ -131,10 +131,8 @@ class Scanner:
             recovery = recovery_of(view.reader)
         if recovery.is_searching and is_search_over and not recovery.is_recovering:
             await self._propose(RecoveryCommand(end_search=True))
-        found.summary.started_at_ms, found.summary.ended_at_ms = (
-            started_at_ms,
-            member.clock.unix_ms(),
-        )
+        found.summary.started_at_ms = started_at_ms
+        found.summary.ended_at_ms = member.clock.unix_ms()
         with member.machine.view() as view:
             stored = stored_summary(view.reader) or ScanSummary()
             if recovery_of(view.reader).is_recovering:
@@ -144,7 +142,7 @@ class Scanner:
             found.summary.unavailable_chunks
             and found.summary.lost_files < before.summary.lost_files
         ):
-            # A loss cannot be confirmed again while its owners are away.
+            # Keep the earlier findings: a loss cannot be confirmed while its owners are down.
             result.lost, found.summary.lost_files = before.lost, before.summary.lost_files
             found.summary.lost_chunks = before.summary.lost_chunks
         if stored.lost_files != found.summary.lost_files and member.has_level(levels.RECOVERY):
@@ -155,9 +153,9 @@ class Scanner:
         await self._member.proposer.propose(records.Command(recovery=step))
 
     async def _compare(self) -> tuple[Differences, bool]:
-        """After a restore, it first relocates lost slices that lie in other pools.
+        """Runs a comparison. After a restore, it first relocates lost slices found in other pools.
 
-        Also returns whether no orphan can be the copy of a lost slice.
+        Returns the differences, and whether it is certain that no orphan is a copy of a lost slice.
         """
         member, moved_before = self._member, set[bytes]()
         while True:
@@ -211,7 +209,7 @@ class Scanner:
             raise
 
     def _pause(self) -> None:
-        """Keeps a background scan to its share of the time, and ends one that is not wanted."""
+        """Sleeps to keep a scan to its share of time. Raises Unavailable if it must stop."""
         worked_s = min(time.monotonic() - self._working_since_s, 1.0)
         if worked_s >= _SLICE_S:
             if self._scans.awaited < self._scans.begun:
@@ -226,7 +224,7 @@ class Scanner:
             return Chunks(view.map(), self._member.node_ca()), space
 
     def _confirm(self, found: Differences) -> dict[bytes, int]:
-        """Asks for the suspects as a reader would. Returns the bits of each slice's lost chunks."""
+        """Looks up the suspect chunks as a client would. Returns a mask of lost ones by slice."""
         lost: dict[bytes, int] = defaultdict(int)
         batches: dict[int, list[bytes]] = defaultdict(list)
         for (number, slice_id), bits in found.suspects.items():
@@ -240,7 +238,7 @@ class Scanner:
 
     def _statuses(self, found: Differences, number: int, keys: list[bytes]) -> Sequence[int]:
         with self._member.machine.view() as view:
-            if not view.map().nodes:  # All were removed, so none can return with a chunk.
+            if not view.map().nodes:  # No data node is left that could return with a chunk.
                 return [KeyStatus.MISS] * len(keys)
         chunks, space = self._open(found, number)
         with chunks:
@@ -273,42 +271,26 @@ class Scanner:
         problems = self._member.problems
         with self._member.machine.view() as view:
             found = self._scans.summary(view.reader) or ScanSummary()
-        if found.lost_files:
-            files = "1 file is" if found.lost_files == 1 else f"{found.lost_files} files are"
-            advice = (
-                "run `holdfast scan --last` for their names, and write them again or delete them"
-            )
-            problems.report("lost_data", f"{files} lost", advice, is_urgent=True)
-        else:
-            problems.clear("lost_data")
-        if self._scans.last is not None and found.unexplained_chunks:
-            problems.report(
-                "unexplained_orphans",
-                f"{found.unexplained_chunks} chunks that no file refers to cannot come from "
-                "interrupted writes, so the metadata may have lost files; no orphan is deleted",
-                "check the files, then restore a newer backup or run "
-                "`holdfast scan --delete-orphans`",
-                is_urgent=True,
-            )
-        else:
-            problems.clear("unexplained_orphans")
-        if found.lost_held_chunks:
-            text = (
-                f"{found.lost_held_chunks} chunks of deleted files that backups refer to are lost"
-            )
-            problems.report("backup_damaged", text, "take a new backup, and release the old ones")
-        else:
-            problems.clear("backup_damaged")
-        if found.lost_audit_segments:
-            text = f"{found.lost_audit_segments} segments of the audit archive are lost"
-            problems.report("audit_damaged", text, "run `holdfast scan --last` for their records")
-        else:
-            problems.clear("audit_damaged")
-        if short := found.degraded_chunks + found.unavailable_chunks:
-            text = f"{short} of {found.chunks} chunks lack copies or shards"
-            if found.unavailable_chunks:
-                text += f", and {found.unavailable_chunks} of them cannot be read now"
-            advice = "restart the data nodes that are down, wait for rebuilds, or add nodes"
-            problems.report("degraded_data", text, advice)
-        else:
-            problems.clear("degraded_data")
+        text = "1 file is lost" if found.lost_files == 1 else f"{found.lost_files} files are lost"
+        advice = "run `holdfast scan --last` for their names, and write them again or delete them"
+        problems.update("lost_data", text, advice, exists=found.lost_files > 0, is_urgent=True)
+        problems.update(
+            "unexplained_orphans",
+            f"{found.unexplained_chunks} chunks that no file refers to cannot come from "
+            "interrupted writes, so the metadata may have lost files; no orphan is deleted",
+            "check the files, then restore a newer backup or run `holdfast scan --delete-orphans`",
+            exists=self._scans.last is not None and found.unexplained_chunks > 0,
+            is_urgent=True,
+        )
+        text = f"{found.lost_held_chunks} chunks of deleted files that backups refer to are lost"
+        advice = "take a new backup, and release the old ones"
+        problems.update("backup_damaged", text, advice, exists=found.lost_held_chunks > 0)
+        text = f"{found.lost_audit_segments} segments of the audit archive are lost"
+        advice = "run `holdfast scan --last` for their records"
+        problems.update("audit_damaged", text, advice, exists=found.lost_audit_segments > 0)
+        short = found.degraded_chunks + found.unavailable_chunks
+        text = f"{short} of {found.chunks} chunks lack copies or shards"
+        if found.unavailable_chunks:
+            text += f", and {found.unavailable_chunks} of them cannot be read now"
+        advice = "restart the data nodes that are down, wait for rebuilds, or add nodes"
+        problems.update("degraded_data", text, advice, exists=short > 0)

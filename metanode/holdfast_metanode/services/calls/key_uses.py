@@ -5,20 +5,18 @@ from __future__ import annotations
 from itertools import islice
 from typing import Any
 
-import grpc.aio
-
 from holdfast_kvstore.errors import NotLeader
 from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_metanode.audit.call import AuditCall
 from holdfast_metanode.audit.rules import not_audited
 from holdfast_metanode.clock import Clock
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.raft.channels import Channels, error_of
+from holdfast_metanode.raft.channels import Channels
 from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
-from holdfast_proto.namespace_pb2_grpc import MemberKeysServicer, MemberKeysStub
+from holdfast_proto.namespace_pb2_grpc import MemberKeysServicer
 
 _NOTE = "/holdfast.v1.MemberKeys/NoteKeyUses"
 _RESOLUTION_MS = 60_000
@@ -30,12 +28,12 @@ _KEYS_MAX = 100_000
 
 
 class KeyUses:
-    """For one event loop."""
+    """Collects the last use of each access key at this member. It is used on one event loop."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._noted_ms: LruCache[str, int] = LruCache(_KEYS_MAX)
-        """Monotonic times."""
+        """When each key was last noted, on the monotonic clock."""
         self._waiting: dict[str, int] = {}
 
     def note(self, call: AuditCall, method: str, body: bytes) -> None:
@@ -68,7 +66,7 @@ class KeyUses:
 
 
 def _renews(method: str, body: bytes) -> bool:
-    """Returns whether a gateway makes this call also for a client that it has only cached."""
+    """Returns whether a gateway makes this call to renew its cache, even for an idle client."""
     if method.endswith("Tenancy/OpenSpace"):
         return bool(meta.OpenSpaceRequest.FromString(body).number)
     return method.endswith(("Tenancy/Authenticate", "Tenancy/GetMap"))
@@ -80,14 +78,7 @@ async def _store(member: MemberContext, channels: Channels, uses: ns.KeyUses) ->
         return
     if (address := member.leader_address()) is None:
         raise NotLeader(None)
-    metadata = channels.signed(_NOTE, uses.SerializeToString())
-    async with channels.shared(address) as channel:
-        try:
-            await MemberKeysStub(channel).NoteKeyUses(
-                uses, metadata=metadata, timeout=_CALL_DEADLINE_S
-            )
-        except grpc.aio.AioRpcError as error:
-            raise error_of(error) from error
+    await channels.call(address, _NOTE, uses, ns.KeyUses, _CALL_DEADLINE_S)
 
 
 class MemberKeysService(MemberKeysServicer):

@@ -6,12 +6,11 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from holdfast_kvstore.errors import InvalidArgument, StorageFull, Unauthenticated
+from holdfast_kvstore.errors import InvalidArgument, Unauthenticated
 from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import not_audited
-from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.commands.files.context import STORE_FULL
+from holdfast_metanode.cluster.context import MemberContext, check_store_room
 from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.services.sites.admin import check_site
 from holdfast_metanode.services.sites.volume_calls import VolumeCalls, propose
@@ -30,7 +29,7 @@ from holdfast_proto.sites_pb2_grpc import SiteLinkServicer
 _LONG_POLL_MS = 700
 _LOOK_S = 0.27
 _GATHER_S = 0.01
-"""A busy state is looked at no more often than this."""
+"""The least time between two checks of a state that keeps changing."""
 _STORED = (
     "merge_directory",
     "begin_import",
@@ -42,7 +41,7 @@ _STORED = (
 
 
 class SiteLinkService(SiteLinkServicer):
-    """The gateway passes on what it gets. Decisions are made here."""
+    """Serves the site gateway, which only forwards calls. All decisions are made here."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -87,7 +86,8 @@ class SiteLinkService(SiteLinkServicer):
         if kind == "resume_import":  # A new leader may not have applied the last page yet.
             await self._member.proposer.read_point()
         with self._member.machine.view() as view:
-            if request.certificate:  # The directory of a removed site is not its namesake's.
+            # Go by certificate, since a new site may reuse a removed one's name.
+            if request.certificate:
                 request.site = _peer_of(view.reader, request.certificate).info.name
                 request.certificate = b""
             request.volume = records.stored_id(records.local_site(view.reader), request.volume)
@@ -100,15 +100,13 @@ class SiteLinkService(SiteLinkServicer):
             )
         if kind not in _STORED:
             raise InvalidArgument("the site gateway cannot give this command")
-        if kind == "import_rows" and self._member.is_store_full():
-            raise StorageFull(STORE_FULL)
+        if kind == "import_rows":
+            check_store_room(self._member)
         if needs_pool:
-            limits = [
-                load.durable_block_bytes_max
-                for load in (await reported_loads(self._member)).values()
-            ]
+            loads = await reported_loads(self._member)
+            limits = [load.durable_block_bytes_max for load in loads.values()]
             request.chunk_bytes_max = min(filter(None, limits), default=0)
-        if kind == "merge_directory":  # The gateway may have read the time while it was in doubt.
+        if kind == "merge_directory":  # The gateway's time may come from a clock in doubt.
             asked = request.merge_directory
             asked.asked_at_ms = min(asked.asked_at_ms, self._member.clock.unix_ms())
         request.grace_ms = self._member.config.volumes.gc_grace_s * 1000
@@ -126,7 +124,7 @@ class SiteLinkService(SiteLinkServicer):
         return await propose(self._member, pb.SiteCommand(add_peer=joining))
 
     async def _poll(self, site: str, request: pb.SiteCall) -> pb.SiteReply:
-        """A lease that is reported as held was not recalled when the call began."""
+        """Answers a site's long poll. A read lease listed as held was unrecalled at its start."""
         poll = request.poll
         if poll.released:
             released = pb.Serials(serials=poll.released)
