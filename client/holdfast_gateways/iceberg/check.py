@@ -1,4 +1,4 @@
-"""The check of `holdfast validate` for this gateway."""
+"""The check that `holdfast validate` runs against the Iceberg catalog."""
 
 from __future__ import annotations
 

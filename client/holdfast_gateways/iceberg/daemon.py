@@ -1,4 +1,4 @@
-"""The Iceberg catalog: authenticates each record, and runs it in its tenant's worker process."""
+"""The Iceberg catalog: authenticates each request, and runs it in its tenant's worker process."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ WORKER_MEMORY_BYTES = 4 << 30
 _BODY_BYTES_MAX = 4 << 20
 _FORM_BYTES_MAX = 4 << 10
 _UNAUTHENTICATED = ""
-"""Holds the slots of requests whose tenant is not known yet."""
+"""The tenant name under which requests are admitted until their real tenant is known."""
 _ROUTES = [
     (re.compile(re.sub(r"{(\w+)}", r"(?P<\1>[^/]+)", endpoint)), endpoint)
     for endpoint in OPERATIONS
@@ -67,7 +67,6 @@ class IcebergGateway(HttpGateway):
         self._workers = TenantWorkers(worker.handle, self.upstream, config, memory_bytes)
 
     def listen(self) -> str:
-        """See `Gateway.listen`."""
         self.run_job(self._maintainer, 10)
         if self.upstream.token is not None:
             self.run_job(TopicTables(self, self._maintainer), 10)
@@ -75,7 +74,6 @@ class IcebergGateway(HttpGateway):
         return super().listen()
 
     def error_response(self, record: Record, error: Exception) -> tuple[str, Response]:
-        """See `HttpGateway.error_response`."""
         if has_lost_worker(error) and record.operation == "update_table":
             error = CommitStateUnknownException(str(error))
         status, code = status_of(error)
@@ -84,7 +82,6 @@ class IcebergGateway(HttpGateway):
         return code, _json(status, error_body(error))
 
     async def handle(self, record: Record) -> Response:
-        """See `HttpGateway.handle`."""
         exchange = record.exchange
         target = f"{exchange.method} {exchange.path}"
         if target == "POST /v1/oauth/tokens":
@@ -122,7 +119,7 @@ class IcebergGateway(HttpGateway):
         return Response(204) if response.status == 204 else response
 
     async def _get_token(self, record: Record) -> Response:
-        """OAuth 2 for clients that take `ID:SECRET`. The token is the key itself."""
+        """Serves OAuth 2 to clients that log in with `ID:SECRET`. The token is the key itself."""
         record.operation, exchange = "get_token", record.exchange
         form = dict(parse_qsl((await record.body(_FORM_BYTES_MAX)).decode("latin-1")))
         key_id, secret = form.get("client_id", ""), form.get("client_secret", "")
@@ -136,7 +133,7 @@ class IcebergGateway(HttpGateway):
         return _json(200, {"access_token": key, "token_type": "bearer", "issued_token_type": kind})
 
     async def _authenticate(self, record: Record, key: str) -> None:
-        if not is_well_formed(key):  # The cluster records all other refusals.
+        if not is_well_formed(key):  # The cluster audits all other refusals.
             reason = "the request has no well-formed key"
             self.refusals.add(Refusal(record.exchange.host, action=record.operation, reason=reason))
             raise Unauthenticated(
@@ -149,7 +146,7 @@ class IcebergGateway(HttpGateway):
 
 
 def _decoded(text: str) -> str:
-    """Java clients send a space as "+", and all clients escape a real "+"."""
+    """Decodes a part of a path. Java clients send a space as "+", and all escape a real "+"."""
     try:
         return unquote_plus(text, errors="strict")
     except UnicodeError:

@@ -35,7 +35,7 @@ EXPECTED_ERRORS: tuple[type[Exception], ...] = (HoldfastError, *_ICEBERG_ERRORS)
 def status_of(error: Exception) -> tuple[int, str]:
     """Returns the HTTP status and Iceberg's name for one of `EXPECTED_ERRORS`.
 
-    After a 4xx, clients delete the files of their commit, so it must mean that nothing has changed.
+    After a 4xx, clients delete the files of their commit, so a 4xx must mean that nothing changed.
     """
     if not isinstance(error, HoldfastError):
         return _ICEBERG_ERRORS[type(error)]
@@ -53,7 +53,7 @@ def error_body(error: Exception) -> dict[str, object]:
 
 
 class Message(BaseModel):
-    """A JSON body, whose names have hyphens."""
+    """A JSON body of the REST API, in which field names have hyphens instead of underscores."""
 
     model_config = ConfigDict(alias_generator=lambda name: name.replace("_", "-"))
 
@@ -68,21 +68,21 @@ def invalid_body(error: Exception) -> InvalidArgument:
 
 
 class CreateNamespace(Message):
-    """`CreateNamespaceRequest`."""
+    """The REST API's `CreateNamespaceRequest`."""
 
     namespace: tuple[str, ...]
     properties: dict[str, str] | None = None
 
 
 class UpdateProperties(Message):
-    """`UpdateNamespacePropertiesRequest`."""
+    """The REST API's `UpdateNamespacePropertiesRequest`."""
 
     removals: set[str] | None = None
     updates: dict[str, str] | None = None
 
 
 class CreateTable(Message):
-    """`CreateTableRequest`."""
+    """The REST API's `CreateTableRequest`."""
 
     name: str
     table_schema: Schema = Field(alias="schema")
@@ -94,7 +94,7 @@ class CreateTable(Message):
 
 
 class RegisterTable(Message):
-    """`RegisterTableRequest`."""
+    """The REST API's `RegisterTableRequest`."""
 
     name: str
     metadata_location: str
@@ -102,21 +102,21 @@ class RegisterTable(Message):
 
 
 class CommitTable(Message):
-    """`CommitTableRequest`."""
+    """The REST API's `CommitTableRequest`."""
 
     requirements: list[TableRequirement]
     updates: list[TableUpdate]
 
 
 class TableName(Message):
-    """`TableIdentifier`."""
+    """The REST API's `TableIdentifier`."""
 
     namespace: tuple[str, ...]
     name: str
 
 
 class RenameTable(Message):
-    """`RenameTableRequest`."""
+    """The REST API's `RenameTableRequest`."""
 
     source: TableName
     destination: TableName

@@ -24,7 +24,7 @@ LEVEL_SEPARATOR = "\x1f"
 Json = dict[str, Any]
 _Message = TypeVar("_Message", bound=messages.Message)
 _WITHOUT_RETRIES = re.compile(r"PyIceberg/0\.([0-9]|1[01])\.")
-"""Clients that give up an append at its first conflict."""
+"""Matches the user agents of clients that give up an append at its first conflict."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class Call:
     warehouse: Warehouse
     namespace: Identifier
     table: Identifier
-    """With its namespace."""
+    """The levels of the table's namespace, followed by the table's name."""
     query: Mapping[str, str]
     body: bytes
     s3_url: str
@@ -44,7 +44,7 @@ class Call:
     user_agent: str
 
     def parsed(self, kind: type[_Message]) -> _Message:
-        """Returns the body. Raises InvalidArgument."""
+        """Returns the body as a message of type `kind`. Raises InvalidArgument if it is not one."""
         try:
             return kind.model_validate_json(self.body)
         except (ValueError, LookupError, TypeError, AttributeError, ValidationError) as error:
@@ -105,7 +105,7 @@ def _create_table(call: Call) -> Json:
         request.write_order or UNSORTED_SORT_ORDER,
         request.properties or {},
     )
-    access = _access(call, name, staged)  # If this fails, no table is left behind.
+    access = _access(call, name, staged)  # First, so that its failure leaves no table behind.
     state = staged if request.stage_create else call.warehouse.create(name, staged.metadata)
     return _described(state) | access
 
@@ -186,13 +186,13 @@ OPERATIONS: dict[str, Callable[[Call], Json | None]] = {
     f"DELETE {_TABLE}": _drop_table,
     "POST /v1/{prefix}/tables/rename": _rename_table,
 }
-"""By method and path, in the notation in which the catalog advertises them."""
+"""The handlers by method and path, in the notation in which the catalog advertises endpoints."""
 
 
 def storage_settings(s3_url: str, state: TableState) -> dict[str, str]:
-    """Returns the FileIO properties that lead to the S3 gateway."""
+    """Returns the FileIO properties that point a client at the S3 gateway."""
     bucket = state.io.bucket
-    # With these, Java reads a cloned table's older files from the clone, not from their origin.
+    # The aliases make Java read a cloned table's older files from the clone, not from its origin.
     aliases = {f"s3.access-points.{one}": bucket for one in state.io.origins if one != bucket}
     return aliases | {
         "s3.endpoint": s3_url,

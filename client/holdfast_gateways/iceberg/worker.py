@@ -1,4 +1,4 @@
-"""Runs the catalog's operations in a tenant's worker process, which alone parses its tables."""
+"""Runs the catalog's operations in a tenant's worker, the only process that parses its tables."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from holdfast_kvstore.runtime.request_metrics import OK
 
 
 def handle(client: Client, facts: Json, body: bytes) -> tuple[Json, bytes]:
-    """Returns the status, the code and the tables that have changed, and the response's body."""
+    """Runs one operation. Returns its outcome (status, code, changed tables) and response body."""
     parts, query = facts["parts"], dict(parse_qsl(facts["query"]))
     name = parts.get("prefix") or re.sub(r"^\w+://|/$", "", query.get("warehouse", ""))
     if not name:
@@ -38,7 +38,7 @@ def handle(client: Client, facts: Json, body: bytes) -> tuple[Json, bytes]:
         with reporting_commits(committed.append):
             result = client.volumes.run(name, run)
         status, code = 204 if result is None else 200, OK
-    except Unauthenticated:  # It also ends the key's client.
+    except Unauthenticated:  # It must propagate, so that the key's client is closed.
         raise
     except EXPECTED_ERRORS as error:
         (status, code), result = status_of(error), error_body(error)

@@ -1,1 +1,1 @@
-"""A broker for unmodified Kafka clients, which keeps no data. It needs the extra `streams`."""
+"""A Kafka broker that keeps no data of its own. It needs the extra `streams`."""

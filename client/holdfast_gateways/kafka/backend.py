@@ -1,4 +1,4 @@
-"""Calls the cluster with the callers' own keys, within their tenants' slots."""
+"""Calls the cluster with each caller's own key, and limits each tenant's concurrent calls."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ _LOGINS_MAX = 8
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """An authenticated key at one address."""
+    """An authenticated client: its tenant, its IP address and its credentials."""
 
     tenant: str
     host: str
     login: tuple[str, str] = field(default=("", ""), repr=False)
-    """The tenant that it named, if any, and its key."""
+    """The tenant that the client named at login, if any, and the client's key."""
 
 
 class Backend:
-    """Used from one event loop. Logins, long polls and other calls each have their own slots."""
+    """Calls the cluster from one event loop. Logins, long polls and calls have separate slots."""
 
     def __init__(self, clients: ClientCache, calls_max: int) -> None:
         self._clients = clients
@@ -37,10 +37,10 @@ class Backend:
         self._logins = QueuedCallSlots(_LOGINS_MAX, ADMISSION_S)
 
     async def log_in(self, tenant: str, key: str, host: str) -> Caller:
-        """Asks the cluster about a key. Raises Unauthenticated, and the errors of connecting."""
+        """Returns the caller that a key identifies. Raises Unauthenticated or connection errors."""
 
         def identify(cluster: Cluster) -> str:
-            cluster.gateways("kafka")  # A cached client may not know yet that its key was revoked.
+            cluster.gateways("kafka")  # Asks the cluster, as a cached key may have been revoked.
             return cluster.tenant
 
         await self._logins.take(host)
@@ -59,7 +59,7 @@ class Backend:
             self._slots.give_back(caller.tenant)
 
     async def run(self, caller: Caller, action: Callable[[Cluster], Result]) -> Result:
-        """As `call`, for a task that holds a slot. A cancellation waits for the call's end."""
+        """Calls `action` for a task that already holds a slot. A cancellation waits for it."""
 
         def work() -> Result:
             with on_behalf_of(caller.host), self._clients.lease(*caller.login) as client:

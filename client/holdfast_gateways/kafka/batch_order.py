@@ -1,10 +1,10 @@
-"""Follows the batches of an idempotent producer on one connection, to keep them in order.
+"""Tracks the batches of an idempotent producer on one connection, to keep them in order.
 
-A producer has several batches in flight. librdkafka takes the success of one as proof of all
-before it, so a batch must never be stored behind one that has failed. The cluster sees to that
-by the producer's sequence numbers, unless it has forgotten the producer. It then needs to know
-which batch is the oldest that the producer still waits for. That is the one with which the producer
-starts over after a passing error.
+A producer has several batches in flight. librdkafka takes the success of one as proof that all
+earlier ones succeeded, so a batch must never be stored after one that failed. The cluster ensures
+this by sequence numbers, unless it has forgotten the producer. In that case the cluster needs to
+know the oldest batch that the producer still waits for, which is the batch from which the producer
+resends after a transient error.
 """
 
 from __future__ import annotations
@@ -19,23 +19,23 @@ from holdfast_kvstore.streams.batches import PRODUCER
 
 _PARTITIONS_MAX = 4096
 _STALE_S = 30.0
-"""A producer that has not sent a batch again by then has probably given it up."""
+"""A producer that has not resent a batch within this time has probably given up on the batch."""
 _SEQUENCES = 1 << 31
 
 
 class Arrival(NamedTuple):
-    """What the connection has seen before a batch."""
+    """The arrival of a batch, and how it relates to the previous batch of its partition."""
 
     place: int
     """The hash of topic and partition, because a name may be long."""
     producer: tuple[int, int]
-    """The id and the epoch."""
+    """The producer's id and epoch."""
     sequence: int
     time_s: float
     starts_over: bool = False
-    """Whether the producer has gone back to this batch, which is therefore its oldest."""
+    """Whether the producer is resending from this batch, which is thus its oldest pending one."""
     follows_unstored: bool = False
-    """Whether it comes behind a batch that is still in progress, or that has to be sent again."""
+    """Whether the batch follows one that is still in progress, or that has to be sent again."""
 
 
 class BatchOrder:
@@ -45,7 +45,7 @@ class BatchOrder:
         self._latest: dict[int, Arrival] = {}
 
     def arrive(self, topic: Hashable, partition: int, batch: memoryview | int) -> Arrival | None:
-        """Notes a batch, in the order of the requests. Returns None if it has no producer id."""
+        """Records a batch; call it in request order. Returns None if it has no producer id."""
         place = hash((topic, partition))
         previous = self._latest.pop(place, None)
         if isinstance(batch, int) or len(batch) < PRODUCER.size:
@@ -58,7 +58,7 @@ class BatchOrder:
             is_back = (previous.sequence - sequence) % _SEQUENCES < _SEQUENCES // 2
             arrival = arrival._replace(starts_over=is_back, follows_unstored=not is_back)
         if len(self._latest) >= _PARTITIONS_MAX:
-            # Older entries that are still in use stay, so that their partitions get through.
+            # Evict the newest entry unless the oldest is stale, so older partitions make progress.
             oldest = next(iter(self._latest.values()))
             is_stale = arrival.time_s - oldest.time_s > _STALE_S
             del self._latest[oldest.place if is_stale else next(reversed(self._latest))]
@@ -66,10 +66,10 @@ class BatchOrder:
         return arrival
 
     def settle(self, arrival: Arrival, result: dict[str, Any]) -> None:
-        """Notes the result of a batch, and turns a gap behind a failure into a passing error.
+        """Records a batch's result. A sequence gap after a failed batch becomes a retriable error.
 
-        A producer that is told of a gap starts a new epoch. It sends all unacknowledged batches
-        under new sequence numbers, also those that were stored although their outcome was unknown.
+        A producer that is told of a gap starts a new epoch and resends all unacknowledged batches
+        under new sequence numbers. That would duplicate those stored with an unknown outcome.
         """
         code = result.get("error_code")
         if code == ErrorCode.out_of_order_sequence_number and arrival.follows_unstored:

@@ -1,4 +1,4 @@
-"""The bytes of one connection."""
+"""Buffered reading and writing of one connection."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ _READ_AHEAD_BYTES = 32 << 10
 
 
 class Stream(asyncio.BufferedProtocol):
-    """A connection's bytes. A large frame is received straight into its own buffer.
+    """An asyncio byte stream that receives a large frame straight into the frame's own buffer.
 
-    Has one reader and one writer at a time.
+    It allows one reader and one writer at a time.
     """
 
     def __init__(self) -> None:
@@ -30,12 +30,12 @@ class Stream(asyncio.BufferedProtocol):
         self._writable.set()
 
     async def read(self, size: int) -> bytearray:
-        """Returns exactly `size` bytes. Raises EOFError once all that has arrived is read."""
+        """Returns exactly `size` bytes. Raises EOFError if the connection ends before that."""
         await self.fill(memoryview(frame := bytearray(size)))
         return frame
 
     async def fill(self, missing: memoryview) -> None:
-        """As `read`, into the caller's buffer."""
+        """Fills the caller's buffer. Raises EOFError if the connection ends before it is full."""
         while missing:
             count = min(len(missing), self._end - self._start)
             missing[:count] = self._ahead[self._start : self._start + count]
@@ -58,15 +58,15 @@ class Stream(asyncio.BufferedProtocol):
                     raise EOFError
 
     def peek(self) -> memoryview:
-        """Returns the bytes that have arrived and are not read. They are valid until `read`."""
+        """Returns the buffered bytes without consuming them. They are valid until the next read."""
         return self._ahead[self._start : self._end]
 
     def skip(self, size: int) -> None:
-        """Counts bytes from `peek` as read."""
+        """Consumes `size` of the bytes that `peek` has returned."""
         self._start += size
 
     async def write(self, pieces: Sequence[Buffer]) -> None:
-        """Sends data, and returns when little of it is still buffered."""
+        """Sends data, and waits while the transport's write buffer is above its limit."""
         if not self.closed.is_set() and not self.transport.is_closing():
             self.transport.writelines(pieces)
             await self._writable.wait()

@@ -22,15 +22,15 @@ Buffer = bytes | bytearray | memoryview
 API_VERSIONS = 18
 _INT16, _INT32 = NUMBERS["int16"], NUMBERS["int32"]
 _WINDOW_BYTES = 64 << 10
-"""More than any field takes, apart from record batches."""
+"""The look-ahead of `StreamingReader`, which exceeds any field other than record batches."""
 
 
 class MalformedError(Exception):
-    """The client broke the protocol, so its connection is closed."""
+    """Raised when a client violates the protocol. Its connection is then closed."""
 
 
 class Constant(dict[str, Any]):
-    """A structure without records that responses share. It is encoded once for each schema."""
+    """A structure that many responses share, and that is encoded only once. It has no records."""
 
     def __init__(self, **values: Any) -> None:
         super().__init__(values)
@@ -137,9 +137,9 @@ class Reader:
 
 
 class StreamingReader(Reader):
-    """Reads a Produce request of `size` bytes as it arrives, and keeps `room` bytes of its batches.
+    """Reads a Produce request of `size` bytes as it arrives, keeping up to `room` bytes of batches.
 
-    In the place of a batch that it does not keep, the request has that batch's length.
+    A batch that does not fit is discarded, and the request has the batch's length in its place.
     """
 
     def __init__(
@@ -151,7 +151,7 @@ class StreamingReader(Reader):
         self._room = room
 
     async def receive(self, key: int, version: int) -> tuple[str, Request]:
-        """As `read`."""
+        """Receives the rest of the frame, and returns the client id and the request."""
         await self._fill(_WINDOW_BYTES)
         client_id, fields = self._header(key, version)
         request = await self._structure(fields)
@@ -167,7 +167,7 @@ class StreamingReader(Reader):
                 values[name] = [await self._structure(kind) for _ in self._spend(count)]
             elif kind == "records":
                 values[name] = await self._batch(self._length(_INT32, True) or 0)
-            else:  # The memory that is reserved for an item holds any valid name.
+            else:  # A string is cut to fit its reserved memory; any valid name is shorter.
                 value = self._value(kind, is_nullable)
                 values[name] = value[:256] if kind == "string" and value else value
         await self._fill(_WINDOW_BYTES)
@@ -203,7 +203,7 @@ def encode(key: int, version: int, correlation_id: int, response: Response) -> l
     head = bytearray(struct.pack(">ii", 0, correlation_id))
     if (
         is_flexible and key != API_VERSIONS
-    ):  # Clients must be able to read its error in any version.
+    ):  # Clients of every version must be able to read the header of ApiVersions.
         head.append(0)
     pieces: list[Any] = [head]
     _write(pieces, fields, response, is_flexible)
@@ -241,7 +241,7 @@ def _write(pieces: list[Any], kind: Any, value: Any, is_flexible: bool) -> None:
 
 
 def _encoded(kind: tuple[Field, ...], value: Constant, is_flexible: bool) -> bytes:
-    if id(kind) not in value.encoded:  # Schemas are kept for ever.
+    if id(kind) not in value.encoded:  # Schemas are never freed, so their ids stay unique.
         _write(pieces := [bytearray()], kind, value, is_flexible)
         value.encoded[id(kind)] = bytes(pieces[0])
     return value.encoded[id(kind)]

@@ -33,7 +33,7 @@ _IDLE_S = 600.0
 _POLL_S = 0.05
 _PIPELINED_MAX = 256
 _PRODUCE_BYTES_MAX = 100 << 20
-"""Kafka's limit. A frame beyond the API's own limit is read without keeping all of its batches."""
+"""Kafka's limit on a request. One above `Api.bytes_max` is read, but some batches are dropped."""
 _ITEMS_MAX = 16_384
 _MERGED_ITEMS_MAX = 1024
 _ITEM_BYTES = 512
@@ -49,7 +49,7 @@ class _Exchange:
     size: int
     memory: Reservation
     is_bare: bool = False
-    """Whether it is a SASL token, which has no header. A refusal only closes the connection."""
+    """Whether the request is a raw SASL token with no header. A refusal closes the connection."""
     started_s: float = field(default_factory=monotonic)
     commits: MergedCommits | None = None
     merged: list[tuple[int, int]] = field(default_factory=list)
@@ -57,15 +57,15 @@ class _Exchange:
 
 
 class Connection(Stream):
-    """Produce requests are pipelined. Any other request waits for those before it, as in Kafka.
+    """A client's connection. As in Kafka, only Produce requests are pipelined.
 
-    The commits that have queued up meanwhile are merged, so that heartbeats do not wait long.
+    Other requests run in turn. Queued commits are merged, so that heartbeats do not wait long.
     """
 
     def __init__(self, broker: Broker, stall_s: float, peer: str) -> None:
         super().__init__()
         self.deadline_s = monotonic() + stall_s
-        """For the next request. Until the client has logged in, it is not extended."""
+        """The time by which the next request must arrive. It is extended only after the login."""
         self._write_deadline_s = math.inf
         self._broker = broker
         self._stall_s = stall_s
@@ -85,7 +85,7 @@ class Connection(Stream):
         reading = self._reading = asyncio.create_task(self._read_requests())
         try:
             await self.closed.wait()
-            # A producer that wants no acknowledgement may close right after its last request.
+            # A producer with acks=0 may close the connection right after its last request.
             await asyncio.wait([reading], timeout=_LINGER_S)
         finally:
             self.abort()
@@ -199,7 +199,7 @@ class Connection(Stream):
             reader = codec.Reader(frame, items_max)
             if exchange.version in api.versions:
                 client_id, request = reader.read(api.key, exchange.version)
-            else:  # The client then asks again in a version that is listed.
+            else:  # The client retries with one of the versions that the response lists.
                 client_id, request, exchange.version = "", Request(is_too_new=True), 0
         exchange.memory.resize(size + (items_max - reader.items_left + 4) * _ITEM_BYTES)
         if api.key != PRODUCE and self._responses:
@@ -209,7 +209,7 @@ class Connection(Stream):
         self._begin(exchange, client_id, request)
 
     def _merge_commits(self, exchange: _Exchange, first: Request) -> Request:
-        """Takes the commits that have arrived behind one, and returns the request for all."""
+        """Consumes the commits that are queued behind `first`, and returns one merged request."""
         commits, items = MergedCommits(first), 0
         while (
             commits.is_open
@@ -224,7 +224,7 @@ class Connection(Stream):
             try:
                 if not commits.add(reader.read(key, version)[1]):
                     break
-            except MalformedError:  # It is read again in its turn.
+            except MalformedError:  # The error is raised when that request is read normally.
                 break
             self.skip(size + 4)
             exchange.merged.append((correlation_id, size))
@@ -308,7 +308,7 @@ def _renumbered(frame: bytes, correlation_id: int) -> bytes:
 async def _handle(api: Api, call: Call, request: Request) -> Response | None:
     if hasattr(request, "is_too_new"):
         return {**await api_versions(call, request), "error_code": ErrorCode.unsupported_version}
-    if not api.is_open and api.key != PRODUCE:  # Batches must reach the flusher in order.
+    if not api.is_open and api.key != PRODUCE:  # Waiting here could reorder batches.
         await call.memory.take(0)
     try:
         return await api.handler(call, request)

@@ -19,18 +19,19 @@ from holdfast_kvstore.streams.subscriptions import subscribed
 
 _TICK_S = 0.1
 _LEASE_WAIT_S = 6.0
-"""Longer than a newcomer waits for its lease, and shorter than the clients' request timeouts."""
+"""The most that a request waits for the gateway lease: above a new gateway's wait for its lease,
+and below the clients' request timeouts."""
 _MEMORY_BYTES = 128 << 20
 _OFFERS_MAX = 4096
 
 
 class Coordinator:
-    """Used from one event loop. A group without members is forgotten; its offsets stay.
+    """Holds this gateway's groups, and is used from one event loop.
 
-    It is remembered for as long as the cluster may describe its former members.
+    A group without members is forgotten once its stored membership has expired. Its offsets stay.
 
-    A key must neither see nor hold up the consumers of topics that it may not read. So one name can
-    stand for several `Group`s with disjoint topics, each of which rebalances on its own.
+    A key must neither see nor delay the consumers of topics that it may not read. One name can
+    therefore stand for several `Group`s with disjoint topics, each of which rebalances on its own.
     """
 
     def __init__(self, peers: Peers) -> None:
@@ -41,17 +42,17 @@ class Coordinator:
         self._offers: OrderedDict[tuple[str, str, str], bool] = OrderedDict()
 
     def offer(self, tenant: str, name: str, member_id: str) -> None:
-        """Remembers the id with which a new member is to join. One that is forgotten asks again."""
+        """Remembers the id offered to a new member. If the id is evicted, the member asks again."""
         self._offers[tenant, name, member_id] = True
         if len(self._offers) > _OFFERS_MAX:
             self._offers.popitem(last=False)
 
     def take_offer(self, tenant: str, name: str, member_id: str) -> bool:
-        """Returns whether an id was offered and has not been used yet."""
+        """Uses up an offered member id. Returns False if it was not offered, or is already used."""
         return self._offers.pop((tenant, name, member_id), False)
 
     async def wait_for_lease(self, tenant: str, name: str) -> None:
-        """Holds a request for a group that this gateway is about to coordinate."""
+        """Waits until this gateway has its lease, if it is about to coordinate the group."""
         peers, deadline_s = self._peers, time.monotonic() + _LEASE_WAIT_S
         while peers.awaits_lease() and peers.is_mine(tenant, name):
             if time.monotonic() > deadline_s:
@@ -63,7 +64,7 @@ class Coordinator:
         return self._peers.is_mine(tenant, name) and self._peers.has_lease()
 
     def adopt(self, tenant: str, name: str, group: Group) -> None:
-        """Takes over a stored group, unless that has happened. Raises KafkaError."""
+        """Takes over a stored group, unless its topics are already served. Raises KafkaError."""
         known = self._groups.get((tenant, name), ())
         is_known = any(not it.topics or not it.topics.isdisjoint(group.topics) for it in known)
         if group.members and not is_known and self.coordinates(tenant, name):
@@ -82,10 +83,10 @@ class Coordinator:
         return sorted(usable, key=lambda it: not it.members)
 
     def place(self, tenant: str, request: Request, scope: Scope) -> tuple[Group, Member | None]:
-        """Returns the group for a JoinGroup request, and its member if that comes from another.
+        """Returns the group to join, and the member if it moves there from a closing group.
 
-        The groups that share its topics are closed if it cannot simply join one of them, and their
-        members then join again. Raises KafkaError.
+        If the member cannot simply join one of the groups that share its topics, those groups are
+        closed, and their members then join again. Raises KafkaError.
         """
         topics = subscribed(request.protocol_type, (it.metadata for it in request.protocols))
         usable, now_s = self.find(tenant, request.group_id, scope), time.monotonic()
@@ -98,7 +99,7 @@ class Coordinator:
             message = "the key may not read all topics of the members that it would work with"
             raise KafkaError(ErrorCode.group_authorization_failed, message)
         if own is None and request.member_id:
-            return usable[0] if usable else Group(), None  # It refuses the unknown member.
+            return usable[0] if usable else Group(), None  # The group refuses the unknown member.
         affected = list(dict.fromkeys([own, *sharing] if own and not own.is_closing else sharing))
         if len(affected) > 1 or not all(it.admits(topics, request) for it in affected):
             for group in affected:
@@ -113,7 +114,7 @@ class Coordinator:
 
     @contextmanager
     def change(self, tenant: str, name: str, group: Group, added_bytes: int = 0) -> Iterator[None]:
-        """Keeps a group that is changed in this context. It may grow by `added_bytes`."""
+        """Registers `group`, and accounts for its memory while it grows by up to `added_bytes`."""
         if group in self._groups.get((tenant, name), ()) and not added_bytes:
             yield
             return

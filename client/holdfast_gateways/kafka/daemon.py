@@ -20,15 +20,15 @@ from holdfast_kvstore.runtime.sockets import SocketServer
 
 @dataclass(frozen=True, slots=True)
 class KafkaConfig:
-    """Raises InvalidArgument or ConfigInvalid for a value that cannot work."""
+    """The Kafka gateway's settings. An invalid value raises InvalidArgument or ConfigInvalid."""
 
     gateway: GatewayConfig
-    """Its upstream must have a gateway token."""
+    """The settings that all gateways have. `gateway.upstream` must have a gateway token."""
     advertise: str = ""
     """The `host:port` at which clients reach this very gateway. By default, where it listens."""
     connections_max: int = 1024
     buffer_bytes: int = 512 << 20
-    """For requests and responses in progress, half each."""
+    """The memory for requests and responses in progress. Each of the two gets half."""
 
     def __post_init__(self) -> None:
         check_integer("connections_max", self.connections_max, 1, 65_536)
@@ -60,5 +60,4 @@ class KafkaGateway(Gateway):
         self._server = SocketServer(self.config.listener, connect, self.limits)
 
     def listen(self) -> str:
-        """See `Gateway.listen`."""
         return self.run_server(self._server)

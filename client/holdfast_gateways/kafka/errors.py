@@ -61,7 +61,7 @@ def error_fields(error: KafkaError | HoldfastError, retriable: ErrorCode) -> dic
 
     Args:
         error: The error. Unauthenticated is raised, so that the connection is closed.
-        retriable: The code for a passing failure. Clients retry different codes for each API.
+        retriable: The code for a transient failure. Clients retry different codes for each API.
     """
     if isinstance(error, errors.Unauthenticated):
         raise error

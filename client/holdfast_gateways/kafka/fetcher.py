@@ -14,24 +14,24 @@ from holdfast_gateways.kafka.watches import Watches
 from holdfast_gateways.runtime.call_slots import Budget, Reservation
 
 Wanted = tuple[str, int, int, int]
-"""A topic, a partition, an offset, and the most bytes."""
+"""One item of a fetch: a topic, a partition, an offset, and the most bytes to return."""
 Outcomes = list[Fetched | HoldfastError]
 _BYTES_MAX = 16 << 20
 _TAIL_BYTES_MAX = 128 << 10
-"""For a consumer that has caught up, which holds its memory while it waits."""
+"""The memory that a consumer which has caught up reserves while it waits for new records."""
 _POLL_S = 0.25
 """How often a consumer looks for records when its tenant has no slot for a long poll."""
 _IDLE_S = 2.0
-"""A consumer that has had no records for this long shares its wait with others."""
+"""A consumer that has had no records for this long shares one long poll with other consumers."""
 _WAIT_S_MAX = 2.0
-"""For the first record. A client whose wait is longer asks again."""
+"""The longest wait for the first record. A client that wants to wait longer asks again."""
 _GATHER_S_MAX = 30.0
-"""For `min_bytes`."""
+"""The longest wait for `min_bytes` of records to accumulate."""
 _GATHER_PAUSE_S = 0.1
 _AHEAD_S = 1.0
 """How long records that were read ahead are kept."""
 _PAUSE_FETCHES = 8
-"""After records were read ahead in vain, none are for this many fetches."""
+"""The number of fetches for which read-ahead pauses after its records went unused."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class _Ahead:
 
 
 class Fetcher:
-    """Clients have one fetch in flight, so without read-ahead they and the gateway take turns."""
+    """Serves one connection's fetches. It reads ahead because clients send only one at a time."""
 
     def __init__(self, backend: Backend, watches: Watches, caller: Caller, budget: Budget) -> None:
         self._backend = backend
@@ -64,7 +64,7 @@ class Fetcher:
         memory: Reservation,
         min_bytes: int = 1,
     ) -> Outcomes:
-        """Returns the outcome of each item. `memory` then holds what they take."""
+        """Returns the outcome of each item, and reserves the memory of the records in `memory`."""
         end_s = monotonic() + min(wait_s, _GATHER_S_MAX)
         max_bytes = max(1, min(max_bytes, _BYTES_MAX, sum(item[3] for item in wanted)))
         tail_bytes = min(max_bytes, max(_TAIL_BYTES_MAX, 2 * min_bytes))
@@ -87,7 +87,7 @@ class Fetcher:
         return outcomes
 
     async def _wait_with_others(self, wanted: list[Wanted], wait_s: float) -> Outcomes:
-        """Returns the outcomes of a fetch that finds nothing, or none if it has to be made."""
+        """Waits in a shared long poll. Returns empty outcomes, or [] if a real fetch is needed."""
         if monotonic() < self._active_at_s + _IDLE_S or not all(it in self._empty for it in wanted):
             return []
         positions = [item[:3] for item in wanted]
@@ -112,7 +112,7 @@ class Fetcher:
             try:
                 outcomes = await self._wait_and_read(wanted, size, wait_s)
                 held, tenant = size, self._caller.tenant
-                # The first batch is returned whatever its size, which may have to wait for room.
+                # The first batch is returned even if it exceeds `size`, so reserve more memory.
                 while (needed := _bytes_of(outcomes)) > held:
                     if self._budget.has_room(tenant, needed - held):
                         memory.resize(held := needed)
@@ -152,7 +152,7 @@ class Fetcher:
     def _start_ahead(self, wanted: list[Wanted], size: int) -> None:
         async def read() -> dict[Wanted, Fetched]:
             try:
-                with suppress(HoldfastError):  # The consumer's own fetch will report it.
+                with suppress(HoldfastError):  # The consumer's own fetch will report the error.
                     if _bytes_of(outcomes := await self._read(wanted, size, 0)) <= size:
                         pairs = zip(wanted, outcomes, strict=True)
                         return {item: it for item, it in pairs if isinstance(it, Fetched)}
@@ -160,7 +160,7 @@ class Fetcher:
             finally:
                 asyncio.get_running_loop().call_later(_AHEAD_S, self._expire, memory)
 
-        if self._budget.has_room(self._caller.tenant, 2 * size):  # Fetches come first.
+        if self._budget.has_room(self._caller.tenant, 2 * size):  # Leave room for real fetches.
             memory = Reservation(self._budget, self._caller.tenant)
             memory.resize(size)
             self._ahead = _Ahead(size, memory, asyncio.create_task(read()))

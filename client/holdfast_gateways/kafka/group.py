@@ -25,9 +25,9 @@ EMPTY, PREPARING, COMPLETING, STABLE = (
 _GATHER_S = 0.2
 """How long the first rebalance waits for members that start together."""
 _TAKEOVER_S = 3.5
-"""How long it waits for members that were not stored: the clients' heartbeat interval."""
+"""How long a rebalance waits after a takeover for members that were not stored: one heartbeat."""
 _CLOSING_S = 15.0
-"""How long the members of a closing group have, whatever timeouts they asked for."""
+"""The time that members get to leave a closing group, whatever timeouts they asked for."""
 TIMEOUT_S_MAX = 1800.0
 MEMBERS_MAX = 2048
 MEMBER_BYTES = 2048
@@ -36,19 +36,19 @@ Scope = tuple[str, ...]
 
 
 class Client(NamedTuple):
-    """Who sends a JoinGroup request."""
+    """The sender of a JoinGroup request."""
 
     id: str
     host: str
     scope: Scope
     new_member_id: str
-    """Its id if it is not a member yet."""
+    """The id that the client gets if it is not a member yet."""
     can_skip_assignment: bool
 
 
 @dataclass(eq=False, slots=True)
 class Member:
-    """A member. While one of its requests waits for the others, its session does not expire."""
+    """A group's member. Its session does not expire while its JoinGroup or SyncGroup is waiting."""
 
     id: str
     instance_id: str | None
@@ -62,27 +62,27 @@ class Member:
     heard_s: float = 0.0
     knows_id: bool = False
     is_confirmed: bool = True
-    """False while another coordinator may have replaced it."""
+    """False after a takeover until the member is heard from, as it may have been replaced."""
     scope: Scope = ()
-    """Of its key; empty after a takeover, until it is heard from."""
+    """The topics that the member's key may read. After a takeover, empty until its next request."""
     former_generation: int | None = None
-    """Of the group that it comes from. It commits with that until its first rebalance here."""
+    """The generation of the member's previous group, which is valid until it rebalances here."""
     waiting: asyncio.Future[Response] | None = None
 
     @property
     def is_waiting(self) -> bool:
-        """Whether one of its requests waits, on a connection that is still open."""
+        """Whether a request of the member is waiting, on a connection that is still open."""
         return self.waiting is not None and not self.waiting.done()
 
     def respond(self, response: Response, now_s: float) -> None:
-        """Ends the request that is waiting, if any."""
+        """Sends `response` to the member's waiting request, if it has one."""
         if self.waiting is not None and self.is_waiting:
             self.waiting.set_result(response)
             self.waiting, self.heard_s = None, now_s
             self.knows_id |= "leader" in response
 
     def describe(self, protocol: str) -> dict[str, Any]:
-        """Returns its fields in JoinGroup and DescribeGroups."""
+        """Returns the member's entry for the responses to JoinGroup and DescribeGroups."""
         metadata = self.protocols.get(protocol, b"")
         return {
             "member_id": self.id,
@@ -96,7 +96,7 @@ class Member:
 
 
 class Group:
-    """Has no timers: `tick` is called often. Methods raise KafkaError."""
+    """A group's state machine. It has no timers, so call `tick` often. Methods raise KafkaError."""
 
     def __init__(self) -> None:
         self.state = EMPTY
@@ -109,12 +109,12 @@ class Group:
         self.storing = asyncio.Lock()
         self.store_due_s = -math.inf
         self.stored_until_s = -math.inf
-        """The cluster may describe members of it until this time."""
+        """The time until which the cluster may still hold a stored membership of this group."""
         self._deadline_s = math.inf
         self._topics: set[str] | None = None
         self._closed_at_s = math.inf
         self._predecessors: list[Group] = []
-        """No rebalance completes while one of them is closing, and may own its partitions."""
+        """The groups that may still own this one's partitions. Rebalances wait while they close."""
 
     @property
     def topics(self) -> set[str]:
@@ -125,7 +125,7 @@ class Group:
         return self._topics
 
     def has(self, request: Request) -> bool:
-        """Returns whether a request names one of its members."""
+        """Returns whether a request names a member of this group, by member id or instance id."""
         instance_id = getattr(request, "group_instance_id", None)
         return request.member_id in self.members or self._static(instance_id) is not None
 
@@ -137,11 +137,11 @@ class Group:
 
     @property
     def is_closing(self) -> bool:
-        """Whether its members are on their way to other groups."""
+        """Whether the group is being dissolved, and its members are moving to other groups."""
         return self._closed_at_s < math.inf
 
     def close(self, now_s: float) -> None:
-        """Tells the members to commit and join again. It never completes that rebalance."""
+        """Starts a rebalance that never completes, so that the members commit and join again."""
         if self.members and not self.is_closing:
             self._rebalance(now_s)
             self.dismiss(ErrorCode.rebalance_in_progress, now_s)
@@ -153,7 +153,7 @@ class Group:
             self._predecessors.append(other)
 
     def release(self, request: Request, now_s: float) -> Member | None:
-        """Removes the member that a request names. Returns it if it knows its id."""
+        """Removes the member that a request names. Returns it only if it was named by member id."""
         member = self.members.get(request.member_id)
         if found := member or self._static(getattr(request, "group_instance_id", None)):
             found.former_generation = found.former_generation or self.generation
@@ -161,7 +161,7 @@ class Group:
         return member
 
     def size_bytes(self) -> int:
-        """Returns about how much memory it takes."""
+        """Returns an estimate of the group's memory."""
         return MEMBER_BYTES + sum(
             MEMBER_BYTES + len(member.assignment) + size_of(member.protocols)
             for member in self.members.values()
@@ -178,9 +178,10 @@ class Group:
         )
         self.check_protocols(request, member)
         member = member or Member("", instance_id)
-        # A restarted static member has lost the state in its metadata. If it is the leader, it
-        # must not compute an assignment, so an older client is told that its old id leads. Members
-        # rejoin by themselves when they subscribe to something else later.
+        # A restarted static member has lost the state in its metadata, so only its topics are
+        # compared. If it leads, it must not compute an assignment, so a client that cannot skip
+        # that is told that its old id leads. Members rejoin by themselves if their topics change
+        # later.
         is_unchanged = member.protocols == protocols or (
             not request.member_id and _topics(member.protocols) == _topics(protocols)
         )
@@ -207,7 +208,7 @@ class Group:
         return waiting
 
     def check_protocols(self, request: Request, member: Member | None) -> None:
-        """Raises unless a JoinGroup request fits in with the members other than `member`."""
+        """Raises KafkaError if the group is full, or shares no protocol with a joining member."""
         others = [it.protocols for it in self.members.values() if it is not member]
         if not {it.name for it in request.protocols}.intersection(*others) or (
             others and request.protocol_type != self.protocol_type
@@ -238,7 +239,7 @@ class Group:
         return waiting
 
     def check(self, request: Request, generation: int, now_s: float, refused_in: str) -> Member:
-        """Returns the member of the present generation that sent a request, which is alive."""
+        """Returns the sender of a request, and extends its session. Its generation must match."""
         member = self._find(request, now_s)
         if generation != (member.former_generation or self.generation):
             raise KafkaError(ErrorCode.illegal_generation)
@@ -254,7 +255,7 @@ class Group:
         self._complete_join(now_s)
 
     def tick(self, now_s: float) -> None:
-        """Removes the members that are silent or hold up a rebalance."""
+        """Removes the members whose sessions have expired, or that hold up a rebalance."""
         is_overdue = now_s > self._deadline_s
         for member in [it for it in self.members.values() if not it.is_waiting]:
             is_gone = not member.knows_id or now_s > member.heard_s + member.session_s

@@ -54,7 +54,7 @@ async def store(call: Call, name: str, group: Group) -> None:
             _LOG.warning("cannot store a group's members", group=name, reason=error.message)
             if error.retryable:
                 return
-        if group.store_due_s == retry_s:  # Otherwise the group has changed again.
+        if group.store_due_s == retry_s:  # A different time means that the group changed again.
             group.store_due_s = now_s + _RENEWAL_S
 
 
@@ -83,7 +83,7 @@ def _encode(group: Group) -> bytes:
 
 
 def _decode(data: bytes) -> Group:
-    """Any client of the group can store anything, so what is not valid counts as no members."""
+    """Parses a stored membership. Any client can store one, so an invalid one counts as empty."""
     try:
         record = pb.GroupMembership.FromString(data)
     except DecodeError:

@@ -27,14 +27,14 @@ from holdfast_kvstore.streams.records import CODECS
 from holdfast_native import RecordsError, RecordsTooLargeError, decompress_records
 
 _HEAD = struct.Struct(">qiIbb")
-"""The offset, the length, the checksum, the format and the attributes."""
+"""A message's header: the offset, the length, the checksum, the format and the attributes."""
 _MESSAGE_CRC_END = 16
 _MESSAGES_MAX = 65_536
 _GROWTH_MAX = 4
-"""A batch has the memory that was reserved for its message set, so it must be about as small."""
+"""The most that a set may grow when converted, as the batch reuses the set's reserved memory."""
 SET_BYTES_MAX = 2 * BATCH_BYTES_MAX
 _LZ4_DESCRIPTOR = b"\x60\x70\x73"
-"""Independent blocks of any size. In format 0, clients give this part a wrong checksum."""
+"""A valid LZ4 frame descriptor, to replace the one with a wrong checksum in format 0."""
 
 
 def to_batch(message_set: memoryview) -> memoryview:
@@ -96,7 +96,7 @@ def _take(data: memoryview) -> tuple[bytes | None, memoryview]:
 
 
 def from_batches(batches: memoryview, offset_min: int, magic: int, bytes_max: int) -> memoryview:
-    """Returns uncompressed messages from an offset on, and at least one. Raises Corrupt."""
+    """Returns at least one uncompressed message, from `offset_min` on. Raises Corrupt."""
     messages = bytearray()
     for time_type, record in _with_time_types(batches):
         if (record.offset or 0) < offset_min:
@@ -113,7 +113,7 @@ def from_batches(batches: memoryview, offset_min: int, magic: int, bytes_max: in
 
 
 def _with_time_types(batches: memoryview) -> Iterator[tuple[int, Record]]:
-    """The bit for the time of the append is the same in a message as in a batch."""
+    """Yields each record with its batch's log-append-time bit, which is the same in a message."""
     for start, end, _ in frames(batches):
         for record in decode_batches(batches[start:end], expanded_bytes_max=SET_BYTES_MAX):
             yield batches[start + CRC_END + 1] & LOG_APPEND_TIME, record

@@ -22,7 +22,7 @@ _INTRODUCTION_S = 2 * INTERVAL_S
 @dataclass(frozen=True, slots=True)
 class _View:
     gateways: dict[str, str] = field(default_factory=dict)
-    """The address of each instance."""
+    """The address of each gateway, by its instance id."""
     valid_from_s: float = math.inf
     valid_until_s: float = -math.inf
 
@@ -37,9 +37,9 @@ def node_of(address: str) -> dict[str, int | str]:
 class Peers(Announcer):
     """Announces this gateway, and picks coordinators by rendezvous hashing. Thread-safe.
 
-    A group never has two coordinators. A gateway acts on a list only while its own lease lasts,
-    which ends before the cluster drops it. A newcomer first waits for one lease, after which
-    every other gateway has seen it or has stopped coordinating.
+    A group never has two coordinators. A gateway trusts its list of gateways only during its
+    gateway lease, which ends before the cluster drops it. A new gateway first waits for the length
+    of one lease, by which time every other gateway has seen it or has stopped coordinating.
     """
 
     def __init__(self, monotonic_s: Callable[[], float] = time.monotonic) -> None:
@@ -72,8 +72,8 @@ class Peers(Announcer):
     def is_introduced(self) -> bool:
         """Whether the other gateways have had time to list this one. Until then it must not serve.
 
-        librdkafka drops a broker that another one leaves out. If its request for a subscription's
-        metadata was in flight there, the consumer does not repeat it and does not join its group.
+        librdkafka drops a broker that another broker's metadata omits. A consumer does not repeat
+        a metadata request that was in flight to the dropped broker, and so never joins its group.
         """
         return self._monotonic_s() >= self._introduced_s
 
@@ -87,7 +87,7 @@ class Peers(Announcer):
         return sorted(set(self._view.gateways.values()))
 
     def instances(self) -> set[str]:
-        """Returns what the choice of coordinators depends on."""
+        """Returns the instance ids of all gateways, which determine the choice of coordinators."""
         return set(self._view.gateways)
 
     def coordinator_of(self, tenant: str, group: str) -> str:
@@ -100,7 +100,7 @@ class Peers(Announcer):
         return _winner(self._view, tenant, group) == self._me.instance
 
     def has_lease(self) -> bool:
-        """Whether the other gateways agree with this one about its groups."""
+        """Whether this gateway's lease is valid, so that no other one coordinates its groups."""
         view = self._view
         is_valid = view.valid_from_s <= self._monotonic_s() < view.valid_until_s
         return is_valid and not self.is_stopping

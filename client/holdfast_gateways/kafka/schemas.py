@@ -24,11 +24,11 @@ NUMBERS = {
     }.items()
     for kind in kinds
 }
-"""The types of a fixed size."""
+"""The binary formats of Kafka's fixed-size types, by type name."""
 
 
 class Field(NamedTuple):
-    """Tagged fields are optional, and are neither read nor written."""
+    """A field of a message. Tagged fields, which are optional, are neither read nor written."""
 
     name: str
     kind: Any
@@ -43,9 +43,9 @@ class _Variant(NamedTuple):
 
     base: int
     without: str = ""
-    """The names of the fields that it does not have."""
+    """The names of the fields of `base` that this version lacks, separated by spaces."""
     request: Mapping[str, tuple[Field, ...]] = {}
-    """The fields that it adds, by the name of the one that they follow."""
+    """The fields that this version adds, keyed by the name of the field that they follow."""
     response: Mapping[str, tuple[Field, ...]] = {}
 
 
@@ -89,7 +89,7 @@ _VARIANTS = {
         2, response={"error_code": (Field("error_message", "string", False, True, None),)}
     ),
 }
-"""By API key and version."""
+"""The versions that kio lacks, by API key and version."""
 
 
 @cache

@@ -1,4 +1,4 @@
-"""What the handlers of requests work with: the gateway's parts, and one connection's state."""
+"""The state that request handlers use: the gateway's shared parts, a connection, and a call."""
 
 from __future__ import annotations
 
@@ -32,15 +32,15 @@ from holdfast_gateways.runtime.refusals import RefusalReporter
 Item = tuple[str, int, memoryview]
 Outcomes = list[Appended | HoldfastError]
 _FLUSHES_MAX = 3
-"""In flight. Their bytes are written in parallel, and they are committed in order."""
+"""The most flushes in flight. Their bytes are written in parallel, and committed in order."""
 _EAGER_BYTES = 2 << 20
-"""With this much waiting, a flush starts although another is in flight."""
+"""When this many bytes are waiting, a flush starts even though another one is in flight."""
 _FLUSH_BYTES = 8 << 20
 _FLUSH_ITEMS = 512
 _THROTTLE_MS = 250
 _ITEMS_S_MAX = 20.0
 _RECHECK_S = 5.0
-"""How long a member's heartbeats can outlive its key."""
+"""How long the check of a group is cached, and so how long a revoked key can send heartbeats."""
 
 
 @dataclass(slots=True)
@@ -53,7 +53,7 @@ class _Request:
 class Flusher:
     """Gathers the record batches of a caller's Produce requests into flushes.
 
-    Has no timer: requests gather while the flush before them is in flight.
+    It needs no timer: requests accumulate while the previous flush is in flight.
     """
 
     def __init__(self, backend: Backend, caller: Caller) -> None:
@@ -127,7 +127,7 @@ class Broker:
 
 
 class Session:
-    """One connection. Until `log_in`, it has no tenant."""
+    """The state of one connection. It has no tenant until `log_in` is called."""
 
     def __init__(self, broker: Broker, host: str) -> None:
         self.broker = broker
@@ -145,11 +145,11 @@ class Session:
         self.is_ending = False
         """Whether the connection is closed after the next response."""
         self.scope: Scope = ()
-        """Known once a group has been checked."""
+        """The topics that the key may read. It is empty until `check_group` has been called."""
         self._checked_group = ("", 0.0)
 
     def log_in(self, caller: Caller) -> None:
-        """Makes later calls with the caller's key."""
+        """Makes the session's later calls use the caller's key."""
         self.caller = caller
         self.fetcher = Fetcher(
             self.broker.backend, self.broker.watches, caller, self.broker.responses
@@ -166,7 +166,7 @@ class Session:
 
 
 class Call:
-    """One request in progress. `retriable` is its API's code for a passing failure."""
+    """One request in progress. `retriable` is its API's error code for a transient failure."""
 
     def __init__(
         self, session: Session, version: int, client_id: str, retriable: ErrorCode
@@ -177,7 +177,7 @@ class Call:
         self.version = version
         self.client_id = client_id
         self.memory = Reservation(self.broker.responses, self.tenant)
-        """For the response."""
+        """The memory that is reserved for the response."""
         self.code = ErrorCode.none
         """The first error in the response."""
         self.throttle_ms = 0
@@ -191,9 +191,9 @@ class Call:
     async def attempt_each(
         self, action: Callable[..., Response | None], items: Sequence[Sequence[Any]]
     ) -> list[Response]:
-        """Calls `action(cluster, *item)` for each item, and returns its fields or its error's.
+        """Calls `action(cluster, *item)` for each item. Returns the fields of each result or error.
 
-        Items that there is no time for fail with a passing error.
+        The items that remain when the time limit is reached fail with a retriable error.
         """
         ends_s = time.monotonic() + _ITEMS_S_MAX
 
@@ -214,7 +214,7 @@ class Call:
         return [self.failed(it) if isinstance(it, Exception) else it for it in outcomes]
 
     def failed(self, error: Exception) -> dict[str, Any]:
-        """Returns the fields that report an error. Raises one that no response can report."""
+        """Returns the response fields for an error. Re-raises an error that has no Kafka code."""
         if not isinstance(error, KafkaError | HoldfastError):
             raise error
         fields = error_fields(error, self._retriable)

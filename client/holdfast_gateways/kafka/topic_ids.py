@@ -15,7 +15,7 @@ from holdfast_kvstore.streams.limits import check_topic_name
 
 _PREFIX = b"holdfast"
 _TRUSTED_S = 5.0
-"""How long an id can still stand for its name after the topic was deleted."""
+"""How long the name for an id is cached, and so may still be used after the topic is deleted."""
 _KEPT_MAX = 4096
 _DESCRIBED_MAX = 8
 """For more topics than this, one listing is cheaper than describing each."""
@@ -43,7 +43,7 @@ class TopicNames:
     def __init__(self) -> None:
         self._known: dict[bytes, tuple[str, float]] = {}
         self._lock = asyncio.Lock()
-        """Pipelined requests leave `resolve` in the order in which they entered it."""
+        """Makes pipelined requests leave `resolve` in the order in which they entered it."""
 
     async def resolve(
         self,
@@ -72,7 +72,7 @@ class TopicNames:
 
 
 def _describe(cluster: Cluster, names: list[str]) -> list[TopicInfo]:
-    """Describes at least the topics of these names, in which an empty one stands for any."""
+    """Describes the named topics, or all topics if there are many names or an empty one."""
     if len(names) > _DESCRIBED_MAX or not all(names):
         return cluster.streams.describe_all()
     found = []

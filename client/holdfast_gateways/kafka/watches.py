@@ -1,4 +1,4 @@
-"""Lets the idle consumers of an access key share their wait for records."""
+"""Lets the idle consumers of one key share a long poll for new records."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Position = tuple[str, int, int]
 """A topic, a partition, and the offset at which it ends."""
 _WATCHES_MAX = 256
 _SHARED_POSITIONS_MAX = 512
-"""Each record that ends a wait makes the metadata node look at all of its positions again."""
+"""The most positions in a shared poll. The metadata node checks all of them after each wake-up."""
 _ROUND_S = 4.0
 _PAUSE_S_PER_POSITION = 0.0001
 _PAUSE_S_MIN = 0.01
@@ -34,16 +34,16 @@ class _Spot:
 
 
 class Watch:
-    """One call at a time that waits at many positions. It reads no records: a consumer that it
-    wakes fetches for itself, so that permissions and audit records stay its own."""
+    """One long poll on many positions. It reads no records: a consumer that it wakes fetches for
+    itself, so that the fetch is authorized and audited as that consumer's."""
 
     def __init__(self) -> None:
         self.spots: dict[Position, _Spot] = {}
         self.task: asyncio.Task[None]
 
     async def wait(self, positions: Collection[Position], wait_s: float) -> bool:
-        """Returns True if nothing has happened at these positions in `wait_s`. It returns False at
-        once if some of them are watched only from the next round on."""
+        """Returns True if nothing has happened at these positions in `wait_s`. Returns False at
+        once if the current long poll does not cover all of them yet."""
         spots = [self.spots.get(it) or self.spots.setdefault(it, _Spot()) for it in positions]
         now_s, woken = monotonic(), asyncio.Event()
         for spot in spots:
@@ -62,7 +62,7 @@ class Watch:
         return all(spot.is_watched for spot in spots)
 
     async def run(self, backend: Backend, caller: Caller) -> None:
-        """Returns when nothing is left to watch, or after a failure, which consumers then meet."""
+        """Polls until nothing is left to watch or a call fails. Consumers then fetch themselves."""
         try:
             while self.spots:
                 await self._round(backend, caller)
@@ -103,7 +103,7 @@ class Watches:
         self._running: dict[tuple[str, str], list[Watch]] = {}
 
     def watch_for(self, caller: Caller, positions: Collection[Position]) -> Watch | None:
-        """Returns a watch that has these positions or room for them, if the tenant may have it."""
+        """Returns a watch with room for these positions, or None if no more watches may start."""
         running = self._running.get(caller.login, [])
         added = {watch: sum(it not in watch.spots for it in positions) for watch in running}
         for watch in sorted(running, key=added.__getitem__):

@@ -56,7 +56,7 @@ def create(
     from holdfast_gateways.sql.daemon import SqlGateway
     from holdfast_gateways.sql.protocol import QueryLimits
 
-    # The option does not check this, because `holdfast init` and Helm parse it on other machines.
+    # Checked here, since `holdfast init` and Helm parse the option on other machines.
     if spill_dir and not (spill_dir.is_dir() and os.access(spill_dir, os.W_OK)):
         raise ConfigInvalid(f"--spill-dir {spill_dir} is not a directory that this user can write")
     limits = QueryLimits(

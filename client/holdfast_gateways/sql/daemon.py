@@ -37,9 +37,9 @@ from holdfast_proto import flight_pb2 as pb
 
 _CONTRACT = pb.DESCRIPTOR.services_by_name["FlightService"]
 _MESSAGE_BYTES_MAX = 64 << 20
-"""A request is read only when its call has a worker, unless it is an action."""
+"""The largest request. Except for an action, a request is read only once its call has a worker."""
 _ACTIONS_MAX = 8
-"""That are being read, or are large and wait for a worker."""
+"""The most actions that are being read, or that are large and are waiting for a worker."""
 _SMALL_ACTION_BYTES = 1 << 20
 _ACTION_WAIT_S = 30.0
 _VALID_S = 60.0
@@ -86,7 +86,6 @@ class SqlGateway(RpcGateway):
         self.announcer, self.advertised = Announcer("sql", is_required=True), advertise
 
     def listen(self) -> str:
-        """See `Gateway.listen`."""
         self.run_job(self._maintainer, 10)
         self.run_job(TopicTables(self, self._maintainer), 10)
         self.run(self._pool.start, self._pool.stop)
@@ -123,7 +122,7 @@ class SqlGateway(RpcGateway):
         try:
             scanned_bytes = yield from self._pool.run(job, bodies, context.is_active)
         except PermissionDenied as error:
-            if action := error.details.get("refused_action"):  # The cluster records the others.
+            if action := error.details.get("refused_action"):  # The cluster audits other refusals.
                 key_id, _ = split_token(call.key) or ("", "")
                 refusal = Refusal(job.host, key_id, job.tenant, True, action, error.message)
                 self.refusals.add(refusal)
@@ -144,7 +143,7 @@ def _handshake(call: Call, bodies: Iterator[bytes]) -> Iterator[Message]:
 
 
 def _key_of(header: object) -> str | None:
-    """Also accepts Basic: an access key's id and secret, or any name and a whole key."""
+    """Returns the key in a Bearer or Basic header. Basic has an id and secret, or a whole key."""
     scheme, _, encoded = str(header).partition(" ")
     if scheme.lower() != "basic":
         return bearer_token(header)
@@ -157,7 +156,7 @@ def _key_of(header: object) -> str | None:
 
 
 class Relays:
-    """Believes the client address that another gateway passes on with its token. Thread-safe."""
+    """Trusts a forwarded client address if it comes with a valid gateway token. Thread-safe."""
 
     def __init__(self, upstream: Upstream) -> None:
         self._upstream = upstream

@@ -47,7 +47,7 @@ _SWEEP_S = 2.0
 _EXIT_S = 5.0
 _REMOVAL_S = 15.0
 _REUSABLE_PART = 0.7
-"""Of its memory, what a worker may keep between calls: its cache, and what it has freed."""
+"""A worker is reused only if, after a call, it holds less than this share of its memory limit."""
 _IDLE_S_MAX = 120.0
 _QUEUED_S_MAX = 30.0
 _QUEUE_CHECK_S = 0.1
@@ -56,13 +56,13 @@ _STOPPED = "the gateway has stopped"
 
 
 def _work(upstream: Upstream, limits: QueryLimits, descriptor: int) -> None:
-    from holdfast_gateways.sql.worker.main import serve  # The server itself needs no DataFusion.
+    from holdfast_gateways.sql.worker.main import serve  # Only workers import DataFusion.
 
     serve(Connection(descriptor), upstream, limits)
 
 
 class _Call:
-    """What lasts from one attempt to the next."""
+    """The state of a call that is kept across its attempts, including the requests to replay."""
 
     def __init__(self, requests: Iterator[bytes], is_active: Callable[[], bool]) -> None:
         self.is_active, self._requests = is_active, requests
@@ -79,7 +79,7 @@ class _Call:
         return request
 
     def rewind(self) -> bool:
-        """Returns whether the call can start again."""
+        """Prepares to replay the requests read so far. Returns whether the call may be retried."""
         may_retry, self.may_retry = self.may_retry, False
         self._requests, self._kept, self._kept_bytes = chain(self._kept, self._requests), [], 0
         return may_retry and self.is_repeatable
@@ -92,11 +92,11 @@ class _Worker(WorkerProcess):
         with theirs:
             super().__init__(partial(_work, upstream, limits), theirs.fileno(), _WORKER_MODULES)
         self.since_s = time.monotonic()
-        """When it last became idle."""
+        """The time at which the worker last became idle."""
         self.killed_for: HoldfastError | None = None
 
     def crash(self) -> Internal:
-        """Logs that it has ended by itself, and returns the error for its caller."""
+        """Logs that the worker has exited unexpectedly, and returns the error for its call."""
         self.process.has_exited(1)
         _LOG.error("a worker ended", tenant=self.tenant, exit_code=self.process.poll())
         return Internal(
@@ -126,7 +126,7 @@ class WorkerPool:
         self._idle: list[_Worker] = []
         self._busy: dict[_Worker, _Call] = {}
         self._living: set[_Worker] = set()
-        """Workers that may not have exited. A killed one locks its directory until it has."""
+        """The workers that may still run. A killed worker locks its directory until it exits."""
         self._removing = Lock()
         self._stopping = Event()
         self._is_probed = False
@@ -241,7 +241,7 @@ class WorkerPool:
                 self._remove_directories()
 
     def _remove_directories(self) -> None:
-        """Waits for other threads first, because a sweep skips what another one is removing."""
+        """Removes dead workers' directories. Sweeps take turns, as one skips what another locks."""
         if self._removing.acquire(timeout=_REMOVAL_S):
             try:
                 worker_directories.sweep(self._limits.spill_directory)

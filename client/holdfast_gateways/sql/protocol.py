@@ -1,11 +1,11 @@
-"""What the server and its workers tell each other.
+"""The messages between the SQL server and its workers.
 
 The server sends a `Job`. The worker then sends frames, each a kind followed by a payload, until
-`DONE`. The server answers each `PULL` with a frame: `MESSAGE`, or `DONE` after the last request.
-If the caller has cancelled its upload, the server kills the worker instead.
+`DONE`. The server answers each `PULL` with a frame: `MESSAGE`, or `DONE` after the last request. If
+the caller has cancelled its upload, the server kills the worker instead.
 
-A call that runs out of memory is started again in a new worker, with settings that spill, if it has
-not replied yet and the last of its frames `RETRY` and `NO_RETRY` was `RETRY`.
+A call that runs out of memory is retried in a new worker, with settings that spill, provided that
+it has not replied yet, and that the worker has sent `RETRY` and no `NO_RETRY` after it.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ from holdfast.errors import QuotaExceeded
 
 MESSAGE, PULL, DONE, RETRY, NO_RETRY = b"m", b"p", b"d", b"r", b"n"
 MEMORY_LIMIT = {"limit": "memory"}
-"""The details of an error after which a statement may run again, and spill."""
+"""The `details` of an out-of-memory error, after which a statement may be retried with spilling."""
 
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """How a worker uses its memory."""
+    """The memory settings for one attempt to run a statement."""
 
     pool_part: float
-    """What operators may reserve. They do not count all that they use."""
+    """The share of the memory that operators may reserve. They use more than they reserve."""
     cache_part: float
-    """What caches chunks of files."""
+    """The share of the memory that caches chunks of files."""
     batch_rows: int
     sorts_in_place: bool = False
-    """It needs no room to merge long keys, but more for string views."""
+    """Whether to sort in place, which needs less memory for long keys but more for string views."""
 
 
 ATTEMPTS = (
@@ -39,7 +39,7 @@ ATTEMPTS = (
     Attempt(0.35, 0.02, 512, sorts_in_place=True),
     Attempt(0.35, 0.02, 64),
 )
-"""The first one does not spill. The last one is slow, but copes with rows of many KiB."""
+"""The attempts in order. The first does not spill; the last is slow, but handles very wide rows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,16 +47,16 @@ class QueryLimits:
     """What queries may use on one gateway."""
 
     queries_max: int = 8
-    """Statements that run at once. Others wait."""
+    """The most statements that run at once. Further ones wait."""
     memory_bytes: int = 2 << 30
     """The memory of one worker process, beyond what it shares with the fork server."""
     time_s: float = 600.0
     """The time for one call, including the transfer of its result."""
     ticket_life_s: float = 600.0
     spill_bytes: int = 32 << 30
-    """What one statement may spill to disk."""
+    """The most disk space that one statement may spill to."""
     spill_directory: str = ""
-    """By default $TMPDIR or /var/tmp."""
+    """The directory for spill files. If it is empty, $TMPDIR or /var/tmp is used."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,16 +69,16 @@ class Job:
     host: str
     """The caller's IP address."""
     volume: str
-    """With `namespace`, where tables with short names are."""
+    """The default volume. With `namespace`, it completes table names that are not qualified."""
     namespace: str
     gateway_token: str = field(repr=False)
     is_java: bool
     """Whether the caller uses gRPC for Java, as the JDBC driver does."""
     wants_schema: bool
     attempt: int = 0
-    """How often it has run out of memory."""
+    """The number of earlier attempts that ran out of memory. It is an index into `ATTEMPTS`."""
     is_probed: bool = False
-    """Whether a worker of this gateway has found that the libraries pass their probes."""
+    """Whether an earlier worker has run the start-up checks of the libraries successfully."""
 
 
 def send(connection: Connection, kind: bytes, payload: bytes = b"") -> None:

@@ -1,4 +1,4 @@
-"""Each worker has a directory of its own, which it keeps locked for as long as it lives."""
+"""The workers' private directories. A worker keeps its own locked for as long as it runs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 IN_MEMORY = "/dev/shm"
-"""Serves a worker that has no disk to write to. It then cannot spill."""
+"""The fallback root for a worker that has no writable disk, and that therefore cannot spill."""
 _PREFIX = "holdfast-sql-"
 
 
@@ -23,11 +23,11 @@ def claim(root: str) -> Path:
     """Returns a new directory for this process. Raises OSError."""
     made = Path(tempfile.mkdtemp(prefix=f".{_PREFIX}", dir=root)).resolve()
     fcntl.flock(os.open(made, os.O_RDONLY), fcntl.LOCK_EX)
-    return made.rename(made.with_name(made.name[1:]))  # Only now can `sweep` see it.
+    return made.rename(made.with_name(made.name[1:]))  # Once locked, it may be visible to `sweep`.
 
 
 def sweep(chosen: str) -> None:
-    """Removes the directories of this user's workers that have ended, of whichever gateway."""
+    """Removes the directories of all this user's exited workers, also those of other gateways."""
     roots = map(Path, (root_on_disk(chosen), IN_MEMORY))
     for path in (path for root in roots for path in root.glob(f"{_PREFIX}*")):
         with suppress(OSError):

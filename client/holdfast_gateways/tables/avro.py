@@ -14,7 +14,7 @@ from pyiceberg.avro.decoder import BinaryDecoder
 from holdfast.errors import FailedPrecondition
 
 FILE_BYTES_MAX = 64 << 20
-"""Of a manifest, and of each of its blocks after decompression."""
+"""The largest size of a manifest, and of each of its blocks after decompression."""
 _SCHEMA_BYTES_MAX = 1 << 20
 _LOCATIONS_BYTES_MAX = 256 << 20
 _LOCATION_OVERHEAD_BYTES = 100
@@ -59,9 +59,9 @@ class CheckedDecoder(BinaryDecoder):
 
 
 class LocationReader:
-    """Finds the locations that manifests and manifest lists name, within limits for all together.
+    """Finds the locations in manifests and their lists. Its limits apply to all files together.
 
-    pyiceberg's reader has no limits, so only a process that can be killed may use it.
+    It exists because pyiceberg's reader has no limits, and is safe only in a killable process.
     """
 
     def __init__(self) -> None:
@@ -72,7 +72,7 @@ class LocationReader:
         self._seen: set[str] = set()
 
     def locations(self, content: bytes) -> set[str]:
-        """Returns those that precede any damage. Raises FailedPrecondition at a limit."""
+        """Returns a file's locations, up to any damage. Raises FailedPrecondition at a limit."""
         self._named, self._found = {}, set()
         self._check_time()
         with suppress(*_DAMAGE):
@@ -99,7 +99,7 @@ class LocationReader:
                 else:
                     decoder.skip_bytes()
         schema = json.loads(header[b"avro.schema"][:_SCHEMA_BYTES_MAX], object_hook=self._note)
-        while True:  # Until an EOFError.
+        while True:  # The end of the file raises EOFError.
             self._check_time()
             decoder.skip(16)
             count = decoder.read_int()
@@ -108,7 +108,7 @@ class LocationReader:
                 self._read_value(block, schema)
 
     def _note(self, kind: dict[str, Any]) -> dict[str, Any]:
-        if kind.get("type") == "fixed":  # Java writes only the name of one that it has defined.
+        if kind.get("type") == "fixed":  # Java refers to an already defined fixed type by name.
             self._named[kind["name"]] = kind
         return kind
 

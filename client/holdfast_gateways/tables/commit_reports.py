@@ -1,4 +1,4 @@
-"""Tells a gateway to which tables a request has committed, so that it can maintain them."""
+"""Reports the tables to which a request has committed, so that the gateway can maintain them."""
 
 from __future__ import annotations
 
@@ -22,6 +22,6 @@ def reporting_commits(listener: Callable[[TablePath], None]) -> Iterator[None]:
 
 
 def report_commit(table: TablePath) -> None:
-    """Tells the listener of this thread, if it has one."""
+    """Reports a commit to the listener of the current context, if there is one."""
     if listener := _LISTENER.get():
         listener(table)

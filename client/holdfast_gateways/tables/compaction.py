@@ -40,13 +40,13 @@ from holdfast_gateways.tables.warehouse import Warehouse, without_code
 from holdfast_gateways.tables.yielding import IN_BACKGROUND
 
 _FILES_MIN = 8
-"""Of one partition's small files, or of small manifests, before the background merges them."""
+"""The fewest small files in a partition, or small manifests, that background compaction merges."""
 _DELETED_SHARE_MAX = 0.3
 _GROUP_FILES_MAX = 2000
 _TINY_BYTES = 1 << 20
 _PACKED = re.compile(r"/packed-([0-9]+)/")
-"""The folder of files whose rows filled that many bytes of memory. However well they compress,
-rewriting them again would gain nothing."""
+"""Matches the folder of files whose rows filled a write buffer of the given size. However small
+such files are after compression, rewriting them would gain nothing."""
 
 
 @dataclass(slots=True)
@@ -62,9 +62,9 @@ class Compaction:
     """One compaction of a table's main branch.
 
     Args:
-        state: The version to start from.
-        memory_bytes: What the process may use.
-        fully: Merge whatever can be merged, and not only what the background would.
+        state: The version of the table to start from.
+        memory_bytes: The memory that the process may use.
+        fully: Whether to merge all that can be merged, and not only what is worth the work.
     """
 
     def __init__(self, state: TableState, memory_bytes: int, fully: bool) -> None:
@@ -91,7 +91,7 @@ class Compaction:
         """False if the table has deletes that cannot be applied, such as equality deletes."""
 
     def groups(self) -> Iterator[list[m.DataFile]]:
-        """Yields the files to merge. Those of one group are of one partition."""
+        """Yields groups of files to merge. All the files of a group are in the same partition."""
         if not self.can_rewrite:
             return
         self._index_deletes()
@@ -151,7 +151,7 @@ class Compaction:
     # ------------------------------------------------------------------------ data files
 
     def _index_deletes(self) -> None:
-        """Reads which files the deletes name, because their statistics may be cut short."""
+        """Finds the data files that each delete file names. Its statistics may be truncated."""
         data = self._live(self._manifests, m.ManifestContent.DATA) if self._deletes else []
         numbers = {it.data_file.file_path: it.sequence_number or 0 for it in data}
         for entry in self._deletes:
@@ -213,7 +213,7 @@ class Compaction:
             yield pa.Table.from_batches(held), False
 
     def _writing(self, spec_id: int, is_full: bool) -> TableMetadata:
-        """Returns metadata with which a buffer becomes one file in the partition that it had."""
+        """Returns metadata that makes pyiceberg write a buffer as one file, under `spec_id`."""
         folder = self._io.location_of(properties.folder_of(self._metadata, self._io, "data"))
         settings = without_code(self._metadata).properties | {
             "write.data.path": f"{folder}/packed-{self._buffer_bytes}" if is_full else folder,
@@ -279,7 +279,7 @@ class Compaction:
     # ------------------------------------------------------------------------ the commit
 
     def _commit(self, warehouse: Warehouse, name: Identifier) -> int:
-        """Returns the number of manifests that were replaced."""
+        """Commits the compaction, and returns the number of manifests that it has replaced."""
         changes = self._changes(self._manifests)
         if not changes.replaced:
             return 0
@@ -305,12 +305,12 @@ class Compaction:
 
         if layout(state.metadata) != layout(self._metadata):
             raise ConditionFailed("another writer has changed the table's definition")
-        # A busy table may have expired the start. `_changes` checks that the files are still there.
+        # If the starting snapshot has expired, `_changes` checks that its files are still there.
         start = self._metadata.current_snapshot_id
         is_ancestor = any(it.snapshot_id == start for it in main_branch(state.metadata))
         if not is_ancestor and any(it.snapshot_id == start for it in state.metadata.snapshots):
             raise ConditionFailed("another writer has rolled the table back, or replaced it")
-        # The new files would escape a new delete, and would lack the rows of one that was undone.
+        # A new delete would miss the merged files, and an undone one would leave them short.
         now = self._live(manifests, m.ManifestContent.DELETES)
         if self.removed and {it.data_file for it in now} != {it.data_file for it in self._deletes}:
             raise ConditionFailed("another writer has deleted rows")

@@ -61,7 +61,7 @@ def table_of(transaction: Transaction) -> Table:
 def staged_in(
     transaction: Transaction,
 ) -> tuple[tuple[u.TableUpdate, ...], tuple[u.TableRequirement, ...]]:
-    """Returns what a transaction would commit."""
+    """Returns the updates and the requirements that a transaction would commit."""
     return transaction._updates, transaction._requirements
 
 
@@ -93,7 +93,7 @@ def deleted_positions(files: FileIO, task: FileScanTask) -> list[pa.ChunkedArray
 def read_batches(
     scan: ArrowScan, file: m.DataFile, deleted: list[pa.ChunkedArray]
 ) -> Iterator[pa.RecordBatch]:
-    """Yields the other rows of a file. The public method would hold them all in memory."""
+    """Streams a file's rows, except those in `deleted`. The public method would buffer them all."""
     deletes = {file.file_path: deleted} if deleted else {}
     return scan._record_batches_from_scan_tasks_and_deletes([FileScanTask(file)], deletes)
 
@@ -104,12 +104,12 @@ class BaseCatalog(MetastoreCatalog):
     def changed_properties(
         self, current: Properties, removals: set[str] | None, updates: Properties
     ) -> tuple[PropertiesUpdateSummary, Properties]:
-        """Returns what changes in the properties of a namespace, and the new ones."""
+        """Returns a summary of the changes to a namespace's properties, and the new properties."""
         return self._get_updated_props_and_update_summary(current, removals, updates)
 
     @staticmethod
     def _delete_old_metadata(io: FileIO, base: TableMetadata, metadata: TableMetadata) -> None:
-        """Keeps pyiceberg from deleting whatever the log names. The commit has done its work."""
+        """Does nothing, so that pyiceberg cannot delete any file that the metadata log names."""
 
 
 class Planner(ManifestGroupPlanner):
@@ -143,17 +143,17 @@ class Planner(ManifestGroupPlanner):
 
 
 class _ThreadsWithContext(ThreadPoolExecutor):
-    """pyiceberg reads and writes files in threads, which must know the client's address."""
+    """pyiceberg's pool of threads, made to inherit the context with the client's address."""
 
     def submit(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
         return super().submit(copy_context().run, function, *args, **kwargs)
 
 
 def correct_pyiceberg() -> None:
-    """Applies all changes."""
+    """Applies all the patches to pyiceberg."""
     # pyiceberg caches manifests by location for the whole process, and tenants can share one.
     m._manifest_cache._cache = None
-    # With its decoder, a false length in a manifest would copy this process's memory into a table.
+    # With pyiceberg's decoder, a false length in a manifest would leak this process's memory.
     vars(pyiceberg.avro.file)["new_decoder"] = CheckedDecoder
     vars(pyiceberg.utils.concurrent)["ThreadPoolExecutor"] = _ThreadsWithContext
     u._apply_table_update.register(u.RemoveSnapshotsUpdate, _remove_snapshots)
@@ -175,8 +175,8 @@ def _remove_snapshots(update: Any, base: TableMetadata, context: Any) -> TableMe
 def without_snapshots(metadata: TableMetadata, ids: Collection[int]) -> TableMetadata:
     """Removes snapshots as Java does. pyiceberg takes quadratic time, and differs in two ways.
 
-    A child keeps the id of its parent, at which an incremental reader may stand. The log is cut
-    after its last gap, in which time travel would find the wrong snapshot.
+    Here a child keeps its parent's id, which an incremental reader may need. And the snapshot log
+    loses everything up to its last gap, where time travel would find the wrong snapshot.
     """
     log = metadata.snapshot_log
     gap = max((at for at, it in enumerate(log) if it.snapshot_id in ids), default=-1)
@@ -191,7 +191,7 @@ def without_snapshots(metadata: TableMetadata, ids: Collection[int]) -> TableMet
 
 
 def _copy(self: TableMetadataCommonFields, memo: dict[int, Any] | None = None) -> Any:
-    """Shares the immutable items of the history, which one append would copy some twenty times.
+    """Deep-copies metadata, but shares its immutable history. One append makes about 20 copies.
 
     Schemas and specs are shared too: another thread may fill their cached properties at any time,
     and a copy would then fail.
@@ -199,13 +199,13 @@ def _copy(self: TableMetadataCommonFields, memo: dict[int, Any] | None = None) -
     history = (self.snapshots, self.snapshot_log, self.metadata_log)
     shared = (*history, self.schemas, self.partition_specs)
     memo = (memo or {}) | {id(it): [*it] for it in shared}
-    if (schema := getattr(self, "schema_", None)) is not None:  # Format version 1 repeats one.
+    if (schema := getattr(self, "schema_", None)) is not None:  # Format 1 also has a single schema.
         memo[id(schema)] = schema
     return BaseModel.__deepcopy__(self, memo)
 
 
 def _list(self: ArrowProjectionVisitor, kind: ListType, array: Any, values: Any) -> Any:
-    """pyiceberg makes a null list of structs empty, and matches deeper fields by their names."""
+    """Projects a list by field ids, keeping nulls. pyiceberg uses names, and makes nulls empty."""
     is_list = isinstance(array, pa.ListArray | pa.LargeListArray)
     if not is_list or values is None or kind.element_type.is_primitive:
         return _LIST(self, kind, array, values)
@@ -215,7 +215,7 @@ def _list(self: ArrowProjectionVisitor, kind: ListType, array: Any, values: Any)
 
 
 def _map(self: ArrowProjectionVisitor, kind: MapType, array: Any, keys: Any, values: Any) -> Any:
-    """pyiceberg has the same two faults with maps."""
+    """Projects a map by field ids, keeping nulls. pyiceberg uses names, and makes nulls empty."""
     is_flat = kind.key_type.is_primitive and kind.value_type.is_primitive
     if not isinstance(array, pa.MapArray) or keys is None or values is None or is_flat:
         return _MAP(self, kind, array, keys, values)
@@ -229,7 +229,7 @@ def _map(self: ArrowProjectionVisitor, kind: MapType, array: Any, keys: Any, val
 
 
 def _struct(self: ArrowProjectionVisitor, kind: StructType, array: Any, fields: Any) -> Any:
-    """In a struct that a file lacks, pyiceberg makes required fields null, which Arrow refuses."""
+    """Fills a missing struct's required fields with zeros. Arrow refuses pyiceberg's nulls."""
     result = _STRUCT(self, kind, array, fields)
     missing = [
         at
@@ -255,7 +255,7 @@ def _zeros(kind: pa.DataType, length: int, is_null: pa.Array | None = None) -> p
 
 
 def _truncate(self: TruncateTransform[Any], source: IcebergType) -> Callable[[Any], Any]:
-    """pyiceberg reads binary columns as large ones, and cannot truncate those."""
+    """Makes the truncate transform accept large binary, as which pyiceberg reads binary columns."""
     truncate = _TRUNCATE(self, source)
     return lambda it: truncate(it.cast(pa.binary()) if it.type == pa.large_binary() else it)
 
@@ -294,7 +294,7 @@ def require_sound_pyiceberg() -> None:
 
 
 class _Memory:
-    """A `FileIO` that is also its only file."""
+    """An in-memory `FileIO` for the probes. It has one file, which the same object represents."""
 
     location, content = "memory", b""
 
@@ -368,7 +368,7 @@ def _caches_no_manifests() -> bool:
 def _checks_avro_lengths() -> bool:
     files = _memory()
     manifest = _manifest(_with_history(), files)
-    files.content = files.content[:-17]  # The sync marker, and one byte of the only block.
+    files.content = files.content[:-17]  # Cuts off the sync marker and one byte of the block.
     try:
         manifest.fetch_manifest_entry(files)
     except ValueError as error:
@@ -427,7 +427,7 @@ def _distrusts_partial_bounds() -> bool:
 
 
 def _writes_and_reads_files() -> bool:
-    """`data_files` asks for no bounds of a column with NaN. Deleted positions are left out."""
+    """Checks that the mode "counts" writes no bounds, and that reads skip deleted positions."""
     files, rows = _memory(), pa.table({"f": [1.0, math.nan]})
     metadata = _table(rows.schema, **{"write.metadata.metrics.column.f": "counts"})
     (file,) = write_files(metadata, rows, files)

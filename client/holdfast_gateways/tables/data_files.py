@@ -21,13 +21,13 @@ _BOUND_BYTES_MAX = 4096
 """Arrow writes no bounds for a row group with a longer value."""
 _TEXTS = (pa.string(), pa.large_string(), pa.binary(), pa.large_binary())
 _PATH_VALUE_BYTES_MAX = 64
-"""Escaping can triple a partition's value, and a path has at most 1,024 bytes."""
+"""The longest partition value in a path. Escaping can triple it, and a path has 1,024 bytes."""
 _WITHOUT_PARTITIONS_IN_PATHS = {
     TableProperties.OBJECT_STORE_ENABLED: "true",
     TableProperties.WRITE_OBJECT_STORE_PARTITIONED_PATHS: "false",
 }
 _PYTHON_DAYS = range(-719_162, 2_932_897)
-"""The years 1 to 9999. pyiceberg converts bounds to Python's dates."""
+"""The days of the years 1 to 9999. pyiceberg needs bounds that fit Python's dates."""
 
 
 def write_data_files(metadata: TableMetadata, io: FileIO, rows: pa.Table) -> list[DataFile]:
@@ -60,7 +60,7 @@ def write_data_files(metadata: TableMetadata, io: FileIO, rows: pa.Table) -> lis
 
 
 def _check_truncation(rows: pa.Table, column: str | None, width: int) -> None:
-    """A partition's value below the lowest integer would wrap around, and filters would miss it."""
+    """Refuses a value whose truncation would wrap around, into a partition that filters miss."""
     if column in rows.column_names and pa.types.is_signed_integer(kind := rows[column].type):
         least = pc.min(rows[column]).as_py() or 0
         if least - least % width < -(2 ** (kind.bit_width - 1)):
@@ -70,7 +70,7 @@ def _check_truncation(rows: pa.Table, column: str | None, width: int) -> None:
 
 
 def _without_sound_bounds(struct: StructType, columns: list[pa.ChunkedArray]) -> Iterator[int]:
-    """Yields field ids. What is within lists and maps never gets bounds."""
+    """Yields the ids of the fields whose bounds would be wrong. Lists and maps have no bounds."""
     for field, values in zip(struct.fields, columns, strict=True):
         if isinstance(field.field_type, StructType):
             children = [pc.struct_field(values, [it.name]) for it in field.field_type.fields]
@@ -88,7 +88,7 @@ def _has_sound_bounds(values: pa.ChunkedArray) -> bool:
     if pa.types.is_floating(kind):
         return not pc.any(pc.is_nan(values)).as_py()
     if kind in _TEXTS:
-        # To cut an upper bound, pyiceberg would raise this character to a surrogate.
+        # When it shortens an upper bound, pyiceberg would increment U+D7FF to a surrogate.
         has_last = pc.any(pc.match_substring(values, "\ud7ff")).as_py()
         return _longest(values) <= _BOUND_BYTES_MAX and not has_last
     if pa.types.is_date32(kind) or pa.types.is_timestamp(kind):

@@ -32,7 +32,7 @@ class Entry(BaseModel):
 
 
 class Marker(Entry):
-    """Makes its directory a namespace."""
+    """The file that marks its directory as a namespace, and holds the namespace's properties."""
 
     properties: dict[str, str]
 
@@ -43,8 +43,8 @@ class Pointer(Entry):
     metadata: str
     """The path of the metadata file."""
     directory: str
-    """The path of the table's location. It overrides the metadata file, which a vended key can
-    rewrite, because it decides what further keys cover and what a purge deletes."""
+    """The path of the table's location, which decides what vended keys cover and a purge deletes.
+    It overrides the location in the metadata file, because a vended key can rewrite that file."""
     origins: list[str]
     """The volumes in which the table was written."""
 

@@ -27,7 +27,7 @@ def now_ms(state: TableState) -> float:
     volume, path = state.io.volume, f"{state.directory}metadata/holdfast-clock"
     try:
         cluster_ns = volume.put(path, b"").ctime_ns
-    except QuotaExceeded:  # A full volume needs the removal of files most.
+    except QuotaExceeded:  # A full volume must still be able to expire snapshots.
         cluster_ns = volume.set_attributes(state.io.path_of(state.metadata_location)).ctime_ns
     with suppress(PermissionDenied):
         volume.delete(path, missing_ok=True)
@@ -35,7 +35,7 @@ def now_ms(state: TableState) -> float:
 
 
 def expire_snapshots(warehouse: Warehouse, name: Identifier) -> tuple[int, float]:
-    """Returns how many snapshots have expired, and the seconds until the next one does."""
+    """Expires snapshots. Returns their number, and the seconds until the next one expires."""
     for _ in range(ATTEMPTS_MAX):
         state = warehouse.state_of(name)
         metadata, now = state.metadata, time.time() * 1000
@@ -44,7 +44,7 @@ def expire_snapshots(warehouse: Warehouse, name: Identifier) -> tuple[int, float
         created = {it.snapshot_id: float(it.timestamp_ms) for it in metadata.snapshots}
         refs, ends = _ends(metadata, created)
         if min([math.inf, *refs.values(), *ends.values()]) < now:
-            # Neither a writer's clock nor this host's may age a snapshot by itself.
+            # Confirm with the cluster's times, so that one wrong clock cannot expire a snapshot.
             created, now = created | dict(_stored_ms(state)), now_ms(state)
             refs, ends = _ends(metadata, created)
         expired = [snapshot_id for snapshot_id, end in ends.items() if end < now]
@@ -62,7 +62,7 @@ def expire_snapshots(warehouse: Warehouse, name: Identifier) -> tuple[int, float
 
 
 def _stored_ms(state: TableState) -> Iterator[tuple[int, float]]:
-    """Yields the later of each snapshot's timestamp and the time when its list was stored."""
+    """Yields each snapshot's id and the later of its timestamp and its manifest list's ctime."""
     paths = {}
     for snapshot in state.metadata.snapshots:
         with suppress(InvalidArgument):
@@ -95,16 +95,16 @@ def _ends(
         for depth in range(len(parents) if ref.snapshot_ref_type == SnapshotRefType.BRANCH else 1):
             if at not in parents:
                 break
-            # When its ref has gone, a snapshot still has the table's own retention.
+            # Even after its ref has expired, a snapshot is kept for the table's own retention.
             without_ref = created[at] + age_ms if end == refs[name] else 0
             ends[at] = max(ends.get(at, 0), end, without_ref)
             if depth + 1 >= (ref.min_snapshots_to_keep or kept):
                 end = min(end, created[at] + (ref.max_snapshot_age_ms or age_ms))
             at = parents[at]
-    # The log knows when a rollback or a replacement has taken a snapshot off the main branch.
+    # The log records when a rollback or a replacement took a snapshot off the main branch.
     log = metadata.snapshot_log
     left_ms = {it.snapshot_id: then.timestamp_ms for it, then in pairwise(log)}
-    # The log ends at a gap, before which the snapshots that undo a change are still kept.
+    # The log may be truncated, so a snapshot also ages from the creation of its latest child.
     followed_ms: dict[int | None, float] = {}
     for child, parent in parents.items():
         followed_ms[parent] = max(followed_ms.get(parent, 0), created[child])

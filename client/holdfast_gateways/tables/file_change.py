@@ -24,12 +24,12 @@ _BLIND = "holdfast.blind-append"
 
 
 def is_blind(snapshot: Snapshot) -> bool:
-    """Returns whether a snapshot is known to add its rows whichever ones the table has."""
+    """Returns whether a snapshot is marked as a blind append, which read nothing of the table."""
     return snapshot.summary is not None and snapshot.summary[_BLIND] == "true"
 
 
 class FileChange:
-    """Adds and removes files. pyiceberg's own overwrite finds them by filters, and in two steps."""
+    """Adds and removes files in one snapshot. pyiceberg's overwrite needs filters, and two."""
 
     def __init__(
         self,
@@ -60,7 +60,7 @@ class FileChange:
                 self._rewritten[manifest.partition_spec_id] += entries
 
     def _to_merge(self, manifests: list[ManifestFile]) -> set[ManifestFile]:
-        """Keeps the list short while commits outrun maintenance, or while that is turned off."""
+        """Returns the small manifests to merge now, in case maintenance is behind or turned off."""
         small = {
             it
             for it in manifests

@@ -21,7 +21,7 @@ class VolumeFileIO(FileIO):
     """Maps `s3://VOLUME/path` to a path of `volume`.
 
     Iceberg stores absolute locations, so a table in a clone still names the volumes in which it was
-    written. Those are its `origins`. They stand for `volume` too, which has the same files.
+    written, its `origins`. Their locations map to `volume` too, which has the same files.
     """
 
     def __init__(self, volume: Volume, origins: Iterable[str] = ()) -> None:

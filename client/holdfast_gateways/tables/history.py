@@ -31,9 +31,9 @@ def within_count(metadata: TableMetadata) -> TableMetadata:
 
 
 def within_size(metadata: TableMetadata, size: int, size_max: int) -> TableMetadata:
-    """Expires the oldest snapshots, whatever their retention, until the metadata has room.
+    """Expires the oldest snapshots, whatever their retention, until the metadata fits `size_max`.
 
-    It frees a quarter of `size_max` if that spares the last 1,000, and otherwise only enough.
+    It frees a quarter of `size_max` if it can keep the last 1,000, and otherwise only enough.
     """
     expired: set[int] = set()
     for count, goal in ((1000, size_max * 3 // 4), (100, size_max), (10, size_max), (1, size_max)):
@@ -47,8 +47,8 @@ def within_size(metadata: TableMetadata, size: int, size_max: int) -> TableMetad
 def _beyond(metadata: TableMetadata, count: int, depths: Mapping[str, int]) -> list[Snapshot]:
     """Returns the snapshots that a limit of `count` does not keep, the oldest first.
 
-    It keeps that many of the table, and of each branch unless `depths` names more. Apart from
-    those, it keeps that many that have removed rows, with their parents, which undo them.
+    Kept are the last `count` of the table, and of each branch (or more, by `depths`). So are the
+    last `count` that removed rows, with their parents, which are needed to undo them.
     """
     snapshots = sorted(metadata.snapshots, key=lambda it: it.sequence_number or 0)
     by_id = {it.snapshot_id: it for it in snapshots}
@@ -69,7 +69,7 @@ def main_branch(metadata: TableMetadata) -> Iterator[Snapshot]:
 
 
 def _ancestry(by_id: Mapping[int, Snapshot], at: int | None) -> Iterator[Snapshot]:
-    for _ in by_id:  # A writer can store a cycle.
+    for _ in by_id:  # The loop is bounded, because a writer could store a cycle.
         if at is None or at not in by_id:
             return
         yield by_id[at]

@@ -30,7 +30,7 @@ from holdfast_kvstore.runtime.request_metrics import OK
 
 _TABLES_PER_TENANT_MAX = 10_000
 _REST_FACTOR = 4
-"""A table waits this many times as long as its last pass took."""
+"""Before its next pass, a table waits this many times as long as its last pass took."""
 _RETRIES_MAX = 5
 _LOG = structlog.get_logger("gateway")
 
@@ -40,10 +40,10 @@ class MaintenanceLimits:
     """What the maintenance of tables may use on one gateway."""
 
     delay_s: float = 10.0
-    """From a commit to the pass that it causes, and at least between two passes over a table."""
+    """The time from a commit to the pass that it causes, and the least time between two passes."""
     memory_bytes: int = 2 << 30
     time_s: float = 900.0
-    """For one pass."""
+    """The time limit for one pass."""
 
 
 @dataclass(slots=True)
@@ -72,7 +72,7 @@ class Maintainer(Job):
         self._runner = PassRunner(maintain, upstream, limits.memory_bytes, limits.time_s)
         self._lock = Lock()
         self._tasks: dict[str, dict[TablePath, _Task]] = {}
-        """By tenant. The one that has waited longest is first."""
+        """The pending tasks by tenant and table. The tenant that has waited longest comes first."""
 
     def note(self, tenant: str, key: str, table: TablePath) -> None:
         """Schedules a pass over a table to which `key` has committed."""
@@ -89,7 +89,7 @@ class Maintainer(Job):
                 self.wake()
 
     def work(self) -> float:
-        """Runs the pass that is due next, or returns how long there is none."""
+        """Runs the next pass if one is due. Returns the seconds to wait before the next call."""
         with self._lock:
             now_s, wait_s = time.monotonic(), IDLE_S_MAX
             for tenant, tasks in self._tasks.items():  # noqa: B007

@@ -37,7 +37,7 @@ class MaintenanceReport:
     skipped: list[str] = field(default_factory=list)
     """What was left undone on purpose, and why."""
     due_in_s: float = math.inf
-    """When another pass will have work, even without a further commit."""
+    """The seconds until another pass will have work, even without a further commit."""
 
 
 def maintain_table(
@@ -53,11 +53,11 @@ def maintain_table(
     A step that fails does not stop the others. The first error is raised at the end.
 
     Args:
-        warehouse: Its key does everything.
+        warehouse: The table's warehouse, whose key is used for every step.
         name: The table, with its namespace.
-        memory_bytes: What the process may use. A new file holds a 16th of it, uncompressed.
+        memory_bytes: The process's memory limit. A new file holds a 16th of it, uncompressed.
         rewrite_s: After this time, compaction commits what it has, and leaves the rest.
-        in_background: Merge only what is worth it, and do nothing if the table has turned it off.
+        in_background: Whether to merge only what is worth it, and to skip a table that opts out.
     """
     if in_background:
         require_sound_pyiceberg()

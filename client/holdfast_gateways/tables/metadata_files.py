@@ -19,7 +19,7 @@ METADATA_BYTES_MAX = 16 << 20
 METADATA_SUFFIXES = (".metadata.json", ".metadata.json.gz")
 _REMEMBERED_BYTES_MAX = 2 << 20
 _RECENT: deque[tuple[bytes, TableMetadata]] = deque(maxlen=4)
-"""Found by their whole content, which the caller must first have read with its own key."""
+"""A cache of parsed metadata. Its key is the whole file, so a caller must be able to read that."""
 _LOG = structlog.get_logger("gateway")
 
 
@@ -38,7 +38,7 @@ def read_metadata(volume: Volume, path: str) -> TableMetadata:
 
 
 def encoded(new: TableMetadata, base: TableMetadata | None) -> tuple[bytes, TableMetadata]:
-    """Returns a file within the size limit, and what reading it gives. Raises InvalidArgument."""
+    """Returns the file for `new`, within the size limit, and its parse. Raises InvalidArgument."""
     content = new.model_dump_json().encode()
     may_expire = properties.flag(new, properties.GC_ENABLED, True)
     if len(content) > METADATA_BYTES_MAX and may_expire:
@@ -54,7 +54,7 @@ def encoded(new: TableMetadata, base: TableMetadata | None) -> tuple[bytes, Tabl
         raise InvalidArgument(
             f"the new metadata is larger than {METADATA_BYTES_MAX} bytes: {advice}"
         )
-    # A table that cannot be loaded is never stored. The snapshots of `base` have been loaded.
+    # Parse the result, so that no unloadable table is stored. Skip the snapshots of `base`.
     loaded = set(map(id, base.snapshots if base else ()))
     added = [it for it in new.snapshots if id(it) not in loaded]
     rest = new.model_copy(update={"snapshots": added, "snapshot_log": []})
@@ -64,7 +64,7 @@ def encoded(new: TableMetadata, base: TableMetadata | None) -> tuple[bytes, Tabl
 
 
 def supported(metadata: TableMetadata) -> TableMetadata:
-    """Returns its argument. Raises Unsupported for a later format version."""
+    """Returns `metadata` unchanged. Raises Unsupported for a format version above 2."""
     if metadata.format_version > 2:
         raise Unsupported("the catalog supports Iceberg's format versions 1 and 2, but not 3")
     return metadata

@@ -29,7 +29,7 @@ from holdfast_gateways.tables.corrections import BaseCatalog
 from holdfast_gateways.tables.entries import Marker, directory_of, marker_of, read_entry
 
 ATTEMPTS_MAX = 20
-"""Of a compare-and-swap. Each failure means that another writer has succeeded."""
+"""The most attempts at a compare-and-swap. Each failure means that another writer has succeeded."""
 
 
 class Namespaces(BaseCatalog):
@@ -76,7 +76,7 @@ class Namespaces(BaseCatalog):
             self.volume.delete(marker_of(levels), missing_ok=True)
             if self._is_empty(levels):
                 return
-            self.volume.put(marker_of(levels), marker.encode())  # See `_inside`.
+            self.volume.put(marker_of(levels), marker.encode())  # An entry appeared meanwhile.
         raise NamespaceNotEmptyError(f"Namespace {'.'.join(levels)} is not empty")
 
     def list_namespaces(self, namespace: str | Identifier = ()) -> list[Identifier]:
@@ -116,10 +116,10 @@ class Namespaces(BaseCatalog):
 
     @contextmanager
     def _inside(self, levels: Identifier, may_be_root: bool = False) -> Iterator[None]:
-        """Surrounds the creation of an entry in a namespace.
+        """Wraps the creation of an entry in a namespace, which may race with the namespace's drop.
 
-        Both this and a drop check again after their write. One of them sees the other and restores
-        the marker, so no table is left in a namespace that does not exist.
+        The creation and the drop both check again after their write. One sees the other and
+        restores the marker, so no table is left in a namespace that does not exist.
         """
         if may_be_root and not levels:
             yield

@@ -31,16 +31,16 @@ from holdfast_gateways.tables.warehouse import Warehouse
 
 _HEAD_BYTES = 4096
 _RELISTED_FILES_MAX = 1000
-"""A young table with more files is not listed again by every pass."""
+"""A table with more files than this, all of them recent, is listed only once per grace period."""
 _TABLE_UUID = re.compile(rb'"table-uuid"\s*:\s*"([^"]*)"')
 
 
 class SharedFilesError(Exception):
-    """Files may belong to another table, so none is deleted."""
+    """Raised when files may belong to another table, in which case none is deleted."""
 
 
 def remove_orphans(warehouse: Warehouse, name: Identifier) -> tuple[list[Entry], float]:
-    """Returns the deleted files, and the seconds until more may be. Raises SharedFilesError."""
+    """Deletes orphans. Returns them and the seconds until more are due. Raises SharedFilesError."""
     state, volume = warehouse.state_of(name), warehouse.volume
     if not properties.flag(state.metadata, properties.GC_ENABLED, True):
         return [], math.inf
@@ -55,7 +55,7 @@ def remove_orphans(warehouse: Warehouse, name: Identifier) -> tuple[list[Entry],
     if all(it.ctime_ns / 1e6 + grace_ms > time.time() * 1000 for it in owned):
         if len(files) > _RELISTED_FILES_MAX:
             with suppress(QuotaExceeded):
-                volume.put(marks_path, b"")  # The next look is due after a whole period.
+                volume.put(marks_path, b"")  # Defers the next listing by a grace period.
         return [], grace_ms / 1000
     cutoff_ms = now_ms(state) - grace_ms
     if marked_ms > cutoff_ms:
@@ -72,7 +72,7 @@ def remove_orphans(warehouse: Warehouse, name: Identifier) -> tuple[list[Entry],
             for other in _in_volume_snapshots(volume, name, state):
                 references.add(other)
         except SharedFilesError:
-            volume.put(marks_path, b"")  # The next look is due after a whole period.
+            volume.put(marks_path, b"")  # Defers the next attempt by a grace period.
             raise
         references.add(warehouse.state_of(name))
         unreferenced = [it for it in unreferenced if name_of(it.path) not in references.names]
@@ -99,7 +99,7 @@ def _read_marks(state: TableState) -> tuple[set[str], float]:
 
 
 class _References:
-    """The names of the files that tables refer to. Reading raises unless it finds them all."""
+    """The names of the files that tables refer to. `add` raises if it cannot read all of them."""
 
     def __init__(self) -> None:
         self.names: set[str] = set()
@@ -125,10 +125,10 @@ class _References:
 
 
 def _check_unshared(state: TableState, files: list[Entry]) -> None:
-    """Finds tables that were dropped, belong to another catalog, or are hidden from this key."""
+    """Raises SharedFilesError if the folders hold the metadata of any other table."""
     own = OwnFiles(state)
     for file in files:
-        # The files of a table in a folder of its own, beside `data` and `metadata`, are safe.
+        # A table in another subfolder is safe, because no file there is ever deleted.
         if file.path.endswith(METADATA_SUFFIXES) and own.is_in_folders(file.path):
             with suppress(NotFound):
                 head = own.volume.get(file.path, length=_HEAD_BYTES)
@@ -142,7 +142,7 @@ def _check_unshared(state: TableState, files: list[Entry]) -> None:
 def _in_volume_snapshots(
     volume: Volume, name: Identifier, state: TableState
 ) -> Iterator[TableState]:
-    """Yields the table's versions in the volume's snapshots. Engines read their files here."""
+    """Yields the table's versions in volume snapshots, whose files engines read in this volume."""
     for frozen in map(Warehouse, volume.open_snapshots()):
         with suppress(NoSuchTableError):
             if (old := frozen.state_of(name)).metadata.table_uuid == state.metadata.table_uuid:

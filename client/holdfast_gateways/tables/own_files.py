@@ -18,14 +18,14 @@ from holdfast_gateways.tables.table_state import TableState
 _GENERATED_NAME = re.compile(
     r"(?!part-).*[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}.*\.(parquet|orc|avro|json|stats|puffin)"
 )
-"""Iceberg's writers put a UUID in each name. So does plain Spark, after "part-"."""
+"""Matches names from Iceberg's writers, which have a UUID. "part-" marks plain Spark's files."""
 
 
 class OwnFiles(VolumeFileIO):
-    """Opens only what Iceberg's writers have put in the table's location.
+    """A `FileIO` that opens only files that Iceberg's writers have put in the table's location.
 
-    Whoever can write a table can name any file in it, and maintenance may have a stronger key. It
-    must not copy such a file to where that writer, or the table's other readers, can read it.
+    A table's writer can name any file in a manifest, and maintenance may run with a stronger key.
+    Maintenance must not copy such a file to where that writer, or other readers, can read it.
     """
 
     def __init__(self, state: TableState) -> None:
@@ -41,7 +41,7 @@ class OwnFiles(VolumeFileIO):
         return path.startswith(self._folders)
 
     def owns(self, location: str) -> bool:
-        """Returns whether a file lies in those folders, and has a name that a writer generated."""
+        """Returns whether a file is in the table's folders, and has a writer-generated name."""
         with suppress(InvalidArgument):
             path = self.path_of(location)
             return self.is_in_folders(path) and bool(_GENERATED_NAME.fullmatch(name_of(path)))
@@ -64,7 +64,7 @@ class _UnlinkedFile(_File):
 
 
 def name_of(location: str) -> str:
-    """Returns a file's name. It identifies an own file however its location is spelled."""
+    """Returns a file's base name, which identifies a table's own file in any form of location."""
     return location.rpartition("/")[2]
 
 

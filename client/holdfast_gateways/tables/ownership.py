@@ -1,7 +1,7 @@
-"""Decides which files are a table's own, so that they go when it is purged or moved.
+"""Decides which files are a table's own, and so are deleted when it is purged or moved.
 
-Whoever can write a pointer can name any table's files in it, and the key that purges or moves the
-table may be stronger than that writer's.
+A pointer's writer can name any table's files in it, and the key that purges or moves the table may
+be stronger than that writer's.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from holdfast_gateways.tables.entries import Pointer, pointer_of
 from holdfast_gateways.tables.table_state import TableState
 
 REGISTERED = "metadata/holdfast-registered"
-"""In a location: an empty file which says that several tables may share the location's files."""
+"""An empty file in a table's location, which marks that several tables may share its files."""
 UNREFERENCED = "metadata/holdfast-unreferenced"
-"""In a location: the files that maintenance has found unreferenced, and will delete."""
+"""A file in a table's location that lists the unreferenced files that maintenance will delete."""
 UNREADABLE = (
     FailedPrecondition,
     InvalidArgument,
@@ -40,7 +40,7 @@ UNREADABLE = (
     Unsupported,
     iceberg.NoSuchTableError,
 )
-"""What loading a table raises if it is gone, damaged or closed to the key."""
+"""The errors from loading a table that is gone, damaged, or not readable with the key."""
 
 
 class _Warehouse(Protocol):
@@ -51,7 +51,7 @@ class _Warehouse(Protocol):
 
 
 class Neighbors:
-    """The other tables that the key can read, around a table's name and around its location."""
+    """The other readable tables in the namespaces around a table's name and around its location."""
 
     def __init__(self, warehouse: _Warehouse, name: Identifier, state: TableState) -> None:
         self._warehouse, self._state = warehouse, state
@@ -66,25 +66,25 @@ class Neighbors:
         table_uuid = state.metadata.table_uuid
         twins = (it for it, other in overlapping.items() if other.metadata.table_uuid == table_uuid)
         self.twin = next(twins, None)
-        """A table that is a copy of this one, or its original. Nothing tells which."""
+        """The name of an overlapping table with the same UUID: a copy or the original, or None."""
 
     def own_paths(self) -> set[str]:
-        """Returns the files, or the one directory, that go when the table leaves its location."""
+        """Returns the files, or the one directory, to delete when the table is purged or moved."""
         state = self._state
         directory, metadata = state.directory, state.metadata
         if self.twin is not None or not properties.flag(metadata, properties.GC_ENABLED, True):
             return set()  # Another table shares the files.
         if directory.endswith(f"{suffix_of(metadata.table_uuid)}/") and not self._shares_directory:
             return {directory}
-        # The directory may hold other files. The pointer's writer has shown only that it can write
-        # where the metadata file is.
+        # The directory may hold other files, so delete only where the pointer's writer has proved
+        # that it can write: beside the metadata file.
         folder = state.io.path_of(state.metadata_location).rpartition("/")[0] + "/"
         within = directory if folder == f"{directory}metadata/" else folder
         paths = {path for path in _files_of(state) if path.startswith(within)}
         return paths | {directory + REGISTERED, directory + UNREFERENCED}
 
     def use_its_files(self) -> bool:
-        """Returns whether a registered table, or one with added files, names files of the table."""
+        """Returns whether another table, registered or with added files, uses this one's files."""
         return any(
             path.startswith(self._state.directory)
             for _, other in self._states(self._names)
@@ -94,7 +94,7 @@ class Neighbors:
         )
 
     def _overlapping(self) -> Iterator[Identifier]:
-        """Yields those whose location lies in the table's, or around it. It reads only pointers."""
+        """Yields the tables whose locations overlap this table's. It reads only pointers."""
         pointers, own = [pointer_of(it) for it in self._names], self._state.directory
         contents = self._warehouse.volume.batch.get(pointers, return_exceptions=True)
         for name, content in zip(self._names, contents, strict=True):
@@ -137,5 +137,5 @@ def _files_of(state: TableState) -> Iterator[str]:
 
 
 def suffix_of(table_uuid: uuid.UUID) -> str:
-    """Ends the name of a directory that the catalog chose, and that only this table uses."""
+    """Returns the suffix of a directory that the catalog has chosen for this table alone."""
     return f"-{table_uuid.hex[:12]}"

@@ -32,13 +32,13 @@ def failure(code: str, reason: str) -> Outcome:
 
 
 class PassRunner:
-    """Runs one pass at a time, for one thread.
+    """Runs passes in a worker process, one at a time. Only one thread may use it.
 
     Args:
-        function: The pass. It gets a client and an argument that has travelled as JSON.
-        upstream: How the process reaches the cluster. It gets no gateway token.
-        memory_bytes: The process is killed beyond this.
-        time_s: It is killed if one pass takes longer.
+        function: The pass. It gets a client, and an argument that was sent as JSON.
+        upstream: How the process reaches the cluster. The gateway token is left out.
+        memory_bytes: The process is killed if it uses more memory than this.
+        time_s: The process is killed if one pass takes longer than this.
     """
 
     def __init__(

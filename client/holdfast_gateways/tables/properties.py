@@ -27,7 +27,7 @@ ORPHAN_AGE_MS = "holdfast.maintenance.orphan-age-ms"
 
 DAY_MS = 86_400_000
 _OF_NEW_TABLES = {"write.parquet.compression-codec": "zstd", SNAPSHOT_AGE_MS: str(5 * DAY_MS)}
-"""Iceberg's defaults. They are stored, so that older and registered tables keep their history."""
+"""Iceberg's defaults, stored only in new tables, so that other tables keep their whole history."""
 _SNAPSHOTS_OF_NEW_TABLES = 1000
 _RESERVED = {
     "format-version",
@@ -60,7 +60,7 @@ _FORMS = {
         ("(?!)", "left out, because it needs format version 3"),
     ),
 }
-"""A pattern for each property's value, and its description."""
+"""For each checked property, a pattern of valid values and a description for the error message."""
 
 
 def storable(wanted: Mapping[str, str], stored: Mapping[str, str]) -> dict[str, str]:
@@ -78,7 +78,7 @@ def of_new_table(wanted: Mapping[str, str], schema: Schema) -> dict[str, str]:
         if column != name and column not in schema.column_names:
             raise InvalidArgument(f"the table property {name} names no column of the table")
     version = {"format-version": wanted.get("format-version", "2")}
-    # Whoever asks for a history of some length must not get a shorter one.
+    # A table that asks for a retention time gets no default count, which could shorten it.
     count = {} if SNAPSHOT_AGE_MS in wanted else {SNAPSHOTS_MAX: str(_SNAPSHOTS_OF_NEW_TABLES)}
     return _OF_NEW_TABLES | count | storable(wanted, {}) | version
 
@@ -106,7 +106,7 @@ def number(metadata: TableMetadata, name: str, default: float) -> float:
 
 
 def is_tidied(metadata: TableMetadata) -> bool:
-    """Returns whether the table lets its snapshots expire, and its files go, without a request."""
+    """Returns whether the table allows snapshots to expire, and files to be deleted, by itself."""
     return flag(metadata, GC_ENABLED, True) and flag(metadata, MAINTENANCE_ENABLED, True)
 
 

@@ -32,7 +32,7 @@ _OF_OLD_DELETES = ("lower_bounds", "upper_bounds", "split_offsets", "referenced_
 
 
 class Relocation:
-    """One copy. `source` and `target` are paths with a final "/".
+    """One copy of a table from `source` to `target`, which are paths with a final "/".
 
     Files outside `source` stay where they are, unless they name files inside it.
     """
@@ -40,7 +40,7 @@ class Relocation:
     def __init__(self, files: VolumeFileIO, source: str, target: str) -> None:
         self._files, self._source, self._target = files, source, target
         self._rewritten: dict[str, tuple[str, int]] = {}
-        """By old location: the new one, and the file's size."""
+        """The new location and the size of each rewritten file, by its old location."""
         self._copied: set[str] = set()
 
     def run(self, metadata: TableMetadata) -> TableMetadata:
@@ -63,7 +63,7 @@ class Relocation:
             for name, value in metadata.properties.items()
         }
         volume, skip = self._files.volume, len(self._source)
-        # Manifests go on naming the files that their snapshot removed, which may be gone.
+        # Copy only files that exist: manifests also name removed files, which may be gone.
         found = (it.path for it in volume.list(self._source, recursive=True))
         volume.batch.copy([(it, self._target + it[skip:]) for it in found if it in self._copied])
         location = self._files.location_of(self._target.removesuffix("/"))
@@ -177,7 +177,7 @@ def _edited_records(
 
 
 def _encoded(value: str | int | None) -> bytes:
-    """None is the first branch of an optional field."""
+    """Encodes a value in Avro. None selects the first branch of an optional field, the null."""
     output = io.BytesIO()
     if isinstance(value, str):
         BinaryEncoder(output).write_utf8(value)

@@ -23,7 +23,7 @@ from holdfast_gateways.tables.file_io import VolumeFileIO
 from holdfast_gateways.tables.properties import folder_of
 
 MANIFEST_ENTRIES = 2000
-"""The most that a new manifest has. One with less than half as many is small."""
+"""The most entries in a new manifest. A manifest with less than half as many counts as small."""
 
 
 class SnapshotWriter:
@@ -41,7 +41,7 @@ class SnapshotWriter:
         added: Collection[m.DataFile] = (),
         removed: Collection[m.DataFile] = (),
     ) -> list[m.ManifestFile]:
-        """Writes the manifests of one partition spec. `removed` marks entries of `old`."""
+        """Writes the manifests of one spec. Entries of `old` in `removed` are marked deleted."""
         metadata, manifests = self._metadata, []
         new = [m.ManifestEntry.from_args(data_file=it) for it in added]
         new_ids = set(map(id, new))  # A table can list one path twice.
@@ -68,7 +68,7 @@ class SnapshotWriter:
         operation: Operation,
         facts: Mapping[str, str],
     ) -> Snapshot:
-        """Writes the manifest list. The summary has `facts`, and the totals that follow."""
+        """Writes the manifest list, and returns a snapshot with `facts` and updated totals."""
         # pyiceberg refuses to add up the totals of a `replace`.
         summary = Summary(Operation.OVERWRITE, **facts)
         if parent is None or parent.summary:

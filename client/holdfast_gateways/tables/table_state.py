@@ -15,10 +15,10 @@ class TableState:
 
     metadata: TableMetadata
     metadata_location: str
-    """Empty for a table that is only staged."""
+    """The location of the metadata file. It is empty for a table that is only staged."""
     io: VolumeFileIO
     etag: str = ""
-    """Of the pointer."""
+    """The ETag of the table's pointer, on which the next commit is conditional."""
 
     @property
     def directory(self) -> str:

@@ -23,7 +23,7 @@ _ADDED: dict[type, tuple[str, str, str]] = {
     u.AddPartitionSpecUpdate: ("spec", "partition_specs", "spec_id"),
     u.AddSortOrderUpdate: ("sort_order", "sort_orders", "order_id"),
 }
-"""The update's field, the list in the metadata, and the id field of its items."""
+"""For each update that adds an item: its field, the metadata's list, and the item's id field."""
 _SELECTED: dict[type, tuple[str, str]] = {
     u.SetCurrentSchemaUpdate: ("schema_id", "schemas"),
     u.SetDefaultSpecUpdate: ("spec_id", "partition_specs"),
@@ -38,7 +38,7 @@ _CONFLICTS = {
     "assert-default-spec-id": "default partition spec changed",
     "assert-default-sort-order-id": "default sort order changed",
 }
-"""Java's wording, which its tests and users search for."""
+"""The messages for failed requirements in Java's wording, which its tests and users search for."""
 _RETENTION = ("min_snapshots_to_keep", "max_snapshot_age_ms", "max_ref_age_ms")
 
 
@@ -146,7 +146,7 @@ def _tolerant(base: TableMetadata, updates: Iterable[Any]) -> Iterator[u.TableUp
                 statistics.add(update.statistics.snapshot_id)
             case u.AddSnapshotUpdate(snapshot=new):
                 snapshots.add(new.snapshot_id)
-                # A commit to another branch passes the requirements, but takes the number.
+                # A concurrent commit to another branch may have used this sequence number.
                 number, last = new.sequence_number or 0, getattr(base, "last_sequence_number", 0)
                 if new.parent_snapshot_id is not None and 0 < number <= last:
                     raise CommitFailedException(f"Sequence number {number} is taken")

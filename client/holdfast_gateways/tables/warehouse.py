@@ -60,7 +60,7 @@ from holdfast_gateways.tables.updates import check_requirements, updated
 from holdfast_gateways.tables.yielding import Rebase
 
 _BUSY_SNAPSHOTS = 100
-"""A table with more has large metadata files, which cannot wait for the removal of orphans."""
+"""Above this many snapshots, old metadata files are too large to wait for orphan removal."""
 _NOT_APPLIED = (
     *ownership.UNREADABLE,
     ConditionFailed,
@@ -87,7 +87,7 @@ class Warehouse(Namespaces):
             try:
                 metadata = read_metadata(self.volume, pointer.metadata)
                 break
-            except NotFound:  # Later commits may have deleted it.
+            except NotFound:  # A later commit may have deleted that metadata file.
                 if pointer.metadata == missing or not attempts_left:
                     raise
                 missing = pointer.metadata
@@ -363,7 +363,7 @@ class Warehouse(Namespaces):
             and settings.is_tidied(metadata)
             and not self.volume.exists(new.directory + ownership.REGISTERED)
         ):
-            # The search for a twin is slow, so a whole log's worth of files goes at once.
+            # The search for a twin table is slow, so a whole log of files is deleted at once.
             paths, may_be_shared = _logged(base.metadata, new) - _logged(metadata, new), True
             with suppress(NotFound):
                 paths |= _logged(read_metadata(self.volume, max(paths)), new) if paths else set()
@@ -375,7 +375,7 @@ class Warehouse(Namespaces):
 
 
 def _logged(metadata: TableMetadata, table: TableState) -> set[str]:
-    """Returns the paths in a metadata log that are the table's. An engine can write any there."""
+    """Returns the table's own metadata files in a log, which a client can fill with any path."""
     paths = set()
     for entry in metadata.metadata_log:
         with suppress(InvalidArgument):

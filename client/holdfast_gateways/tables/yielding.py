@@ -29,11 +29,11 @@ from holdfast_gateways.tables.snapshots import SnapshotWriter, can_write_spec, c
 from holdfast_gateways.tables.table_state import TableState
 
 IN_BACKGROUND = "holdfast.background"
-"""In the summary of a snapshot that background maintenance has made."""
+"""The summary key that marks a snapshot as made by background maintenance."""
 _INVERSE_OF = "holdfast.inverse-of"
 _SOURCE = "source-snapshot-id"
-"""Java's expiry deletes the files that an expired snapshot has removed, unless a later snapshot
-names it as its source."""
+"""The summary key that names a snapshot's source. Java's expiry does not delete the files that a
+snapshot has removed while a later snapshot names it there."""
 _PAUSE_S = 15
 _PAUSE_FACTOR = 4
 _PAUSE_STEPS_MAX = 7
@@ -55,7 +55,7 @@ class Rebase:
         self._line: list[Snapshot] = []
         """The unseen compactions, the newest first, and then the snapshot that the writer knows."""
         self.required = required
-        """What must still hold."""
+        """The requirements that remain to be checked, without one on `main` that is rebased."""
         is_append = self._added and {*map(operation_of, self._added)} == {Operation.APPEND}
         if is_append and retries_appends:
             return
@@ -90,7 +90,7 @@ class Rebase:
                     parent = {"parent_snapshot_id": inverses[-1].snapshot_id}
                     snapshot = snapshot.model_copy(update=parent)
                 updates.append(u.AddSnapshotUpdate(snapshot=self._moved(snapshot, shift, inverses)))
-            elif _new_head(update) == known.snapshot_id:  # The writer means to leave it in place.
+            elif _new_head(update) == known.snapshot_id:  # The writer means to leave `main` as is.
                 updates.append(update.model_copy(update={"snapshot_id": head.snapshot_id}))
             else:
                 updates.append(update)
@@ -133,7 +133,7 @@ class Rebase:
         return writer.snapshot(parent, number, manifests, Operation.REPLACE, facts)
 
     def _moved(self, snapshot: Snapshot, shift: int, inverses: list[Snapshot]) -> Snapshot:
-        """Gives a snapshot, and the files that the commit adds, their place after the inverses."""
+        """Shifts the sequence numbers of a snapshot and its new files to follow the inverses."""
         manifests = manifests_of(snapshot, self._base.io)
         added_ids = {it.snapshot_id for it in self._added}
         for manifest in (it for it in manifests if it.added_snapshot_id in added_ids):
@@ -148,13 +148,13 @@ class Rebase:
             "timestamp_ms": max(it.timestamp_ms for it in (snapshot, *inverses)),
         }
         moved = snapshot.model_copy(update=changes)
-        if self._base.metadata.format_version == 1:  # Its lists have no numbers.
+        if self._base.metadata.format_version == 1:  # Format 1 has no sequence numbers.
             return moved
         return self._writer().with_manifests(moved, manifests)
 
 
 def pause_s(metadata: TableMetadata) -> float:
-    """Returns how long compaction still pauses. The files of each inverse stay until expiry."""
+    """Returns the seconds for which compaction still pauses after it was undone by inverses."""
     inverses: dict[str, Snapshot] = {}
 
     def has_not_lasted(snapshot: Snapshot) -> bool:

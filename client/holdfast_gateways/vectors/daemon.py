@@ -24,12 +24,12 @@ from holdfast_kvstore.runtime.http import Exchange, Response
 from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_kvstore.text import shortened
 
-_LIBRARIES = ["pyarrow.compute"]  # Lance must not be forked.
+_LIBRARIES = ["pyarrow.compute"]  # Preloaded for workers. Lance is not, as it cannot fork.
 WORKER_MEMORY_BYTES = 8 << 30
 _BODY_BYTES_MAX = 20 << 20
 _BODIES_BYTES = 512 << 20
 _SMALL_BODY_BYTES = 128 << 10
-"""Such a body is not counted, because a connection may buffer as much anyway."""
+"""A body up to this size needs no reserved memory, as a connection may buffer as much anyway."""
 _PROVEN_MAX = 4096
 _CACHE_VARIABLE = "HOLDFAST_VECTOR_CACHE_MIB"
 _LANCE_SETTINGS = {
@@ -38,7 +38,7 @@ _LANCE_SETTINGS = {
     "LANCE_FTS_NUM_SHARDS": 1,
     "LANCE_FTS_PARTITION_SIZE": 256,
 }
-"""Calls queue for Lance's threads behind the batches of an index build, so those are small."""
+"""Lance's settings. Batches are small, because queries queue behind those of an index build."""
 _ERRORS = (
     (errors.Unauthenticated | errors.PermissionDenied, 403, "AccessDeniedException"),
     (errors.NotFound, 404, "NotFoundException"),
@@ -50,7 +50,7 @@ _ERRORS = (
     (errors.InvalidArgument | errors.FailedPrecondition, 400, "ValidationException"),
     (Exception, 500, "InternalServerException"),
 )
-"""The first row that matches decides."""
+"""The HTTP status and the error code for each class of error. The first matching row applies."""
 
 
 def _denial(reason: str, message: str, **_: str) -> errors.Unauthenticated:
@@ -75,24 +75,20 @@ class VectorGateway(HttpGateway):
         """The key ids and addresses that have lately sent a valid signature."""
 
     def listen(self) -> str:
-        """See `Gateway.listen`."""
         self.keys.check()
         self.run(self._workers.start, self._workers.stop)
         return super().listen()
 
     def common_headers(self) -> dict[str, str]:
-        """Every response is JSON."""
         return {"Content-Type": "application/json"}
 
     def error_response(self, record: Record, error: Exception) -> tuple[str, Response]:
-        """See `HttpGateway.error_response`."""
         status, code = next(row[1:] for row in _ERRORS if isinstance(error, row[0]))
         message = shortened(str(error).encode(errors="replace").decode(), 2048)
         body = json.dumps({"message": message}).encode()
         return code, Response(status, {"x-amzn-ErrorType": code}, body)
 
     async def handle(self, record: Record) -> Response:
-        """See `HttpGateway.handle`."""
         exchange, key_id = record.exchange, ""
         if exchange.path[1:] in OPERATIONS:
             record.operation = exchange.path[1:]
@@ -116,7 +112,7 @@ class VectorGateway(HttpGateway):
 
     async def _run(self, record: Record, signature: _Signature, key: KnownKey) -> Response:
         exchange, held = record.exchange, record.held
-        # The signature covers the body. Until then, whoever knows a key's id may be the sender.
+        # Until the body is read and verified, anyone could be claiming this key's id.
         sender = (key.id, exchange.host)
         owner = key.tenant if sender in self._proven else f"{key.tenant} (claimed)"
         await self._body_slots.take(owner)
@@ -150,7 +146,7 @@ class VectorGateway(HttpGateway):
     async def _read_signed(self, exchange: Exchange, signature: _Signature, key: KnownKey) -> bytes:
         if (body := await exchange.read_all(_BODY_BYTES_MAX)) is None:
             raise errors.InvalidArgument(f"a request may have at most {_BODY_BYTES_MAX} bytes")
-        if exchange.path.startswith("/tags/"):  # Its path is signed in another form.
+        if exchange.path.startswith("/tags/"):  # Tag requests sign their paths in another form.
             raise errors.InvalidArgument("Holdfast does not support tags")
         query, digest = parse_qsl(exchange.query, keep_blank_values=True), hashlib.sha256(body)
         signature.check(key.secret, exchange.method, exchange.path, query, digest.hexdigest)
@@ -158,7 +154,7 @@ class VectorGateway(HttpGateway):
 
 
 def size_caches(memory_bytes: int) -> int:
-    """Sets the workers' environment, and returns their memory. A tenant caches half its share."""
+    """Sets the workers' environment, and returns their memory. A tenant's cache gets a quarter."""
     cache_mib = os.environ.get(_CACHE_VARIABLE, "")
     cache_bytes = int(cache_mib) << 20 if cache_mib.isdecimal() else 0
     memory_bytes = memory_bytes or max(WORKER_MEMORY_BYTES, 4 * cache_bytes)

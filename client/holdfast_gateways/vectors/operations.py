@@ -23,15 +23,15 @@ _NEW_BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 _TYPES = {str: "a string", int: "an integer", bool: "a boolean", list: "a list", dict: "an object"}
 _UNSUPPORTED = ("tags", "kmsKeyArn")
 _MADE_FOR_VECTORS = {"created-by": "CreateVectorBucket"}
-"""On the directory, if the volume was created with it and is to be deleted with it."""
+"""The metadata of a bucket's directory if its volume was created, and is to be deleted, with it."""
 _PAGE_NUMBERS_MAX = 1 << 20
 _LARGE_BODY_BYTES = 1 << 20
 _PARSING_LARGE_BODY = Lock()
-"""Only the parsed body names the bucket, and it can be 25 times as large as its text."""
+"""Serializes the parsing of large bodies, which precedes authorization and grows them 25-fold."""
 
 
 class Fields:
-    """An object of a request. Every method raises InvalidArgument for a wrong field."""
+    """A JSON object in a request. Every method raises InvalidArgument for an invalid field."""
 
     def __init__(self, content: Any) -> None:
         if not isinstance(content, dict):
@@ -86,7 +86,7 @@ class Call(Fields):
         self.client, self.cluster, self._region = client, client.cluster, region
 
     def arn(self, bucket: str, index: str = "") -> str:
-        """Returns the ARN of a bucket or an index. The key, not the account, names the tenant."""
+        """Returns the ARN of a bucket or an index. Its account is a dummy, as keys name tenants."""
         path = f"{bucket}/index/{index}" if index else bucket
         return f"arn:aws:s3vectors:{self._region}:000000000000:bucket/{path}"
 
@@ -217,7 +217,7 @@ def _delete_vector_bucket(call: Call) -> Json:
     except NotEmpty:
         raise NotEmpty(f"the vector bucket {volume.name!r} has indexes: delete them") from None
     if directory.metadata == _MADE_FOR_VECTORS:
-        with suppress(NotEmpty, PermissionDenied):  # Other files and snapshots stay.
+        with suppress(NotEmpty, PermissionDenied):  # A volume with other files or snapshots stays.
             call.cluster.delete_volume(volume.name)
     return {}
 
@@ -228,7 +228,7 @@ def _create_index(call: Call) -> Json:
     metadata = Fields(call.get("metadataConfiguration", dict, {}))
     if call.get("dataType", str) != "float32":
         raise InvalidArgument("dataType must be float32")
-    call.cluster.volume(bucket)  # Otherwise it would be created.
+    call.cluster.volume(bucket)  # Raises for a missing bucket, which the next call would create.
     call.cluster.vector_index(
         bucket,
         name,

@@ -31,7 +31,7 @@ _SOFTWARE = re.compile(r"[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?")
 
 @dataclass(frozen=True, slots=True)
 class Api:
-    """A handler returns None if the client expects no response."""
+    """One Kafka API. Its handler returns None if the client expects no response."""
 
     key: int
     name: str
@@ -43,9 +43,9 @@ class Api:
     has_error_code: bool = False
     """Whether the response can report an error that the handler raises."""
     is_open: bool = False
-    """Whether it is served before authentication."""
+    """Whether the API is served before authentication."""
     waits: bool = False
-    """Whether it lasts as long as the client likes."""
+    """Whether a request may wait for as long as the client asks."""
 
 
 async def api_versions(call: Call, request: Request) -> Response:

@@ -21,7 +21,7 @@ from holdfast_gateways.kafka.topic_ids import uuid_of
 from holdfast_kvstore.objects.access import Action, matches, split_token
 
 _LISTED_PARTITIONS_MAX = 65_536
-"""In one response. Further topics are listed with an error."""
+"""The most partitions that one response lists. Further topics are listed with an error."""
 _BROKERS, _CONTROLLERS = 1, 2
 
 
@@ -36,7 +36,7 @@ async def describe(call: Call, request: Request) -> dict[str, Any]:
 
 
 async def metadata(call: Call, request: Request) -> Response:
-    """Leaders only spread the load: any gateway serves any partition, so there are no epochs."""
+    """Serves Metadata. Any gateway serves any partition, so leaders only spread the load."""
     response = await describe(call, request)
     nodes = [broker["node_id"] for broker in response["brokers"]]
     listed = 0
@@ -78,8 +78,8 @@ async def metadata(call: Call, request: Request) -> Response:
 
 
 def _creatable(cluster: Cluster, call: Call) -> tuple[str, ...]:
-    """Returns the names that the key may create, so that no denial has to be audited."""
-    if split_token(call.session.caller.login[1]) is None:  # It is the tenant's own API key.
+    """Returns the patterns of topics that the key may create, to avoid an audited denial."""
+    if split_token(call.session.caller.login[1]) is None:  # The key is the tenant's own API key.
         return ("*",)
     return tuple(
         name

@@ -1,4 +1,4 @@
-"""OffsetCommit. Its topics have names here, also in the versions that send their ids."""
+"""Serves OffsetCommit. `with_topic_ids` has already resolved any topic ids to names."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ _Places = tuple[tuple[object, tuple[int, ...]], ...]
 
 
 async def commit(call: Call, request: Request) -> Response:
-    """Takes offsets from a member of the present generation, or from anyone if there is none."""
+    """Stores offsets from a member of the current generation, or from anyone in an empty group."""
     offsets = {
         (topic.name, it.partition_index): (it.committed_offset, it.committed_metadata or "")
         for topic in request.topics
         for it in topic.partitions
     }
     name = request.group_id
-    if call.version == 0:  # It names no member.
+    if call.version == 0:  # A request of version 0 names no member.
         request.generation_id_or_member_epoch, request.member_id = -1, ""
     try:
         await _check_member(call, request)
@@ -43,12 +43,12 @@ async def commit(call: Call, request: Request) -> Response:
 def _store(
     cluster: Cluster, group: str, offsets: dict[tuple[str, int], tuple[int, str]]
 ) -> dict[tuple[str, int], HoldfastError]:
-    """Returns the failures."""
+    """Commits the offsets, and returns the errors by topic and partition."""
     failed = cluster.streams.commit_offsets(group, offsets, with_negative=True)
     for (topic, partition), error in list(failed.items()):
         is_refused = isinstance(error, InvalidArgument) and error.reason is None
         if is_refused and offsets[topic, partition][0] < 0:
-            # Below feature level 10, the nearest to a negative offset is none.
+            # Below feature level 10 a negative offset cannot be stored, so delete the offset.
             with suppress(NotFound):
                 cluster.streams.delete_group(group, topic, [partition])
             del failed[topic, partition]
@@ -56,10 +56,10 @@ def _store(
 
 
 async def _check_member(call: Call, request: Request) -> None:
-    """Any gateway accepts a member of the stored generation.
+    """Raises KafkaError unless the sender may commit. Any gateway accepts a stored member.
 
-    librdkafka closes its connection when a commit is sent to the wrong coordinator, and can then
-    reconnect in a loop. Members learn of a move from their heartbeats instead.
+    A commit is not redirected to the coordinator, because librdkafka then closes its connection and
+    can reconnect in a loop. Heartbeats tell members that the coordinator has moved.
     """
     name, generation = request.group_id, request.generation_id_or_member_epoch
     coordinator = call.broker.coordinator
@@ -75,9 +75,9 @@ async def _check_member(call: Call, request: Request) -> None:
 
 
 class MergedCommits:
-    """Commits that follow one another on a connection, as one request in which the last one wins.
+    """Consecutive commits of one connection, merged into one request in which the last one wins.
 
-    They are merged only where that cannot change the outcome of any of them.
+    Commits are merged only if that cannot change the outcome of any of them.
     """
 
     def __init__(self, first: Request) -> None:
@@ -85,10 +85,10 @@ class MergedCommits:
         self._topics: dict[object, tuple[Request, dict[int, Request]]] = {}
         self._places: list[_Places] = []
         self.is_open = self.add(first)
-        """Whether others can be added."""
+        """Whether further commits can be added."""
 
     def add(self, request: Request) -> bool:
-        """Returns False, and changes nothing, for a request that has to be handled on its own."""
+        """Adds a commit. Returns False, and changes nothing, if it has to be handled on its own."""
         if _head_of(request) != self._head:
             return False
         for topic in request.topics:
@@ -106,7 +106,7 @@ class MergedCommits:
         return True
 
     def request(self) -> Request:
-        """Returns the request that stands for all."""
+        """Returns the one request that replaces all the commits that were added."""
         topics = [
             Request(**vars(topic) | {"partitions": list(partitions.values())})
             for topic, partitions in self._topics.values()
@@ -114,7 +114,7 @@ class MergedCommits:
         return Request(**self._head, topics=topics)
 
     def responses(self, merged: Response) -> list[Response]:
-        """Returns the part of the response for each request. Equal ones are the same object."""
+        """Splits the merged response into one for each commit. Equal ones are the same object."""
         topics = {it.get("topic_id") or it["name"]: it for it in merged["topics"]}
         results = {
             (key, it["partition_index"]): it
@@ -126,7 +126,7 @@ class MergedCommits:
                 "topics": [
                     {**topics[key], "partitions": [results[key, it] for it in partitions]}
                     for key, partitions in places
-                    if partitions and key in topics  # Of two ids for one name, it has only one.
+                    if partitions and key in topics  # Ids that share a name yield one entry.
                 ]
             }
             for places in set(self._places)

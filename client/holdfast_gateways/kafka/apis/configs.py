@@ -20,7 +20,7 @@ from holdfast_kvstore.streams.limits import METADATA_BYTES_MAX
 
 _TOPIC, _BROKER = 2, 4
 _WITHOUT_SETTINGS = (8, 16, 32)
-"""Loggers, subscriptions to clients' metrics, and groups."""
+"""Resource types without settings here: loggers, subscriptions to client metrics, and groups."""
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
 _FROM_TOPIC, _FROM_DEFAULT = 1, 5
 _OF_BROKERS = {
@@ -50,11 +50,11 @@ _OF_BROKERS = {
         }.items()
     },
 }
-"""The type and the value of the settings from which clients learn a cluster's defaults."""
+"""The types and values of the broker settings, from which clients learn a cluster's defaults."""
 
 
 def entries_of(given: Mapping[str, str], has_synonyms: bool = False) -> list[Response]:
-    """Describes all settings of a topic that has been given these."""
+    """Returns an entry for every setting of a topic: the value in `given`, or else the default."""
     return [
         _entry(name, DEFINITIONS[name].kind, value, name not in given, has_synonyms)
         for name, value in {**DEFAULTS, **given}.items()
@@ -65,7 +65,7 @@ def entries_of(given: Mapping[str, str], has_synonyms: bool = False) -> list[Res
 def _entry(
     name: str, kind: int, value: str, is_default: bool, has_synonyms: bool, read_only: bool = False
 ) -> Response:
-    """Tools describe thousands of topics at once, and most of their entries are the same."""
+    """Returns a setting's entry, cached because tools describe thousands of topics at once."""
     source = _FROM_DEFAULT if is_default else _FROM_TOPIC
     return Constant(
         name=name,
@@ -119,7 +119,7 @@ async def alter(call: Call, request: Request, *, resets: bool = False) -> Respon
         changes |= {it.name: _altered(it, DEFAULTS | present) for it in resource.configs}
         arguments = settings.arguments_of(changes, topic)
         if resets and arguments.get("table") == topic.table:
-            del arguments["table"]  # This request repeats all settings, and asks for no new key.
+            del arguments["table"]  # Repeating the table must not issue a new key for it.
         if not request.validate_only:
             cluster.streams.configure(topic.name, **arguments)
 
@@ -127,7 +127,7 @@ async def alter(call: Call, request: Request, *, resets: bool = False) -> Respon
 
 
 async def replace(call: Call, request: Request) -> Response:
-    """As `alter`, and resets the settings that are not named."""
+    """Changes the settings that are named, and resets the others to their defaults."""
     return await alter(call, request, resets=True)
 
 

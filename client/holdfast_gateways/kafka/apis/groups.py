@@ -29,9 +29,9 @@ _UNASSIGNED = {"member_metadata": b"", "member_assignment": b""}
 
 
 async def open_groups(call: Call, name: str, *, waits: bool = True) -> list[Group]:
-    """Returns the groups of a name that the key may use, if this gateway coordinates them.
+    """Returns the groups named `name` that the key may use, if this gateway coordinates them.
 
-    With `waits`, the request is held during a takeover.
+    With `waits`, the request waits while this gateway takes the group over from another.
     """
     coordinator, tenant = call.broker.coordinator, call.tenant
     scope = await call.session.check_group(name)
@@ -46,7 +46,7 @@ async def open_groups(call: Call, name: str, *, waits: bool = True) -> list[Grou
 
 
 def group_of(call: Call, groups: list[Group], request: Request) -> Group:
-    """Returns the group of the member that a request names, or else any, which will refuse it."""
+    """Returns the group of the request's member. For an unknown one, returns any to refuse it."""
     for group in groups:
         if member := group.members.get(request.member_id):
             member.scope = member.scope or call.session.scope
@@ -55,14 +55,14 @@ def group_of(call: Call, groups: list[Group], request: Request) -> Group:
 
 
 async def find_coordinator(call: Call, request: Request) -> Response:
-    """Every gateway gives the same answer."""
+    """Returns the gateway that coordinates each group. All gateways give the same response."""
 
     def find(key: str) -> Response:
         if (kind := getattr(request, "key_type", _GROUP)) == _GROUP:
             return node_of(call.broker.peers.coordinator_of(call.tenant, key))
         error = KafkaError(ErrorCode.invalid_request, "only groups have coordinators")
         if kind == _TRANSACTION:
-            # librdkafka retries any other code. The Java client hides the message of this one.
+            # librdkafka retries after any other code, but the Java client hides this one's message.
             code = ErrorCode.transactional_id_authorization_failed
             is_java = call.session.client_software == "apache-kafka-java"
             error = KafkaError(ErrorCode.unsupported_version if is_java else code, NO_TRANSACTIONS)
@@ -97,7 +97,7 @@ async def _join(call: Call, request: Request) -> Response:
         new_id, request.member_id = request.member_id, ""
     try:
         group, arriving = coordinator.place(call.tenant, request, session.scope)
-    except KafkaError as error:  # The cluster does not learn of this refusal.
+    except KafkaError as error:  # The cluster never sees this refusal, so audit it here.
         key_id, _ = split_token(session.caller.login[1]) or ("", "")
         reason = f"group {request.group_id!r}: {error}"
         refusal = Refusal(session.caller.host, key_id, call.tenant, True, "JoinGroup", reason)
@@ -135,7 +135,7 @@ async def sync(call: Call, request: Request) -> Response:
 
 
 async def heartbeat(call: Call, request: Request) -> Response:
-    """Extends a session, and tells the member of a rebalance."""
+    """Extends a member's session, or reports that the group is rebalancing."""
     group = group_of(call, await open_groups(call, request.group_id), request)
     with call.broker.coordinator.change(call.tenant, request.group_id, group):
         group.check(request, request.generation_id, monotonic(), refused_in=PREPARING)
@@ -159,7 +159,7 @@ async def leave(call: Call, request: Request) -> Response:
 
 
 async def describe(call: Call, request: Request) -> Response:
-    """A group without members is Empty if it has committed offsets, and otherwise Dead."""
+    """Describes groups. One without members is Empty if it has committed offsets, else Dead."""
 
     async def describe_one(name: str) -> Response:
         groups = await open_groups(call, name, waits=False)
@@ -189,7 +189,7 @@ async def describe(call: Call, request: Request) -> Response:
 
 
 async def list_groups(call: Call, request: Request) -> Response:
-    """Lists the groups of this gateway. Clients ask every gateway."""
+    """Lists the groups that this gateway coordinates. Clients ask every gateway."""
     active = call.broker.coordinator.groups_of(call.tenant)
     topics = {name: [(it, it.topics) for it in groups] for name, groups in active.items()}
 
@@ -198,7 +198,7 @@ async def list_groups(call: Call, request: Request) -> Response:
         scope: tuple[str, ...] = ()
         for name, parts in topics.items():
             with suppress(PermissionDenied):
-                if not scope or name not in found:  # The cluster has checked those that it lists.
+                if not scope or name not in found:  # Listed groups are already checked.
                     scope = cluster.streams.check_group(name)
                 if usable := [group for group, names in parts if covers(scope, names)]:
                     found[name] = usable[0]

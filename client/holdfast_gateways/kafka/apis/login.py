@@ -22,7 +22,7 @@ _REFUSED = (
 
 
 async def handshake(call: Call, request: Request) -> Response:
-    """Agrees on the mechanism."""
+    """Agrees on the SASL mechanism, which must be PLAIN."""
     session = call.session
     if session.has_mechanism:
         raise MalformedError("the client began a second SASL exchange")
@@ -35,8 +35,8 @@ async def handshake(call: Call, request: Request) -> Response:
 
 
 async def authenticate(call: Call, request: Request) -> Response:
-    """Checks the user name and password. Clients give up after a refusal, so if the cluster
-    cannot be asked, the connection is closed instead."""
+    """Checks the user name and password. If the cluster is unreachable, closes the connection
+    instead of refusing, because clients do not retry after a refusal."""
     session, host = call.session, call.session.caller.host
     if call.tenant or not session.has_mechanism:
         raise MalformedError("SaslAuthenticate does not follow SaslHandshake")

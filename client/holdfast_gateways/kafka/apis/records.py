@@ -25,9 +25,9 @@ from holdfast_kvstore.streams.records import CODECS
 
 _LATEST, _EARLIEST, _LARGEST_TIME, _EARLIEST_LOCAL = -1, -2, -3, -4
 _FIRST_VERSIONS = {_LATEST: 0, _EARLIEST: 0, _LARGEST_TIME: 7, _EARLIEST_LOCAL: 8, -5: 9, -6: 11}
-"""Of ListOffsets, for each special timestamp. The last two ask about tiered storage."""
+"""The first ListOffsets version with each special timestamp. -5 and -6 query tiered storage."""
 _CONVERTED_BYTES_MAX = 1 << 20
-"""Of the batches that are read for one response with message sets."""
+"""The most bytes of batches that are read for one response in the old format of message sets."""
 _BATCH_HEAD = struct.Struct(">qi9xh")
 _CONTROL, _ZSTD = 0x20, CODECS.index("zstd")
 
@@ -63,13 +63,13 @@ async def produce(call: Call, request: Request) -> Response | None:
             order.settle(arrival, result)
     if request.acks != 0:
         return {"responses": by_topic(items, results)}
-    if call.code:  # It is the only way to tell the producer.
+    if call.code:  # Without a response, only a closed connection can report the error.
         raise MalformedError(f"a Produce request without acks failed with {call.code.name}")
     return None
 
 
 def _refusal(call: Call, request: Request, batch: memoryview | int) -> Response | None:
-    """A number is the length of a batch that was not kept, because its request was too large."""
+    """Returns the error for a batch, if any. An int is the size of one dropped as too large."""
     if getattr(request, "transactional_id", None) is not None:
         error = KafkaError(ErrorCode.transactional_id_authorization_failed, NO_TRANSACTIONS)
     elif request.acks not in (-1, 0, 1):
@@ -121,7 +121,7 @@ def _appended(call: Call, outcome: Appended | Exception) -> Response:
 
 
 async def _finished(future: asyncio.Future[Any]) -> Any:
-    """A flush cannot be cancelled, and the request's memory stays reserved until it ends."""
+    """Awaits a flush even if cancelled, so that the request's memory stays reserved meanwhile."""
     try:
         return await asyncio.shield(future)
     except asyncio.CancelledError:
@@ -171,7 +171,7 @@ def _fetched(call: Call, outcome: Fetched | Exception, uuid: bytes | None) -> di
 async def _convert_batches(
     call: Call, wanted: list[tuple[str, int, int, int]], results: list[dict[str, Any]], room: int
 ) -> None:
-    """Replaces the batches of results with message sets, of which only the first exceeds `room`."""
+    """Converts the results' batches to message sets. Only the first set may exceed `room` bytes."""
     room = whole = max(1, min(room, message_sets.SET_BYTES_MAX))
 
     def convert(_: Cluster, at: tuple[str, int, int, int], batches: memoryview) -> Response:
@@ -216,7 +216,7 @@ async def list_offsets(call: Call, request: Request) -> Response:
         if counts[topic, index] > 1:
             raise KafkaError(ErrorCode.invalid_request)
         found = locate(cluster, topic, index, item.timestamp)
-        if call.version == 0:  # It has no way to say that no record is new enough.
+        if call.version == 0:  # Version 0 cannot say that no record is new enough.
             found = found or locate(cluster, topic, index, _LATEST)
             return {"old_style_offsets": [found[0]] if found and item.max_num_offsets > 0 else []}
         return {"offset": found[0], "timestamp": found[1]} if found else {}

@@ -21,14 +21,14 @@ _REPLICAS = r"\*|(\d+:\d+(,\d+:\d+)*)?"
 
 
 class Definition(NamedTuple):
-    """`kind` is the type's number in the protocol."""
+    """The type, default and valid values of a setting. `kind` is the type's protocol number."""
 
     kind: int
     default: object
     least: int = 0
     most: int = _LONG_MAX
     pattern: str = ".*"
-    """For the values that are not numbers."""
+    """The regular expression that a value must match unless it is a number."""
 
 
 _ARGUMENTS = {
@@ -37,15 +37,15 @@ _ARGUMENTS = {
     "max.message.bytes": "max_batch_bytes",
     **{setting.kafka_name: name for name, setting in SETTINGS.items() if setting.kafka_name},
 }
-"""The settings that have an effect. The others are stored among the topic's properties."""
+"""The arguments of `Topic.configure` by Kafka's name. Settings without effect are properties."""
 _OFFSETS_RETENTION = "offsets.retention.minutes"
-"""It has an effect too. In Kafka it is a setting of brokers, so it is listed only if it is set."""
+"""This setting has an effect. Kafka has it on brokers, so a topic lists it only if it is set."""
 _OF_TABLES = {
     "iceberg.table": "table",
     "iceberg.commit.interval.ms": "table_interval_ms",
     "iceberg.retention.hold.ms": "table_hold_ms",
 }
-"""These have an effect too. Kafka lacks them, so they are listed only if they are set."""
+"""The arguments for a topic's table. Kafka lacks these settings, so they are listed only if set."""
 _MINUTE_MS = 60_000
 _FALSE = Definition(BOOLEAN, "false", pattern="true|false")
 DEFINITIONS = {
@@ -92,7 +92,7 @@ DEFINITIONS = {
     "segment.jitter.ms": Definition(LONG, 0),
     "segment.ms": Definition(LONG, 7 * 86_400_000, 1),
     "unclean.leader.election.enable": _FALSE,
-    # Kafka 4 no longer has these, so they are listed only if they are set.
+    # Kafka 4 no longer has the following settings, so they are listed only if they are set.
     "message.downconversion.enable": _FALSE._replace(default=None),
     "message.format.version": Definition(STRING, None),
     "message.timestamp.difference.max.ms": Definition(LONG, None),

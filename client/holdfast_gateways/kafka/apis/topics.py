@@ -21,7 +21,7 @@ from holdfast_kvstore.streams.limits import PARTITIONS_MAX
 
 
 async def create(call: Call, request: Request) -> Response:
-    """Ignores the number and the places of replicas: the cluster chooses the redundancy."""
+    """Creates topics. Replica counts and placements are ignored: the cluster decides those."""
 
     def create_one(cluster: Cluster, topic: Request) -> Response:
         with suppress(NotFound):
@@ -66,7 +66,7 @@ def _partitions_of(topic: Request) -> int:
 
 
 async def create_partitions(call: Call, request: Request) -> Response:
-    """Adds partitions."""
+    """Adds partitions to topics."""
 
     def extend(cluster: Cluster, wanted: Request) -> None:
         topic = cluster.topic(_existing(wanted.name))
@@ -123,7 +123,7 @@ async def _for_each(
 
 
 def _existing(name: str) -> str:
-    """As in Kafka, a name that is not valid is reported as that of a missing topic."""
+    """Returns `name` if it is valid. As in Kafka, an invalid one is reported as a missing topic."""
     if not is_valid_name(name):
         raise KafkaError(ErrorCode.unknown_topic_or_partition, "no topic can have this name")
     return name

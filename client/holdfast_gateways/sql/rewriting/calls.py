@@ -51,7 +51,7 @@ _CONTAINS = ("array_has", "array_contains", "list_has", "list_contains")
 
 
 class Call:
-    """One call of a function."""
+    """One call of a function in a statement, with its operands bound."""
 
     def __init__(self, node: Node, scope: Scope, bind: Bind, conversions: Conversions) -> None:
         self._window = _whole_window(node["over"], scope.windows) if node["over"] else {}
@@ -67,7 +67,7 @@ class Call:
         bare |= {"args": {"List": listed | {"clauses": []}}}
         self._arguments = [bind(it, self._scope) for it in operands_of({"Function": node | bare})]
         others = self._other_nodes()
-        if "DISTINCT" in self._clauses:  # It can be sorted only by its arguments as they are.
+        if "DISTINCT" in self._clauses:  # With DISTINCT, sort keys must equal the arguments.
             others = [it.get("SortKey", it) for it in others]
         self._others = [bind(it, self._scope) for it in others]
 
@@ -76,7 +76,7 @@ class Call:
         return operands_of({"Function": self._node})[len(self._arguments) :]
 
     def _built(self, arguments: Operands, name: str = "") -> Expression:
-        """Returns the call with other arguments, and perhaps of another function."""
+        """Returns this call with other arguments, and to the function `name` if that is given."""
         node = self._node | {"name": [verbatim(name)]} if name else self._node
         operands, template = [*arguments, *self._others], outline({"Function": node})[0]
         kind = pa.int32() if self._name == "grouping" else type_of(template, operands)
@@ -103,7 +103,7 @@ class Call:
         return traits
 
     def corrected(self) -> Expression:
-        """Returns the call."""
+        """Returns the call as an expression, with any corrections that its function needs."""
         name, arguments = self._name, self._arguments
         if name in _CLOCKS:
             clock, conversions = self._built(arguments), self._conversions
@@ -117,7 +117,7 @@ class Call:
             return self._moving_float(arguments[0])
         if name == "sum" and len(arguments) == 1:
             if self._node["over"] and arguments[0].type in (pa.int16(), pa.int32()):
-                return self._built(arguments)  # Too few rows fit in memory to overflow this.
+                return self._built(arguments)  # Too few rows fit in memory to overflow the sum.
             return numbers.checked_sum(self._built, arguments[0])
         if name in _EXTREMES and any(it.type == times.INTERVAL for it in arguments):
             return times.extreme(self._built, arguments)
@@ -126,7 +126,7 @@ class Call:
         if name in ("lag", "lead") and abs(distance := self._values_ahead()) > 1:
             return self._looking_back(is_reversed=distance > 0)
         if name in _CONTAINS and arguments and not arguments[0].name:
-            arguments = [hidden(arguments[0]), *arguments[1:]]  # As IN, it would yield nulls.
+            arguments = [hidden(arguments[0]), *arguments[1:]]  # Optimized to IN, it could be null.
         if name == "get_field" and len(arguments) > 1:
             return reduce(lambda whole, key: field_of(whole, "{0}[{1}]", key), arguments)
         if name == "nullif" and len(arguments) == 2 and _needs_comparison(arguments):
@@ -145,16 +145,17 @@ class Call:
         return self._built(arguments)
 
     def _null_if(self, arguments: Operands) -> Expression:
-        """nullif compares floats and intervals by their bits."""
+        """Returns NULLIF as a CASE, because DataFusion's compares floats and intervals by bits."""
         left, right = self._conversions.compared(arguments)
         unified = self._conversions.unified(arguments)
         template = (
-            "CASE WHEN {} = {} THEN NULL WHEN true THEN {} ELSE {} END"  # Both give the type.
+            # The last two branches make the result type depend on both arguments.
+            "CASE WHEN {} = {} THEN NULL WHEN true THEN {} ELSE {} END"
         )
         return numbers.passed_on(lambda each: corrected(template, left, right, *each), unified)
 
     def _rounded(self, arguments: Operands) -> Expression:
-        """A rounded decimal would change its type while it is optimized, and so miss in a join."""
+        """Pins a rounded decimal's type, which the optimizer would change, so that joins miss."""
         (number, places), result = arguments, self._built(arguments)
         if not number.has(pa.types.is_decimal128) or not places.is_constant:
             return result
@@ -163,14 +164,14 @@ class Call:
         return hidden(cast(replace(result, type=None), kind)) if kind else result
 
     def _extreme_float(self, number: Expression) -> Expression:
-        """With GROUP BY, the result would depend on where a NaN comes, and infinity be lost."""
+        """Corrects a grouped min or max, which would lose infinities and mishandle NaN."""
         special = f"WHEN 2 THEN {_NAN} WHEN 1 THEN {_INFINITY} WHEN -1 THEN -{_INFINITY}"
         rank, finite = self._built([_rank(number)]), self._built([_finite(number)])
         result = corrected(f"CASE {{}} {special} ELSE {{}} END", rank, finite)
         return replace(result, is_single=number.is_single)
 
     def _moving_float(self, number: Expression) -> Expression:
-        """A window subtracts the values that leave it, so a NaN or infinity would stay forever."""
+        """Corrects a moving aggregate, which would keep a NaN or infinity that left its window."""
         least, greatest = (self._built([_rank(number)], name) for name in ("min", "max"))
         special = f"WHEN {{0}} <> 0 OR {{1}} <> 0 THEN {_NAN}"
         if not self._name.startswith(("var", "stddev")):
@@ -189,7 +190,7 @@ class Call:
         return offset if self._name == "lead" else -offset
 
     def _looking_back(self, is_reversed: bool) -> Expression:
-        """Looking ahead, DataFusion misses values beyond nulls."""
+        """Makes lag or lead look backward, because looking ahead misses values beyond nulls."""
         keys, name = self._window.get("order_by") or [], self._name
         if is_reversed and not keys:
             raise Unsupported(f"{name}() with IGNORE NULLS needs ORDER BY in its window")
@@ -199,7 +200,7 @@ class Call:
         over = {"WindowSpec": self._window | {"order_by": keys, "window_frame": None}}
         self._node = self._node | {"over": over}
         self._others = [self._bind(it, self._scope) for it in self._other_nodes()]
-        if keys:  # The optimizer reverses a call if another one sorts by the same key.
+        if keys:  # Disguise the key, or the optimizer reverses the call to share another's sort.
             first = hidden(hidden(self._others[-len(keys)]))
             self._others[-len(keys)] = (
                 hidden(first) if keys[0]["options"]["asc"] is False else first
@@ -208,7 +209,7 @@ class Call:
 
 
 def _whole_window(window: Node, named: Mapping[str, Node]) -> Node:
-    """Writes a window out. DataFusion would ignore the named one that it extends."""
+    """Returns a window merged with the named one that it extends, which DataFusion would ignore."""
     kind, content = variant(window)
     name = content if kind == "NamedWindow" else content["window_name"]
     if not name:

@@ -18,7 +18,7 @@ from holdfast_gateways.sql.rewriting.numbers import Operands, without_negative_z
 
 
 def comparison(sign: str, left: Expression, right: Expression) -> Expression:
-    """Returns `left sign right`. The optimizer would find `n = 1 AND 1 = n` false."""
+    """Returns `left sign right`. A constant goes right, or `n = 1 AND 1 = n` would be false."""
     if sign == "=" and left.is_constant and not right.is_constant:
         left, right = right, left.marked(Trait.CORRECTED)
     result = composed(f"({{}} {sign} {{}})", [left, right], BOOLEAN)
@@ -36,7 +36,7 @@ def in_list(operands: Operands, is_negated: bool) -> Expression:
     _refuse_random(operands[0], "IN")
     value, *items = map(without_negative_zero, operands)
     constants = [it for it in items if it.is_constant]
-    if len(constants) < len(items):  # In a list, a CASE would be taken for a constant.
+    if len(constants) < len(items):  # DataFusion takes a CASE in the list for a constant.
         tests = [in_list([operands[0], *constants], False)] if constants else []
         tests += (comparison("=", value, it) for it in items if not it.is_constant)
         result = connected("OR", [hidden(it) for it in tests])
@@ -63,7 +63,7 @@ def negation(condition: Expression) -> Expression:
 
 
 def connected(word: str, conditions: Operands) -> Expression:
-    """Joins conditions by AND or OR. The optimizer may fold two lists of a column into one."""
+    """Joins conditions by AND or OR, and keeps the optimizer from merging IN lists of a column."""
     counts = Counter(it.listed for it in conditions if it.listed is not None)
     seen: set[frozenset[str] | None] = set()
     parts = []

@@ -1,4 +1,4 @@
-"""What all parts of one statement share while it is rewritten."""
+"""The state that all parts of one statement share while it is rewritten."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ class Context:
     """The state of one rewrite."""
 
     schema_of: Callable[[str], pa.Schema]
-    """Plans a query."""
+    """Plans a query with DataFusion, and returns the schema of its result."""
     conversions: Conversions
     will_run: bool
     """False while a statement is prepared without its parameters."""
     quotes_expressions: bool
-    """Whether it may name a column as DataFusion does without AS, such as "sum(t.n)"."""
+    """Whether the statement may refer to a column by an automatic name, such as "sum(t.n)"."""
     stores_decimals: bool = False
     table_count: int = 0
     _names: int = 0
@@ -43,7 +43,7 @@ class Context:
         return self.schema_of(printed({"Query": query}))
 
     def given_names(self, select: Node, level: Level) -> list[str]:
-        """Returns the names that DataFusion gives to columns as written, if they may be used."""
+        """Returns DataFusion's column names for the original SELECT, or [] if not needed."""
         with suppress(Exception):  # A correlated query cannot be planned alone.
             if self.quotes_expressions:
                 query = as_query({"Select": select})
@@ -51,19 +51,19 @@ class Context:
         return []
 
     def misplans_limit(self, query: Relation, is_in_expression: bool) -> bool:
-        """A sort above OFFSET loses rows, and a correlated EXISTS drops each LIMIT within it."""
+        """Whether DataFusion would misplan a LIMIT: with OFFSET, or within a correlated EXISTS."""
         if is_in_expression and Trait.LIMITED in query.traits:
             return True
         limits = as_query(query.tree)["limit_clause"]
         return {"limit", "offset"} <= {name for name, _ in walk(limits)}
 
     def precomputed(self, query: Relation, level: Level, order: int = 0) -> Relation:
-        """Returns a query that reads the rows of another, which runs once and before it.
+        """Arranges for `query` to run once before the statement. Returns a query of its rows.
 
         Args:
-            query: It stays as it is if it is correlated.
-            level: The query's own.
-            order: The number of names that had been given when it was bound, if that was earlier.
+            query: The query. A correlated one is returned unchanged.
+            level: The query's level, whose WITH queries it may read.
+            order: The result of `mark` when the query was bound, if that was earlier.
         """
         if query.is_correlated or not self.will_run:
             return query
@@ -75,7 +75,7 @@ class Context:
         return Relation(tree, columns, query.traits & ~Trait.LIMITED)
 
     def precomputed_queries(self) -> dict[str, str]:
-        """Returns their texts by name. Each one reads only those before it."""
+        """Returns the SQL of the precomputed queries by name. Each reads only earlier ones."""
         ordered = sorted(self._precomputed.items(), key=lambda pair: pair[1][2])
         return {
             name: f"SELECT * FROM ({_standalone(query, ctes)}) AS {quoted(name)}"
@@ -83,13 +83,13 @@ class Context:
         }
 
     def mark(self) -> int:
-        """Returns the `order` of a query that has just been bound."""
+        """Returns the next sequence number, which makes names unique and orders precomputation."""
         self._names += 1
         return self._names
 
 
 def _standalone(query: Node, ctes: Iterable[Cte]) -> str:
-    """Prints a query with the queries of WITH that it can name."""
+    """Returns the SQL of a query, preceded by the WITH queries that it can refer to."""
     for cte in reversed([it for it in ctes if not it.relation.is_correlated]):
         outer = query_tree("WITH t AS (SELECT 1) SELECT 1")
         outer["with"] |= {"recursive": cte.is_recursive, "cte_tables": [cte.tree]}

@@ -35,8 +35,8 @@ class Conversions:
     """The conversions of one statement.
 
     Args:
-        has_distant: Whether it has a constant time beyond the range of nanoseconds.
-        spills: Whether it runs with merge joins, which can spill to disk.
+        has_distant: Whether the statement has a time constant outside the range of nanoseconds.
+        spills: Whether the statement runs with merge joins, which can spill to disk.
     """
 
     def __init__(self, has_distant: bool, spills: bool) -> None:
@@ -55,12 +55,12 @@ class Conversions:
     def equated(self, operands: Operands) -> Operands:
         """Prepares two values that may be the keys of a join.
 
-        On plain keys, a merge join claims the order of both sides, and tests its other conditions
-        on the wrong columns. The optimizer has no reason for either if the keys are computed.
+        On plain columns, a merge join wrongly reports both sides as sorted, and tests its other
+        conditions on the wrong columns. Hiding the keys in a function call avoids both faults.
         """
         left, right = operands
         if UNCORRELATED != left.depth != right.depth != UNCORRELATED:
-            # A subquery becomes a join only on a column or its cast.
+            # DataFusion turns a correlated subquery into a join only on a column or its cast.
             operands = self.compared([left.visible or left, right.visible or right])
             return [it.visible or it for it in operands]
         left, right = self.compared(operands)
@@ -111,12 +111,12 @@ class Conversions:
 
 
 def sort_key(operand: Expression) -> Expression:
-    """Returns what to sort by in the place of an expression."""
+    """Returns the sort key for an expression: an interval's length, or an ordered number."""
     return times.length(operand) if operand.has(types.is_interval) else numbers.ordered(operand)
 
 
 def _cast_template(data_type: Node, is_try: bool) -> tuple[str, pa.DataType | None]:
-    """Returns a cast as a format string, and its type. A long VALUES has many of the same."""
+    """Returns a cast's format string and result type. They are cached for long VALUES lists."""
     if (found := _casts.get(key := repr((data_type, is_try)))) is None:
         node = {"kind": "TryCast" if is_try else "Cast", "data_type": data_type, "array": False}
         template, _ = outline({"Cast": node | {"expr": verbatim(""), "format": None}})
@@ -135,14 +135,14 @@ def _uuid_constant(operand: Expression) -> Expression:
 
 
 def is_null(operand: Expression) -> bool:
-    """Returns whether it is NULL, or a parameter with that value."""
+    """Returns whether an expression is NULL, or a parameter whose value is null."""
     return operand.type == pa.null() or isinstance(operand.value, pa.NullScalar)
 
 
 def _keeps_comparisons(
     source: pa.DataType | None, target: pa.DataType | None, is_try: bool
 ) -> bool:
-    """The optimizer turns `CAST(price AS INT) = 1` into `price = 1`, and casts min and max."""
+    """Whether the optimizer may drop a cast, as in turning `CAST(x AS INT) = 1` into `x = 1`."""
     if source is None or target is None or source == target or types.is_nested(target):
         return True
     if is_try:

@@ -31,12 +31,12 @@ _TYPE_NAMES = {
 
 
 class Trait(Flag):
-    """What an expression or a query has, if any of its parts has it."""
+    """Properties that an expression or a query inherits from any of its parts."""
 
     NONE = 0
     CORRECTED = auto()
     VARIABLE = auto()
-    """It is no constant."""
+    """The value can differ from row to row."""
     AGGREGATE = auto()
     SUBQUERY = auto()
     CLOCK = auto()
@@ -46,7 +46,7 @@ class Trait(Flag):
     QUOTIENT = auto()
     WINDOW = auto()
     CORRELATED_TOTAL = auto()
-    """Its FROM has a correlated query that aggregates without GROUP BY."""
+    """The query's FROM has a correlated subquery that aggregates without GROUP BY."""
     LIMITED = auto()
     LOCAL_TIME = auto()
     """An instant after AT TIME ZONE, which stands for the time of day there."""
@@ -55,35 +55,35 @@ class Trait(Flag):
 
 @dataclass(frozen=True, slots=True)
 class Expression:
-    """An expression. Its text needs no brackets around it."""
+    """A bound expression. Its text can be embedded in other SQL without parentheses."""
 
     text: str
     type: pa.DataType | None
-    """None if it is not known, as for a parameter without a value."""
+    """The Arrow type, or None if it is not known, as for a parameter without a value."""
     traits: Trait = Trait.NONE
     depth: int = UNCORRELATED
-    """How deeply the outermost query whose columns it uses is nested."""
+    """The nesting depth of the outermost query whose columns the expression uses."""
     leaves: frozenset[str] = frozenset()
-    """Its columns and literals. They are the same however it is spelled or corrected."""
+    """The columns and literals in the expression, which identify it however it is rewritten."""
     value: Any = None
     """The value of a literal or parameter."""
     name: tuple[str, ...] = ()
     """For a column: its table's name, and then its own."""
     exact: Expression | None = None
-    """The same with decimals, if it is a double only because of numbers such as 1.1."""
+    """The decimal form of an expression that is a double only because of literals such as 1.1."""
     was_double: bool = False
-    """Whether it is arithmetic in which such a number has become a decimal."""
+    """Whether this is arithmetic in which a literal such as 1.1 has been made a decimal."""
     is_single: bool = False
-    """Whether it is a double that has only the precision of a REAL."""
+    """Whether the expression is a double that has only the precision of a REAL."""
     wide: Expression | None = None
-    """The same before its last step, which a calculation needs only at its end.
+    """The expression without its final step, which only the end of a calculation needs.
 
-    That is the cast that checks an integer for an overflow, or what drops the sign of a NaN.
+    That step is the cast that checks an integer for overflow, or the removal of a NaN's sign.
     """
     visible: Expression | None = None
-    """The same without the call around it that only matters beside a constant."""
+    """The original expression, if this one wraps it in a call to hide it from the optimizer."""
     is_read_by_field: bool = False
-    """Whether it is a struct in Parquet files, of which a scan can safely read single fields."""
+    """Whether this is a struct in Parquet files, of which a scan can safely read single fields."""
     limits: tuple[int, int] | None = None
     """The least and the greatest value of an integer, if they are narrower than its type's."""
     listed: frozenset[str] | None = None
@@ -92,22 +92,22 @@ class Expression:
 
     @property
     def is_constant(self) -> bool:
-        """Whether it has the same value for all rows."""
+        """Whether the expression has the same value for all rows."""
         return Trait.VARIABLE not in self.traits
 
     def has(self, is_kind: Callable[[pa.DataType], bool]) -> bool:
-        """Returns whether its type is known, and of a kind such as `pyarrow.types.is_integer`."""
+        """Returns whether the type is known and passes a test such as `types.is_integer`."""
         return self.type is not None and is_kind(self.type)
 
     def marked(self, traits: Trait) -> Expression:
-        """Returns it with more traits."""
+        """Returns a copy of the expression with `traits` added."""
         return replace(self, traits=self.traits | traits)
 
 
 def composed(
     template: str, operands: Sequence[Expression], kind: pa.DataType | None = None
 ) -> Expression:
-    """Returns the expression that a format string makes of others. DataFusion gives its type."""
+    """Fills a format string with operands. Without `kind`, DataFusion determines the type."""
     traits, depth = Trait.NONE, UNCORRELATED
     for operand in operands:
         traits, depth = traits | operand.traits, min(depth, operand.depth)
@@ -122,7 +122,7 @@ def corrected(template: str, *operands: Expression, kind: pa.DataType | None = N
 
 
 def type_of(template: str, operands: Sequence[Expression]) -> pa.DataType | None:
-    """Asks DataFusion, with columns in the place of the operands unless it needs literals."""
+    """Asks DataFusion for a template's type, with columns or else literals as its operands."""
     if any(it.type is None for it in operands):
         return None
     kinds = tuple(dict.fromkeys(it.type for it in operands))
@@ -160,8 +160,8 @@ def hidden(operand: Expression) -> Expression:
 def field_of(whole: Expression, template: str, *keys: Expression) -> Expression:
     """Returns the field of a struct, or an item of a map or list. `{0}` stands for the whole.
 
-    The optimizer moves the access into a subquery, and loses or repeats what that computes. And a
-    required field of a null struct would be 0. Both need the whole struct to be read.
+    The whole struct is read, for two reasons. The optimizer would move a plain access into a
+    subquery, and lose or repeat its work. And a required field of a null struct would read as 0.
     """
     if not (whole.has(is_struct) or whole.has(is_map)) or whole.is_read_by_field:
         result = composed(f"({template.replace('{0}', '({0})')})", [whole, *keys])
@@ -171,7 +171,7 @@ def field_of(whole: Expression, template: str, *keys: Expression) -> Expression:
 
 
 def holds(kind: pa.DataType | None, is_kind: Callable[[pa.DataType], bool]) -> bool:
-    """Returns whether a type, or one within it, is of a kind."""
+    """Returns whether a type, or any type nested within it, passes the test `is_kind`."""
     if kind is None:
         return False
     return is_kind(kind) or any(holds(kind.field(n).type, is_kind) for n in range(kind.num_fields))

@@ -41,7 +41,7 @@ from holdfast_gateways.sql.syntax.tree import (
 )
 
 Values = Mapping[str, pa.Scalar]
-"""Parameters, by their number."""
+"""The values of a statement's parameters, keyed by the parameter's number."""
 _COMPARISONS = {
     "Eq": "=",
     "NotEq": "<>",
@@ -66,18 +66,18 @@ def python_value(scalar: pa.Scalar) -> Any:
 
 
 def _is_column(node: Node) -> bool:
-    """The parser takes `user` for a function without brackets, which DataFusion does not have."""
+    """Whether the node is a column named `user`, which the parser mistakes for a function call."""
     call = node.get("Function")
     return bool(call) and call["args"] == "None" and name_of(call["name"][0]) == "user"
 
 
 class ExpressionBinder:
-    """Binds the names in the expressions of one statement, and corrects them.
+    """Binds the names in the expressions of one statement, and corrects the expressions.
 
     Args:
-        bind_query: Does the same for a subquery.
-        conversions: Those of the statement.
-        values: Its parameters, or None while it is only being prepared.
+        bind_query: Binds and corrects a subquery.
+        conversions: The statement's type conversions.
+        values: The statement's parameters, or None while it is only being prepared.
     """
 
     def __init__(
@@ -105,7 +105,7 @@ class ExpressionBinder:
         return result
 
     def _typed(self, nodes: list[Node], scope: Scope) -> list[Expression]:
-        """Binds operands whose types decide about a correction."""
+        """Binds operands whose types a correction depends on. An unknown type is an error."""
         operands = [self.bind(it, scope) for it in nodes]
         for operand in operands:
             if operand.type is None and self._values is not None:

@@ -19,9 +19,9 @@ _INTERVAL = np.dtype([("months", "<i4"), ("days", "<i4"), ("nanoseconds", "<i8")
 
 
 def _interval_length(intervals: pa.Array) -> pa.Array:
-    """Returns equal intervals without months, and with less than a day of nanoseconds.
+    """Normalizes intervals to whole days and less than a day of nanoseconds.
 
-    DataFusion compares the three parts one after another, which is right only for those.
+    DataFusion compares months, days and nanoseconds in turn, which is right only for this form.
     """
     if not len(intervals):
         return intervals
@@ -29,7 +29,7 @@ def _interval_length(intervals: pa.Array) -> pa.Array:
     parts = np.frombuffer(data, _INTERVAL, intervals.offset + len(intervals)).copy()
     days, parts["nanoseconds"] = np.divmod(parts["nanoseconds"], DAY_NS)
     days += parts["days"] + parts["months"].astype(np.int64) * _MONTH_DAYS
-    parts["months"], parts["days"] = np.divmod(days, 2**31)  # Five million years count as one.
+    parts["months"], parts["days"] = np.divmod(days, 2**31)  # Months count only days that overflow.
     buffers = [nulls, pa.py_buffer(parts.tobytes())]
     return pa.Array.from_buffers(intervals.type, len(intervals), buffers, offset=intervals.offset)
 
@@ -45,7 +45,7 @@ def _added_functions() -> list[ScalarUDF]:
 
 
 def with_added_functions(context: SessionContext) -> SessionContext:
-    """Registers them in a session."""
+    """Registers Holdfast's functions in a DataFusion session, and returns the session."""
     for function in _added_functions():
         context.register_udf(function)
     return context
@@ -59,13 +59,13 @@ def _session(optimizes: bool) -> SessionContext:
 
 @cache
 def aggregate_functions() -> frozenset[str]:
-    """Returns their names."""
+    """Returns the names of DataFusion's aggregate functions."""
     return frozenset(_session(False).udafs())
 
 
 @cache
 def scalar_functions() -> frozenset[str]:
-    """Returns their names."""
+    """Returns the names of all scalar functions, including those that Holdfast adds."""
     return frozenset(_session(False).udfs())
 
 
@@ -82,7 +82,7 @@ def result_type(
     context.deregister_table("operands")
     try:
         context.from_arrow(pa.schema(fields).empty_table(), "operands")
-        plan = context.sql(sql, READ_ONLY).optimized_logical_plan()  # This coerces the types.
+        plan = context.sql(sql, READ_ONLY).optimized_logical_plan()  # Optimizing coerces the types.
         return plain_type(context.create_dataframe_from_logical_plan(plan).schema().types[0])
     except Exception:
         return None

@@ -33,7 +33,7 @@ _JOINED, _CLAUSE, _HAS_SOURCE = "#joined", "#clause", "#has source"
 _BOTH, _SOURCE_ONLY, _TARGET_ONLY = "Matched", "NotMatched", "NotMatchedBySource"
 """The kinds of WHEN clause, as the parser names them."""
 _JOINS = {
-    # By whether a clause needs the source's rows without a match, and the table's.
+    # The key is whether the clauses need the unmatched rows of the source, and of the table.
     (False, False): "Inner",
     (True, False): "LeftOuter",
     (False, True): "RightOuter",
@@ -83,7 +83,7 @@ class Merge:
                 )
 
     def query(self) -> str:
-        """Returns the query. ACTION is null in a row that no clause takes."""
+        """Returns the SQL of the query. The column ACTION is null in a row that no clause takes."""
         actions = [variant(it["action"])[0].upper() for it in self._clauses]
         items = [f"{_outer(it)} AS {quoted(it.label or '')}" for it in (self._file, self._row)]
         items.append(_by_clause([f"'{it}'" for it in actions], ACTION))
@@ -99,12 +99,12 @@ class Merge:
                 texts.append(f"cast_to_type({text}, {old})")
             items.append(_by_clause(texts, name))
         joined = _select(f"*, {self._chosen_clause()} AS {quoted(_CLAUSE)}", self._join.tree)
-        # Matches that no clause takes matter only to the check for a second match.
+        # A match that no clause takes is kept only to detect rows that match twice.
         where = "" if _BOTH in self._kinds else f" WHERE {quoted(_CLAUSE)} IS NOT NULL"
         return f"SELECT {', '.join(items)} FROM ({joined}) AS {quoted(_JOINED)}{where}"
 
     def _chosen_clause(self) -> str:
-        """Returns the number of a row's clause. No condition sees the rows of another kind."""
+        """Returns SQL for the number of a row's clause. Conditions see only rows of their kind."""
         cases = dict.fromkeys((_BOTH, _SOURCE_ONLY, _TARGET_ONLY), "")
         for number, (clause, kind) in enumerate(zip(self._clauses, self._kinds, strict=True)):
             node = clause["predicate"]
@@ -173,11 +173,11 @@ class Merge:
             raise Unsupported(
                 "a WHEN clause takes no aggregate or window: compute it in the source"
             )
-        # The join has both sides, so only this finds a column of the side that a row lacks.
+        # The join has both sides, so plan it alone to detect a column of the side that a row lacks.
         if expression.type is None or (kind != _BOTH and not expression.name):
             try:
                 self._plan_as_written(node, kind)
-            except Exception as error:  # Any other may be one that the corrections avoid.
+            except Exception as error:  # The rewritten statement may avoid any other error.
                 if "No field named" in str(error):
                     raise
         return expression
@@ -204,7 +204,7 @@ def _with_marker(source: Node) -> Node:
 
 
 def _join(source: Node, merge: Node, operator: str) -> Node:
-    """The source comes first, because a hash join holds its left side in memory."""
+    """Returns the join, with the source on the left, which a hash join holds in memory."""
     join = {"relation": merge["table"], "global": False}
     return {
         "relation": source,

@@ -1,8 +1,8 @@
 """Keeps numbers exact: literals beside decimals and REAL, and integers that would overflow.
 
-DataFusion can only make all numbers with a point doubles, or all of them decimals. As a double, 1.1
-is wrong in a DECIMAL. As a decimal, it would cut `n / 3.0` to four places. So such a number is a
-double until it meets a decimal or is compared, and no float takes part.
+DataFusion treats literals with a decimal point either all as doubles or all as decimals. As a
+double, 1.1 is inexact in a DECIMAL; as a decimal, it would cut `n / 3.0` to four places. So such a
+literal is a double, unless it meets a decimal or is compared, and no other float is involved.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ from holdfast_gateways.sql.rewriting.expression import (
 
 Operands = Sequence[Expression]
 _FACTOR_PLACES_MAX = 12
-"""With more places, a product of decimals would soon overflow."""
+"""A literal factor with more decimal places stays a double, or the product would soon overflow."""
 _DIGITS_MAX = 38
 _SUM_DIGITS = 10
-"""The digits that a sum can gain."""
+"""The number of digits by which a sum can be longer than its terms."""
 _ANY_INTEGER = pa.decimal128(20, 0)
 _OVERFLOWING = {"+": operator.add, "-": operator.sub, "*": operator.mul}
 
 
 def literal(text: str) -> Expression:
-    """Returns a number, which may have a minus sign."""
+    """Returns the expression for a numeric literal, which may have a minus sign."""
     value, leaves = Decimal(text), frozenset([text])
     sql = f"({text})" if text.startswith("-") else text
     if text.lstrip("-").isdecimal() and -(2**63) <= value < 2**64:
@@ -48,7 +48,7 @@ def literal(text: str) -> Expression:
 
 
 def with_exact_form(double: Expression, value: Decimal) -> Expression:
-    """Lets a constant double become a decimal, unless it has too many digits."""
+    """Returns a constant double with its decimal form as `exact`, unless that is too long."""
     whole, _, fraction = f"{value:f}".partition(".")
     digits = max(len(whole.lstrip("-0")) + len(fraction), 1)
     if digits > _DIGITS_MAX or not value.is_finite():
@@ -60,7 +60,7 @@ def with_exact_form(double: Expression, value: Decimal) -> Expression:
 
 
 def as_double(number: Expression) -> Expression:
-    """Converts a decimal."""
+    """Returns a decimal expression converted to a double."""
     if isinstance(number.value, Decimal):  # A cast of the decimal might miss the nearest double.
         text = f"({float(number.value):.17e})"
         return Expression(text, pa.float64(), Trait.CORRECTED, leaves=number.leaves)
@@ -86,7 +86,7 @@ def unified(operands: Operands) -> Operands:
 
 
 def ordered(number: Expression) -> Expression:
-    """Drops the sign of a NaN. That of 0 / 0 is negative, and would be below all numbers."""
+    """Drops the sign of a NaN, because the negative NaN of 0 / 0 would sort below all numbers."""
     if number.type not in (pa.float32(), pa.float64()) or number.wide or number.value is not None:
         return number
     result = corrected("nanvl({}, CAST('NaN' AS REAL))", number, kind=number.type)
@@ -96,14 +96,14 @@ def ordered(number: Expression) -> Expression:
 
 
 def without_negative_zero(number: Expression) -> Expression:
-    """IN lists and DISTINCT aggregates tell -0.0 from 0.0. Adding 0 makes them one."""
+    """Turns -0.0 into 0.0, because IN lists and DISTINCT aggregates treat the two as different."""
     if not number.has(is_floating) or number.value:
         return number
     return corrected("({} + 0)", number, kind=number.type)
 
 
 def compared(operands: Operands) -> Operands:
-    """Prepares values for a comparison. As a double, 0.7 is above the REAL that was stored."""
+    """Prepares numbers for a comparison. Beside a REAL, all become REALs, so that 0.7 matches."""
     if _are_single(operands):
         return [
             cast(it, pa.float32()) if it.has(is_decimal) or it.has(is_floating) else it
@@ -119,7 +119,7 @@ def _unchecked(number: Expression) -> Expression:
 
 
 def passed_on(build: Callable[[Operands], Expression], operands: Operands) -> Expression:
-    """Builds an expression that takes after its operands, with its exact form if they have one."""
+    """Returns `build(operands)`, which inherits the operands' exact form or REAL precision."""
     result = build(operands)
     if result.type == pa.float64() and _floats(operands):
         return replace(result, is_single=_are_single(operands))
@@ -157,7 +157,7 @@ def _is_long_factor(number: Expression) -> bool:
 
 
 def negative(number: Expression) -> Expression:
-    """Returns `-number`. For integers, the optimizer would mistake that for a bitwise NOT."""
+    """Returns `-number`. An integer gets `0 - number`, as the optimizer mistakes `-` for NOT."""
     if not number.has(pa.types.is_signed_integer):
         result = passed_on(lambda each: composed("(- {})", each), [number])
         return result if result.exact else ordered(result)
@@ -178,7 +178,7 @@ def fits(limits: Sequence[int], kind: pa.DataType) -> bool:
 
 
 def _checked(sign: str, left: Expression, right: Expression, plain: Expression) -> Expression:
-    """Computes in a type that cannot wrap around. Only the end of a calculation is cast back."""
+    """Computes in a wider type that cannot overflow, and casts only the final result back."""
     operands = [left.wide or left, right.wide or right]
     first, second = (it.limits or limits_of(it.type) for it in operands)
     results = [_OVERFLOWING[sign](one, other) for one in first for other in second]
@@ -195,9 +195,9 @@ def _checked(sign: str, left: Expression, right: Expression, plain: Expression) 
 
 
 def checked_sum(build: Callable[[Operands], Expression], operand: Expression) -> Expression:
-    """A sum would wrap around. In a wider decimal it cannot, and the cast back fails."""
+    """Sums in a wider decimal and casts back, so that an overflow fails instead of wrapping."""
     plain, kind = passed_on(build, [operand]), operand.type
-    if plain.has(is_integer):  # After a mere cast, DataFusion would take two sums for the same.
+    if plain.has(is_integer):  # With a plain cast, DataFusion would confuse two different sums.
         wide = corrected("({} + CAST(0 AS DECIMAL(1, 0)))", _unchecked(operand))
     elif kind and pa.types.is_decimal128(kind) and kind.precision > _DIGITS_MAX - _SUM_DIGITS:
         wide = cast(operand, pa.decimal256(2 * _DIGITS_MAX, kind.scale))

@@ -36,7 +36,7 @@ class QueryBinder:
         self.expressions = ExpressionBinder(self.bind, context.conversions, values)
 
     def tables(self, level: Level) -> From:
-        """Returns what binds a FROM clause."""
+        """Returns a binder for the FROM clause of the query at `level`."""
         return From(self._context, self.expressions, self.bind, level)
 
     def bind(self, query: Node, level: Level, wanted: Wanted = ()) -> Relation:
@@ -81,7 +81,7 @@ class QueryBinder:
         return cte, visible, self._context.mark()
 
     def _compute_once(self, cte: Cte, level: Level, order: int) -> None:
-        """DataFusion runs a query of WITH for each use, so that each would see other rows."""
+        """Precomputes a WITH query if DataFusion's running it for each use would be wrong."""
         relation, context = cte.relation, self._context
         differs = cte.uses > 1 and Trait.UNREPEATABLE in relation.traits
         if cte.is_recursive or relation.is_correlated:
@@ -161,13 +161,13 @@ class QueryBinder:
         return Relation({"Values": node | {"rows": texts}}, columns)
 
     def _select(self, node: Node, level: Level, wanted: Wanted) -> tuple[Relation, Scope]:
-        """Also returns the scope of its ORDER BY."""
+        """Returns the corrected SELECT, and the scope in which its ORDER BY is bound."""
         expressions, tables = self.expressions, self.tables(level).bind(node["from"])
         kind, grouping = variant(node["group_by"])
         windows = {name_of(name): it for name, it in node["named_window"]}
         is_grouped = kind == "All" or bool(grouping[0])
         scope = Scope(level, tables.columns, windows=windows, is_grouped=is_grouped)
-        tree = node | {"from": tables.tree, "named_window": []}  # Each call has its window in it.
+        tree = node | {"from": tables.tree, "named_window": []}  # Calls get their windows inline.
         tree["selection"] = expressions.rewritten(node["selection"], scope, Place.CONJUNCT)
         is_correlated = level.outermost < level.depth
         written = node["projection"] or (_ALL_COLUMNS if node["flavor"] != "Standard" else [])
@@ -208,7 +208,7 @@ class QueryBinder:
 
     def _group_key(self, node: Node, scope: Scope) -> Node:
         key = self.expressions.bind(node, scope)
-        if "Identifier" in node and key.is_constant:  # As a number, it would be a position.
+        if "Identifier" in node and key.is_constant:  # A number would be read as a position.
             return node
         return verbatim(key.text)
 
@@ -219,9 +219,9 @@ class QueryBinder:
         def key(node: Node) -> Node:
             written = self.expressions.bind(node["SortKey"], scope)
             meant = _by_position(written, outputs)
-            if meant.name[-1:] == ("",):  # It has no name to be called by.
+            if meant.name[-1:] == ("",):  # The column has no name to refer to.
                 meant = written
-            changed = meant if is_distinct else sort_key(meant)  # It takes only selected keys.
+            changed = meant if is_distinct else sort_key(meant)  # DISTINCT sorts only its output.
             return verbatim((written if changed is meant else changed).text)
 
         return replaced(query["order_by"], lambda it: key(it) if "SortKey" in it else it)
@@ -255,7 +255,7 @@ class QueryBinder:
 
 
 def _with_labels(query: Relation) -> Relation:
-    """Gives renamed columns their own names again."""
+    """Returns the query with its generated column names replaced by those that the user knows."""
     if all(it.name == it.label for it in query.columns):
         return query
     query = replace(query, columns=[replace(it, name=it.label) for it in query.columns])
@@ -268,7 +268,7 @@ def _by_position(key: Expression, outputs: Sequence[Expression]) -> Expression:
 
 
 def _of_one_type(values: Sequence[Expression]) -> Expression:
-    """Returns what stands for a column that has all these values."""
+    """Returns a placeholder with the common type of `values`, for the column that holds them."""
     kinds = tuple(dict.fromkeys(it.type for it in values))
     kind = kinds[0] if len(kinds) == 1 else None
     if len(kinds) > 1 and None not in kinds:

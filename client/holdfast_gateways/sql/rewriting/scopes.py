@@ -11,7 +11,7 @@ from holdfast_gateways.sql.syntax.tokens import quoted
 from holdfast_gateways.sql.syntax.tree import Node, escaped, string_literal
 
 GENERATED = " #generated "
-"""Stands between the label and the number of a name that the user did not give."""
+"""The separator in a generated name, between the user's label and a unique number."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,22 +22,22 @@ class Column:
     name: str | None
     """None if DataFusion names it after its expression."""
     source: Expression
-    """What gives it its values. It has no text if no expression does."""
+    """The expression that computes the column. Its text is empty for a column that is only read."""
     merged: Expression | None = None
-    """For a key of USING: what its name alone stands for."""
+    """For a key of USING, the expression that the column's unqualified name refers to."""
     is_hidden: bool = False
-    """Whether it is the other key of USING, which `*` leaves out."""
+    """Whether this is the second column of a key of USING, which `*` leaves out."""
 
     alias: str = ""
-    """The name that its table was given in the place of `table`, if any."""
+    """The alias that the rewriter gave the column's table, if any. It replaces `table` in SQL."""
 
     @property
     def label(self) -> str | None:
-        """The name by which the user knows it."""
+        """The column's name as the user knows it, without any generated suffix."""
         return self.name and self.name.partition(GENERATED)[0]
 
     def reference(self, depth: int, text: str = "") -> Expression:
-        """Returns the expression that names it. `text` is how the user has written that."""
+        """Returns an expression that refers to the column. `text` is the user's spelling of it."""
         table = (self.alias,) if self.alias else self.table
         name, source = (*table, self.name or ""), self.source
         text = "" if self.alias or self.name != self.label else text
@@ -58,48 +58,48 @@ class Relation:
     traits: Trait = Trait.NONE
     is_correlated: bool = False
     is_total: bool = False
-    """Whether it aggregates without GROUP BY, and so has a row even if its input has none."""
+    """Whether the query aggregates without GROUP BY, and so has a row even for empty input."""
 
 
 @dataclass(slots=True)
 class Cte:
-    """A query that WITH has named."""
+    """A common table expression: a query that WITH has named."""
 
     tree: Node
-    """Its definition, which changes if it is computed in advance."""
+    """The definition, whose query is replaced if it is precomputed."""
     relation: Relation
     is_recursive: bool
     depth: int = UNCORRELATED
-    """Like that of an expression, since a query that reads it depends on the same columns."""
+    """The depth of the outermost query whose columns this one uses. Its readers inherit it."""
     uses: int = 0
     is_used_in_expression: bool = False
 
 
 @dataclass(slots=True)
 class Level:
-    """One query of a statement. It collects what its parts have."""
+    """The state of one query or subquery, which collects the traits of its expressions."""
 
     depth: int = 0
     outer: Scope | None = None
-    """Where names are looked for that its own tables lack."""
+    """The scope that resolves the names which this query's own tables lack."""
     ctes: dict[str, Cte] = field(default_factory=dict)
     is_in_expression: bool = False
     traits: Trait = Trait.NONE
     outermost: int = UNCORRELATED
-    """The least `depth` of its expressions."""
+    """The smallest `depth` of the query's expressions. It is below `depth` if it is correlated."""
 
     def nested(self, outer: Scope | None = None) -> Level:
         """Returns the level of a query within this one."""
         return Level(self.depth + 1, outer or self.outer, dict(self.ctes), self.is_in_expression)
 
     def include(self, traits: Trait, depth: int) -> None:
-        """Notes a part."""
+        """Adds the traits and the correlation depth of an expression or subquery to this level."""
         self.traits, self.outermost = self.traits | traits, min(self.outermost, depth)
 
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """What the expressions of one clause can name."""
+    """The columns, aliases and windows that the expressions of one clause can refer to."""
 
     level: Level
     columns: Sequence[Column] = ()
@@ -119,7 +119,7 @@ class Scope:
             for count in range(min(len(parts), 4), 0, -1):
                 if found := scope._column(parts[:count], "" if parts[count:] else text):
                     is_joined = len({it.table for it in scope.columns}) > 1
-                    if self.is_in_equality and is_joined:  # A join's key would lose the field.
+                    if self.is_in_equality and is_joined:  # As a join key, the field would be lost.
                         found = replace(found, is_read_by_field=False)
                     for name in parts[count:]:
                         found = field_of(found, f"{{0}}[{escaped(string_literal(name))}]")
@@ -143,7 +143,7 @@ class Scope:
 
 
 def _is_in(column: Column, table: Sequence[str]) -> bool:
-    """Returns whether a column can be named after these parts of a table's name."""
+    """Returns whether `table`, a possibly empty or partial table name, qualifies the column."""
     if not table:
         return not column.is_hidden
     pairs = zip(reversed(table), reversed(column.table), strict=False)

@@ -22,18 +22,18 @@ from holdfast_gateways.sql.syntax.tree import (
 )
 
 Wanted = Sequence[pa.DataType | None]
-"""The types of the columns in which an INSERT stores a query's."""
+"""The types of the target columns of an INSERT, in the order of the query's columns."""
 
 
 class SelectList:
-    """The items of one SELECT, and the columns that they give.
+    """The items of one SELECT, and the columns that they produce.
 
     Args:
-        context: That of the statement.
+        context: The statement's context.
         expressions: Binds each item.
-        scope: What the items can name.
-        wanted: The types in which they are stored.
-        given_names: The names of all columns, for those without AS, or nothing.
+        scope: The columns that the items can refer to.
+        wanted: The types of the columns into which an INSERT stores the items.
+        given_names: DataFusion's column names, if known. They are used for items without AS.
     """
 
     def __init__(
@@ -52,7 +52,7 @@ class SelectList:
         self._qualified: list[tuple[int, int]] = []
 
     def bind(self, items: Sequence[Node]) -> SelectList:
-        """Adds the items."""
+        """Binds the items, appends them to the list, and returns the list."""
         for kind, content in map(variant, items):
             if kind == "UnnamedExpr":
                 self._add(self._expressions.bind(content, self._scope), None, content)
@@ -82,7 +82,7 @@ class SelectList:
         name = alias or (written[-1] if written else None)
         if name is None and number < len(self._given_names):
             name = self._given_names[number]
-        # ORDER BY needs a name in the place of a position, if it must change the key.
+        # ORDER BY must rewrite keys of these types, and so cannot refer to them by position.
         needs_name = not name and (expression.has(is_floating) or expression.has(is_interval))
         if alias or needs_name or Trait.CORRECTED in expression.traits:
             is_new = name is None
@@ -96,7 +96,7 @@ class SelectList:
             self.columns.append(Column(written[:-1], name, expression))
 
     def _add_all(self, kind: str, content: Node) -> None:
-        """Adds `*` or `t.*`. It is written out if it would not find renamed columns or keys."""
+        """Adds `*` or `t.*`, expanded to single columns if some are renamed or merged by USING."""
         scope, options = self._scope, content if kind == "Wildcard" else content[1]
         if kind == "Wildcard":
             columns = [it for it in scope.columns if not it.is_hidden]

@@ -32,15 +32,15 @@ from holdfast_gateways.sql.syntax.tree import (
 
 @dataclass(frozen=True, slots=True)
 class Rewritten:
-    """A statement for DataFusion."""
+    """A corrected statement that is ready for DataFusion."""
 
     sql: str
     traits: Trait = Trait.NONE
     precomputed: Mapping[str, str] = field(default_factory=dict)
-    """Queries that must run first, in this order, and be given to it as tables of these names."""
+    """The queries that must run first, in order, keyed by the table names of their results."""
     table_count: int = 0
     has_own_names: bool = True
-    """False if the result's columns must be named as they are in the statement as written."""
+    """False if the result's columns must take their names from the original statement."""
 
 
 def rewritten(

@@ -35,17 +35,17 @@ _GROUPING_SETS = ("Rollup", "Cube", "GroupingSets")
 
 
 class Place(IntEnum):
-    """Where a condition stands."""
+    """The position of a condition in its query, which decides how a null result is treated."""
 
     VALUE = 0
     FILTER = 1
-    """Null and false have the same effect."""
+    """The condition filters rows, so null and false have the same effect."""
     CONJUNCT = 2
-    """It must be true for a row to pass WHERE or HAVING."""
+    """The condition must be true for a row to pass WHERE or HAVING."""
 
 
 def numbered_columns(relation: Relation) -> list[Expression]:
-    """Returns the columns as `projected` names them."""
+    """Returns references to a query's columns as #0, #1 and so on, for use with `projected`."""
     return [
         Column((), f"#{number}", column.source).reference(UNCORRELATED)
         for number, column in enumerate(relation.columns)
@@ -53,7 +53,7 @@ def numbered_columns(relation: Relation) -> list[Expression]:
 
 
 def projected(relation: Relation, expressions: Sequence[Expression]) -> Relation:
-    """Returns a query that computes these from the `numbered_columns` of another one."""
+    """Wraps a query in a SELECT of `expressions`, which refer to its `numbered_columns`."""
     if not any(Trait.CORRECTED in it.traits for it in expressions):
         return relation
     select = query_tree("SELECT 1 FROM (SELECT 1)")["body"]["Select"]
@@ -79,7 +79,7 @@ class Subquery:
 
     Args:
         relation: The query.
-        depth: That of the outermost query whose columns it uses.
+        depth: The nesting depth of the outermost query whose columns it uses.
     """
 
     def __init__(self, relation: Relation, depth: int) -> None:
@@ -90,7 +90,7 @@ class Subquery:
         self._select = self._query["body"].get("Select")
 
     def scalar(self) -> Expression:
-        """Returns its only value."""
+        """Returns the query as a scalar subquery."""
         return self._expression(self._relation)
 
     def _expression(self, relation: Relation) -> Expression:
@@ -101,7 +101,7 @@ class Subquery:
         return Expression(text, value.type, traits, self._depth, frozenset([text]))
 
     def exists(self, is_negated: bool) -> Expression:
-        """Returns EXISTS. As a join, it would miss the row that an aggregate of no rows has."""
+        """Returns EXISTS. DataFusion's join would miss the row of an aggregate over no rows."""
         self._refuse_miscounted("EXISTS")
         if not self._is_correlated_total():
             return composed(f"({'NOT ' * is_negated}EXISTS {{}})", [self.scalar()], BOOLEAN)
@@ -115,9 +115,9 @@ class Subquery:
     def quantified(
         self, operand: Expression, sign: str, word: str, place: Place, conversions: Conversions
     ) -> Expression:
-        """Returns `operand sign ANY` or `operand sign ALL`, by `word`.
+        """Returns `operand sign ANY (query)` or `operand sign ALL (query)`, as `word` says.
 
-        IN and NOT IN are faster, but only their simplest plans heed nulls.
+        It uses the faster IN or NOT IN only where their plans treat nulls correctly.
         """
         self._refuse_miscounted("IN, ANY or ALL")
         if self._is_correlated_total():
@@ -139,7 +139,7 @@ class Subquery:
     def _compared(
         self, operand: Expression, conversions: Conversions
     ) -> tuple[Expression, Relation]:
-        """Prepares both sides. DataFusion could not plan a correlated query within another."""
+        """Converts both sides. A correlated query is edited, as it cannot be planned if wrapped."""
         items = [variant(it) for it in self._select["projection"]] if self._select else []
         if not self._relation.is_correlated or len(items) != 1 or "Wildcard" in items[0][0]:
             operand, *columns = conversions.compared([operand, *numbered_columns(self._relation)])

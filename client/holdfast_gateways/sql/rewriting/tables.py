@@ -123,7 +123,7 @@ class From:
         return {"On": verbatim(condition)}, columns
 
     def _table(self, node: Node, before: Sequence[Column]) -> Relation:
-        """Binds one table. It is correlated if it uses columns of a query around this one."""
+        """Binds one table of FROM, which is correlated if it uses columns of an outer query."""
         kind, content = variant(node)
         if kind == "NestedJoin":
             table = self._joined(content["table_with_joins"], before)
@@ -141,9 +141,9 @@ class From:
         return table if kind == "NestedJoin" and not alias else self._named_apart(table, before)
 
     def _named_apart(self, table: Relation, before: Sequence[Column]) -> Relation:
-        """Renames the columns whose names an earlier table has, and names all for USING.
+        """Renames columns that clash with an earlier table's, and names unnamed ones for USING.
 
-        DataFusion moves filters through a join by the names of columns, and so to the wrong table.
+        DataFusion pushes filters through a join by column name, and could pick the wrong table.
         """
         taken = {it.name for it in before if it.name}
         is_unnamed = self._merges and not all(it.table and it.name for it in table.columns)

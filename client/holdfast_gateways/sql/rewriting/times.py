@@ -29,7 +29,7 @@ _UTC = (None, "UTC", "+00:00")
 
 
 def is_distant(text: str | None) -> bool:
-    """Returns whether a text is a time that nanoseconds, DataFusion's default, cannot hold."""
+    """Returns whether a text is a time outside the range of DataFusion's default, nanoseconds."""
     found = _TIME.fullmatch(text or "")
     return found is not None and int(found[1]) not in _NANOSECOND_YEARS
 
@@ -48,18 +48,18 @@ def _in_microseconds(time: Expression) -> Expression:
 
 
 def distant(operand: Expression) -> Expression:
-    """Reads a time in a text as microseconds, which reach from the year 1 to 9999."""
+    """Casts a string literal that is a time to microseconds, which cover the years 1 to 9999."""
     is_time = operand.has(is_string) and _TIME.fullmatch(operand.value or "")
     return _in_microseconds(operand) if is_time else operand
 
 
 def unified(operands: Operands, has_distant: bool) -> Operands:
     """Prepares times that get one type, for which DataFusion would choose the coarser unit."""
-    if sum(not it.is_constant for it in operands) > 1:  # Its estimate of rows fails on a cast.
+    if sum(not it.is_constant for it in operands) > 1:  # Row estimates fail on a date's cast.
         operands = [hidden(it) if it.has(is_date) and not it.name else it for it in operands]
     if not any(it.has(is_timestamp) for it in operands):
         return operands
-    if has_distant:  # One time in nanoseconds would draw all that it meets into that unit.
+    if has_distant:  # One nanosecond operand would force that unit on all the others.
         operands = [_in_microseconds(it) if it.has(is_date) else distant(it) for it in operands]
     needed_ns = max(min(map(_needed_step_ns, operands)), _UNIT_NS["us"])
     finer = "ms" if needed_ns == _UNIT_NS["ms"] else "us"
@@ -67,7 +67,7 @@ def unified(operands: Operands, has_distant: bool) -> Operands:
         operands = [_beside_plain_time(it) for it in operands]
 
     def converted(time: Expression) -> Expression:
-        """The optimizer would drop the cast, and round the other operand instead."""
+        """Casts a coarse time to the finer unit, hidden so that the optimizer keeps the cast."""
         is_coarse = time.has(is_timestamp) and _step_ns(time) > needed_ns
         return hidden(cast(time, pa.timestamp(finer, _zone(time)))) if is_coarse else time
 
@@ -75,14 +75,14 @@ def unified(operands: Operands, has_distant: bool) -> Operands:
 
 
 def _beside_plain_time(time: Expression) -> Expression:
-    """A time without a zone is in UTC. DataFusion would read it in the other operand's zone."""
+    """Prepares a time to meet one without a zone, which must be read as UTC, not in its zone."""
     if Trait.LOCAL_TIME in time.traits:
         return without_zone(time)
     return time if _zone(time) in _UTC or time.name else in_utc(time)
 
 
 def _needed_step_ns(time: Expression) -> int:
-    """A column is left as it is beside whole seconds and the clock, so that it can skip files."""
+    """Returns the precision that a time needs. Constants need little, so files can be pruned."""
     if time.value is not None:
         return 1 if "." in str(time.value) else DAY_NS
     return DAY_NS if Trait.CLOCK in time.traits else _step_ns(time)
@@ -93,12 +93,12 @@ def _is_span(operand: Expression) -> bool:
 
 
 def length(span: Expression) -> Expression:
-    """Returns what to compare in the place of an interval or a difference of times."""
+    """Returns an interval or a duration in the normal form in which comparisons are right."""
     return corrected("interval_length(CAST({} AS INTERVAL))", span, kind=INTERVAL)
 
 
 def compared(operands: Operands) -> Operands:
-    """Prepares intervals for a comparison, in which 25 hours would be less than a day."""
+    """Normalizes intervals for a comparison, or 25 hours would count as less than a day."""
     kinds = {it.type for it in operands if it.type != pa.null()}
     if None in kinds or not any(map(_is_span, operands)):
         return operands
@@ -108,7 +108,7 @@ def compared(operands: Operands) -> Operands:
 
 
 def extreme(build: Callable[[Operands], Expression], spans: Operands) -> Expression:
-    """Returns the shortest or the longest interval, as `build` chooses it among pairs."""
+    """Returns the shortest or longest interval, which `build` picks from (length, value) pairs."""
     pair = (
         "CASE WHEN {1} IS NOT NULL THEN named_struct('length', {0}, 'v', CAST({1} AS INTERVAL)) END"
     )
@@ -117,7 +117,7 @@ def extreme(build: Callable[[Operands], Expression], spans: Operands) -> Express
 
 
 def shifted(operands: Operands) -> Operands:
-    """Prepares a sum or difference. A date would drop the hours that are added to it."""
+    """Converts the time in `time ± interval` to microseconds if its unit would drop a part."""
     spans = [it for it in operands if _is_span(it)]
 
     def prepared(operand: Expression) -> Expression:
@@ -132,7 +132,7 @@ def shifted(operands: Operands) -> Operands:
 
 
 def with_days(sign: str, left: Expression, right: Expression) -> Expression | None:
-    """Returns a date plus or minus days. As an interval, many days would wrap around."""
+    """Returns a date plus or minus days, or None for other types. An interval could overflow."""
     day, days = (right, left) if sign == "+" and left.has(is_integer) else (left, right)
     if day.type != pa.date32() or not days.has(is_integer):
         return None
@@ -141,20 +141,20 @@ def with_days(sign: str, left: Expression, right: Expression) -> Expression | No
 
 
 def total_of(field: str, span: Expression) -> Expression | None:
-    """Returns a difference of times in seconds or finer units. DataFusion counts in 32 bits."""
+    """Returns a duration in the unit `field`, or None if DataFusion's 32-bit result is not used."""
     field = field.lower().removesuffix("s")
     if span.type is None or not is_duration(span.type) or field not in ("epoch", *_FIELD_NS):
         return None
     step_ns = _UNIT_NS[span.type.unit]
     if field == "epoch":
-        steps, count = 10**9 // step_ns, "CAST({0} AS BIGINT)"  # It has too many for a double.
+        steps, count = 10**9 // step_ns, "CAST({0} AS BIGINT)"  # Too large for a double.
         return corrected(f"({count} / {steps} + {count} % {steps} / {steps}e0)", span)
     count = f"CAST(CAST({{}} AS BIGINT) AS DECIMAL(20, 0)) * {step_ns} / {_FIELD_NS[field]}"
     return corrected(f"CAST({count} AS {'BIGINT' if field == 'nanosecond' else 'INT'})", span)
 
 
 def in_utc(time: Expression) -> Expression:
-    """Makes an instant of a time in UTC. For DataFusion, now() and TIMESTAMPTZ have no zone."""
+    """Gives a timestamp the zone UTC, which DataFusion's now() and TIMESTAMPTZ lack."""
     if time.type is None or not is_timestamp(time.type):
         return time
     return replace(cast(time, pa.timestamp(time.type.unit, "UTC")), value=time.value)
@@ -163,8 +163,8 @@ def in_utc(time: Expression) -> Expression:
 def pinned(clock: Expression, now_ns: int, has_distant: bool) -> Expression:
     """Replaces a call such as now() by its value.
 
-    DataFusion reads the clock for each plan, so the plan that chooses what to read would have
-    another time than the one that runs.
+    DataFusion reads the clock for each plan, so the plan that chooses the files to read would see a
+    different time than the plan that runs.
     """
     if clock.has(is_timestamp) and has_distant:
         text = f"arrow_cast({now_ns // 1000}, 'Timestamp(µs)')"
@@ -194,7 +194,7 @@ def at_time_zone(template: str, operands: Sequence[Expression], has_distant: boo
 
 
 def without_zone(time: Expression) -> Expression:
-    """Prepares the cast to TIMESTAMP of an instant AT TIME ZONE, which would give UTC's clock."""
+    """Converts the result of AT TIME ZONE to local time. A plain cast would give the UTC time."""
     if Trait.LOCAL_TIME not in time.traits or not _zone(time):
         return time
     local = corrected("to_local_time({})", time)

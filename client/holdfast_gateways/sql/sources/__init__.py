@@ -1,1 +1,1 @@
-"""What a query can read. Every byte comes through the client of the caller's key."""
+"""The sources that a query can read. All are read with the caller's own key."""

@@ -44,7 +44,7 @@ class Name(NamedTuple):
 
     volume: str
     namespace: str
-    """Dots separate its levels."""
+    """The namespace, with dots between its levels."""
     table: str
 
     @property
@@ -74,7 +74,7 @@ def find_source(scope: Scope, name: Name, share: Share | None = None) -> Source:
     """Returns the source of a name as it was written."""
     if name[:2] == (DEFAULT, DEFAULT) and "/" in name.table:
         if not name.table.startswith(SCHEME):
-            # Only its start is repeated, because a URL can hold a secret.
+            # The message repeats only the scheme, because a URL can hold a secret.
             raise refusal(
                 "ReadOutside",
                 f"a query cannot read {name.table.partition('/')[0]}/...: name files as "
@@ -107,7 +107,7 @@ def list_namespaces(scope: Scope, is_wanted_volume: Wanted) -> Iterator[tuple[st
     def namespaces_of(volume: str) -> list[str]:
         return sorted(below(Warehouse(scope.volume(volume)), ()))
 
-    # A caller that has named its volumes gets the error of one that is cut off.
+    # A shared volume whose home is unreachable is skipped, unless the caller has named it.
     if is_of_all := is_wanted_volume(""):
         yield from (("", namespace) for namespace in sorted(_BUILT_IN))
     for volume in scope.cluster.describe_volumes():

@@ -1,4 +1,4 @@
-"""Reads CSV as people save it. What is ambiguous is an error that names the option to set.
+"""Reads CSV files in the usual dialects. An ambiguity is an error that names the option to set.
 
 Python's parser is used because it is strict: Arrow's lets a stray quote swallow the next rows.
 """
@@ -31,7 +31,7 @@ CSV_OPTIONS = {
     "null": ".*",
     "types": "text",
 }
-"""The values that each option takes."""
+"""A regular expression for the valid values of each option in the URL."""
 _DELIMITERS = ",;\t|"
 _SAMPLE_LINES = 100
 _STATED_DELIMITER = re.compile(r'"?sep=(.)"?\s*')
@@ -83,7 +83,7 @@ def csv_table(files: Sequence[OpenFile], options: Mapping[str, str]) -> TextTabl
 
 
 def _check_doubts(inferred: Mapping[OpenFile, _Inferred], columns: Mapping[str, Evidence]) -> None:
-    """One file can settle what another leaves open, unless their delimiters differ."""
+    """Raises for an ambiguous column, unless a file with the same delimiter settles it."""
     is_mixed = len({each.delimiter for each in inferred.values()}) > 1
     for file, each in inferred.items():
         for name, evidence in zip(each.names, each.evidence, strict=True):
@@ -96,7 +96,7 @@ def _check_doubts(inferred: Mapping[OpenFile, _Inferred], columns: Mapping[str, 
 
 
 def _check_decimal_marks(inferred: Mapping[OpenFile, _Inferred], kinds: Mapping[str, Kind]) -> None:
-    """Files with different delimiters have different authors, and each must be clear by itself."""
+    """Raises if files with different delimiters also use different decimal marks in a column."""
     if len({each.delimiter for each in inferred.values()}) == 1:
         return
     for file, each in inferred.items():
@@ -220,7 +220,7 @@ class _Parser:
             yield list(zip(*rows, strict=True))
 
     def _is_blank_line(self, row: list[str]) -> bool:
-        """Empty cells are a row of nulls only if there is one for each column."""
+        """Returns whether to skip a row as blank. A full row of empty cells is kept, as nulls."""
         return max(len(row), 1) != len(self.header) and not "".join(row).strip()
 
 
@@ -239,7 +239,7 @@ def _infer(file: OpenFile, options: Mapping[str, str]) -> _Inferred:
         if not name and evidence.has_values:
             if number or "" in names[1:]:
                 problem = f"column {number + 1} has no name: add ?skip=LINES or ?header=false"
-            names[0] = "column1"  # The index that pandas and R write.
+            names[0] = "column1"  # pandas and R write their index without a name.
         elif name and name in names[:number]:
             problem = f"two columns are named {name!r}: rename one, or add ?header=false&skip=1"
         elif name and "header" not in options and evidence_of([name]).is_typed:
@@ -250,7 +250,7 @@ def _infer(file: OpenFile, options: Mapping[str, str]) -> _Inferred:
 
 
 class QuoteCheck:
-    """Refuses a file that reads as well without quoting, but then has other rows or values."""
+    """Detects a file that also parses without quoting, but then gives other rows or values."""
 
     def __init__(self, file: OpenFile, delimiter: str) -> None:
         self._file, self._delimiter = file, delimiter
@@ -280,12 +280,12 @@ class QuoteCheck:
                     self._bare_line = line
 
     def _is_prose(self, split: Sequence[Sequence[str]]) -> bool:
-        """Returns whether a cell's further lines have the delimiter only as punctuation."""
+        """Returns whether a multi-line cell's later lines use the delimiter as punctuation."""
         first, *others = ([it.startswith(" ") for it in cells[1:]] for cells in split)
         return self._delimiter != "\t" and bool(others) and not any(first) and all(map(all, others))
 
     def finish(self) -> None:
-        """Raises InvalidArgument if two readings remain at the end of the file."""
+        """Raises InvalidArgument if the quotes are still ambiguous at the end of the file."""
         if self._merged_line and (self._bare_line or not self._is_quoted):
             raise self._error(self._merged_line, "a quote joins lines that look like rows")
         if self._delimiter == "\t" and self._enclosed_line and self._bare_line:

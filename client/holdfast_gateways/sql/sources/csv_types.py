@@ -1,7 +1,7 @@
 """Infers the type of a CSV column from all its cells. It is text unless another type loses nothing.
 
-So 007, +4930123 and integers that a double would round all stay as they were written, and
-fractions with more digits than a double holds become decimals.
+For example, 007, +4930123 and integers that a double would round all stay text, and fractions with
+more digits than a double holds become decimals.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _EXCLUDED = {".": _COMMA, ",": _POINT, "day-first": _MONTH_FIRST, "month-first":
 _TEXT = Kind(pa.string(), "")
 _INTEGER = Kind(pa.int64(), r"0|[-\x{2212}]?[1-9]\d{0,18}")
 _LIST = r"^\d+(,(0|[1-9]\d*))?$"
-"""A number with a decimal comma that could as well be a list of ids."""
+"""Matches a number with a decimal comma that could also be a list of ids."""
 _NO_DIGITS = Digits()
 _KINDS = (
     _INTEGER,
@@ -70,7 +70,7 @@ _KINDS = (
 
 @dataclass(frozen=True, slots=True)
 class Evidence:
-    """What the cells seen so far allow."""
+    """The types that fit the cells of a column seen so far, and any ambiguities among them."""
 
     kinds: tuple[Kind, ...] = _KINDS
     has_values: bool = False
@@ -82,11 +82,11 @@ class Evidence:
     """Whether all cells could be lists of ids."""
     point_digits: Digits = _NO_DIGITS
     comma_digits: Digits = _NO_DIGITS
-    """The digits of the numbers, if they have a decimal point and if they have a decimal comma."""
+    """The digits that the numbers need, when read with a decimal point and with a decimal comma."""
 
     @classmethod
     def of(cls, cells: Sequence[str], delimiter: str, options: Mapping[str, str]) -> Evidence:
-        """Returns what some cells allow."""
+        """Returns the evidence from a batch of cells."""
         values = _trimmed(cells, options).drop_null()
         if not len(values):
             return cls()
@@ -105,11 +105,11 @@ class Evidence:
 
     @property
     def is_typed(self) -> bool:
-        """Whether the cells are more than text."""
+        """Whether the cells fit a type other than text."""
         return self.has_values and bool(self.kinds)
 
     def merged(self, other: Evidence) -> Evidence:
-        """Returns what the cells of both allow."""
+        """Returns the combined evidence from the cells of `self` and of `other`."""
         return Evidence(
             tuple(kind for kind in self.kinds if kind in other.kinds),
             self.has_values or other.has_values,
@@ -122,7 +122,7 @@ class Evidence:
 
     @property
     def doubt(self) -> str:
-        """Says which two readings remain, if two do."""
+        """The error message if the column can still be read in two ways, or else ""."""
         if self.ambiguous and _POINT in self.kinds and _COMMA in self.kinds:
             return (
                 f"{self.ambiguous} could have a decimal mark or a thousands separator: add "
@@ -142,7 +142,7 @@ class Evidence:
 
     @property
     def kind(self) -> Kind:
-        """The narrowest kind."""
+        """The narrowest kind that fits all the cells."""
         kind = self.kinds[0] if self.is_typed else _TEXT
         if not kind.decimal:
             return kind
@@ -169,7 +169,7 @@ def _fits(values: pa.Array, kind: Kind) -> bool:
             return False
     try:
         _normalized(values, kind).cast(kind.type)
-    except pa.ArrowInvalid:  # Such as February 30.
+    except pa.ArrowInvalid:  # For example, February 30 matches the pattern but is no date.
         return False
     return True
 

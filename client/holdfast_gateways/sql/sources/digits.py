@@ -17,22 +17,22 @@ _AMOUNT_SCALE_MAX = 9
 
 
 class Digits(NamedTuple):
-    """What the numbers seen so far need."""
+    """The precision that the numbers seen so far in a column need."""
 
     whole: int = 0
     """The most digits before the decimal point."""
     scale: int = 0
-    """The most digits after it."""
+    """The most digits after the decimal point."""
     is_double: bool = True
     """Whether each number is the same after a conversion to a double and back."""
     is_printed: bool = True
-    """Whether each is a double, though perhaps printed with needless digits, as by `%.18e`."""
+    """Whether each number is a printed double, perhaps with needless digits, as by `%.18e`."""
     is_floating: bool = False
-    """Whether one shows that the writer had doubles, as 1e-1 and 0.10000000000000001 do."""
+    """Whether some number was evidently written from a double, as 1e-1 or 0.10000000000000001."""
 
     @classmethod
     def of(cls, numbers: Iterable[str]) -> Digits:
-        """Returns what some numbers need. They are written as Python's `float` reads them."""
+        """Returns the precision that `numbers` need. They have the syntax of Python's `float`."""
         whole = scale = 0
         found = cls()
         for text in numbers:
@@ -63,7 +63,7 @@ class Digits(NamedTuple):
         return cls(whole, scale, is_double, is_printed, bool(written_exponent) or has_noise)
 
     def merged(self, other: Digits) -> Digits:
-        """Returns what the numbers of both need."""
+        """Returns the precision that the numbers of both `self` and `other` need."""
         return Digits(
             max(self.whole, other.whole),
             max(self.scale, other.scale),
@@ -74,7 +74,7 @@ class Digits(NamedTuple):
 
     @property
     def type(self) -> pa.DataType:
-        """A double, else a decimal, else text."""
+        """The first of double, decimal and text that holds all the numbers without loss."""
         fits_decimal = self.whole + self.scale <= _DECIMAL_DIGITS
         if self.is_double or (self.is_printed and (self.is_floating or not fits_decimal)):
             return pa.float64()

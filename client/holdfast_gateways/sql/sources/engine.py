@@ -30,14 +30,14 @@ _SPILLING_SETTINGS = {
     "execution.sort_spill_reservation_bytes": str(4 << 20),
     "sql_parser.map_string_types_to_utf8view": "false",
 }
-"""A hash join cannot spill, and a merge join is planned only for several partitions."""
+"""Settings for a session that spills. Only merge joins spill, and they need several partitions."""
 _MERGED_FILES_MAX = 8
-"""Without a limit, the merge of one sort takes the memory that another one still needs."""
+"""The most spill files merged at once, so that one sort leaves memory for another."""
 _LOG = structlog.get_logger("gateway")
 
 
 class Engine:
-    """Makes sessions that can read only the files that a call has opened. One to a process."""
+    """Makes sessions that can read only the files that a call has opened. A process has one."""
 
     def __init__(self, limits: QueryLimits) -> None:
         self.limits, self.can_spill = limits, limits.spill_bytes > 0
@@ -51,7 +51,7 @@ class Engine:
             directory = worker_directories.claim(worker_directories.IN_MEMORY)
         self.files = InputFiles(directory / "input")
         (spill := directory / "spill").mkdir()
-        # A session goes back to this default whenever one of its limits is set.
+        # Spill files go to TMPDIR, since setting a limit resets a session's own directory.
         os.environ["TMPDIR"] = str(spill)
         # A tenant's text index could otherwise make Lance load a dictionary of this host.
         os.environ["LANCE_LANGUAGE_MODEL_HOME"] = os.devnull
@@ -64,7 +64,7 @@ class Engine:
         self.chunks.capacity = int(self.limits.memory_bytes * ATTEMPTS[attempt].cache_part)
 
     def session(self, config: SessionConfig | None = None, attempt: int = 0) -> SessionContext:
-        """Returns a session that is fast, or for a later attempt one that spills."""
+        """Returns a session for an attempt: a fast one for the first, and one that spills later."""
         config = (config or SessionConfig()).with_batch_size(ATTEMPTS[attempt].batch_rows)
         spills = attempt > 0 and self.can_spill
         for name, value in (_SETTINGS | _SPILLING_SETTINGS if spills else _SETTINGS).items():

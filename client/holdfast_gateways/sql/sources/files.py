@@ -34,7 +34,7 @@ _WORK_DIRECTORY = re.compile(
 
 
 def file_source(scope: Scope, url: str, share: Share | None) -> Source:
-    """Opens the files that a URL names, or those of a share."""
+    """Returns the source for the files that a URL names, or only for those in `share`."""
     if not (found := _URL.fullmatch(url.removeprefix(SCHEME))) or found[2].endswith("/"):
         raise InvalidArgument(f"{url} names no files: write '{SCHEME}VOLUME/PATH/*.parquet'")
     volume = scope.volume(found[1])

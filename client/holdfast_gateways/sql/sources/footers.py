@@ -1,4 +1,4 @@
-"""Gives DataFusion the footers of Parquet files without what would mislead it."""
+"""Reads the footers of Parquet files, and removes the parts that would mislead DataFusion."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from holdfast_kvstore.runtime.lru import LruCache
 
 _MAGIC = b"PAR1"
 _END_BYTES = 8
-"""The length of the footer, and the magic number."""
+"""The size of a Parquet file's trailer: the length of the footer, and the magic number."""
 _FIRST_READ_BYTES = 64 << 10
 _CACHE_BYTES_MAX = 8 << 20
 _TEXTS = (pa.string(), pa.large_string(), pa.string_view())
@@ -26,15 +26,15 @@ class Footer:
     """The metadata of a Parquet file."""
 
     content: bytes
-    """Without the mistakes that some writers have made."""
+    """The encoded footer, with the known mistakes of some writers repaired."""
     offset: int
-    """Where it starts in the file."""
+    """The position in the file at which the footer starts."""
     for_pyarrow: bytes
-    """pyarrow refuses maps whose keys are not marked as required. DataFusion reads them."""
+    """The footer for pyarrow, which unlike DataFusion refuses map keys that are not required."""
     schema: pa.Schema
 
     def metadata(self) -> pq.FileMetaData:
-        """Parses it."""
+        """Returns the footer as parsed by pyarrow."""
         return pq.read_metadata(pa.BufferReader(_MAGIC + _with_end(self.for_pyarrow)))
 
 
@@ -77,7 +77,7 @@ def _parsed(content: bytes, offset: int, for_pyarrow: bytes) -> Footer:
 
 
 class SoundFile:
-    """A Parquet file whose footer has statistics only for those of `columns` that are sound."""
+    """A view of a Parquet file whose footer keeps only the reliable statistics of `columns`."""
 
     def __init__(self, file: OpenFile, footer: Footer, columns: Sequence[str]) -> None:
         if (end := _sound_ends.get(key := (file.version, *columns))) is None:
@@ -88,15 +88,15 @@ class SoundFile:
         self.size = self._data_bytes + len(self._end)
 
     def pieces(self, start: int, end: int) -> list[memoryview]:
-        """Returns a range."""
+        """Returns the bytes from `start` to `end`, with the new footer in place of the file's."""
         own = slice(max(0, start - self._data_bytes), max(0, end - self._data_bytes))
         return [*self._file.pieces(start, min(end, self._data_bytes)), memoryview(self._end)[own]]
 
 
 def comparable_columns(wanted: pa.Schema, footers: Sequence[Footer]) -> list[str]:
-    """Returns the columns that every file has in the wanted type, unless that can be NaN.
+    """Returns the columns that have the wanted type in every file, except floats (NaN).
 
-    DataFusion leaves the bounds of another type out of those of all files together.
+    For other columns, DataFusion's combined minimum and maximum would omit the differing files.
     """
     types = {it.name: it.type for it in wanted if not pa.types.is_floating(it.type)}
     previous = None

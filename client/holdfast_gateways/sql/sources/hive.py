@@ -28,7 +28,7 @@ _TESTS: dict[str, Callable[[Any, Any], bool]] = {
 
 
 def directory_values(paths: Sequence[str], pattern: str, option: str) -> Texts:
-    """As in Spark, the directories before the pattern's first wildcard are left out by default."""
+    """Returns each path's partition values, by default only from the first wildcard on."""
     starts = {"": pattern.partition("*")[0].count("/"), "all": 0, "none": None}
     if option not in starts:
         raise InvalidArgument(f"the option partitions is {option!r}, not all|none")
@@ -51,7 +51,7 @@ def _values_of(path: str, start: int) -> dict[str, str | None]:
 def _unescaped(text: str) -> str:
     try:
         return unquote(text, errors="strict")
-    except UnicodeDecodeError:  # Its writer did not escape a percent sign.
+    except UnicodeDecodeError:  # The file's writer did not escape a percent sign.
         return text
 
 
@@ -65,7 +65,7 @@ def _type_of(texts: pa.Array) -> pa.DataType:
 
 
 class Partitions:
-    """The values that files have in the columns of `schema`. One that a path lacks is null."""
+    """Each file's values for the partition columns in `schema`. A missing value is null."""
 
     def __init__(self, files: Sequence[OpenFile], texts: Texts, schema: pa.Schema) -> None:
         self.schema = schema
@@ -101,5 +101,5 @@ def _column(texts: Texts, name: str) -> pa.Array:
 def _may_meet(value: pa.Scalar, bound: Bound) -> bool:
     try:
         return value.is_valid and _TESTS[bound.operator](value.as_py(), bound.value)
-    except (OverflowError, ValueError):  # Python has no year 0.
+    except (OverflowError, ValueError):  # The value is outside Python's range, as the year 0 is.
         return True

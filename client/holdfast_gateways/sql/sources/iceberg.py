@@ -45,7 +45,7 @@ from holdfast_gateways.tables.corrections import Planner, deleted_positions, rea
 Names = tuple[str, ...]
 _FIELD_ID = b"PARQUET:field_id"
 _UNIQUE = secrets.token_hex(8)
-"""Makes a name that no column of a file has."""
+"""A random suffix for column names that no file can have."""
 _PREDICATES = {
     "<": expressions.LessThan,
     "<=": expressions.LessThanOrEqual,
@@ -75,7 +75,7 @@ def arrow_schema(schema: Schema) -> pa.Schema:
 
 
 def table_source(scope: Scope, volume: str, name: Names, share: Share | None) -> Source:
-    """Returns a table, its `table$snapshots`, or with `table@VERSION` one of these."""
+    """Returns the source for a table, for `table@VERSION`, or for `table$snapshots`."""
     plain, _, version = name[-1].rpartition("@")
     if name[-1].endswith(SUFFIX):
         plain, version = name[-1].removesuffix(SUFFIX), SUFFIX
@@ -103,7 +103,7 @@ def table_source(scope: Scope, volume: str, name: Names, share: Share | None) ->
 
 
 class TableReader:
-    """Reads one snapshot."""
+    """Reads the rows of one snapshot of an Iceberg table."""
 
     def __init__(self, scope: Scope, scan: DataScan, schema: Schema, share: Share | None) -> None:
         self._scope, self._scan, self._schema, self._share = scope, scan, schema, share
@@ -130,7 +130,7 @@ class TableReader:
         return [task for task in tasks if task.file.file_path in wanted]
 
     def _refuse_equality_deletes(self) -> None:
-        """Planning would prune them by the statistics of columns that are not their keys."""
+        """Refuses equality deletes before planning, which could wrongly prune their files."""
         snapshot, io = self._scan.snapshot(), self._scan.io
         if snapshot is not None and any(
             entry.data_file.content == DataFileContent.EQUALITY_DELETES
@@ -159,7 +159,7 @@ class TableReader:
         return reduce(DataFrame.union, frames)
 
     def _open(self, task: FileScanTask) -> tuple[OpenFile, Names | None]:
-        """Returns a file, and what it calls each column, unless only pyiceberg can read it."""
+        """Returns a file and its names for the columns, which are None if it needs pyiceberg."""
         io = self._scan.io
         assert isinstance(io, VolumeFileIO)
         file = OpenFile(self._scope, io.volume, io.path_of(task.file.file_path))

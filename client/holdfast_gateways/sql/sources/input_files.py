@@ -27,11 +27,11 @@ class Readable(Protocol):
     size: int
 
     def pieces(self, start: int, end: int) -> list[memoryview]:
-        """Returns a range."""
+        """Returns the bytes from `start` to `end`, in one or more pieces."""
 
 
 class InputFiles:
-    """The directory `root`, which it creates."""
+    """Manages the sparse stand-in files in the directory `root`, which it creates."""
 
     def __init__(self, root: Path) -> None:
         root.mkdir()
@@ -54,7 +54,7 @@ class InputFiles:
             shutil.rmtree(folder, ignore_errors=True)
 
     def read(self, path: str, start: int, end: int) -> list[memoryview]:
-        """Returns the start of a range. If it raises, the file has told its call why."""
+        """Reads up to 8 MiB of a range. The file reports any error to its call's scope."""
         name, _, number = path.removesuffix(".parquet").partition("/")
         file = self._directories[name][int(number)]
         return file.pieces(start, min(end, start + _READ_BYTES_MAX))

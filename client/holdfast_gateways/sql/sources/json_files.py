@@ -20,7 +20,7 @@ from holdfast_gateways.sql.sources.source import batches_of, remembered
 from holdfast_gateways.sql.sources.text import TextTable, lines_of, malformed
 
 Shape = Any
-"""None if only nulls were seen, a key of `_TYPES`, Digits, a list of a shape, or a dict of them."""
+"""An inferred type: None (only nulls), a key of `_TYPES`, Digits, or a list or dict of shapes."""
 _TYPES = {
     "boolean": pa.bool_(),
     "integer": pa.int64(),
@@ -69,7 +69,7 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 class _Parser:
-    """Holds about one object of a file in memory, however its lines are broken."""
+    """Yields a file's objects. It holds about one in memory, however the lines are broken."""
 
     def __init__(self, file: OpenFile, options: Mapping[str, str]) -> None:
         self._file, self._pieces = file, lines_of(file, options, _PIECE_CHARACTERS)
@@ -150,7 +150,7 @@ def _infer(file: OpenFile, options: Mapping[str, str]) -> Shape:
     try:
         while some := list(islice(rows, _INFERRED_ROWS)):
             shape = _merged(shape, _shape_of(some))
-        pa.schema(_type_of(shape or {"": None}))  # Arrow limits the depth and the names.
+        pa.schema(_type_of(shape or {"": None}))  # Raises if Arrow refuses the depth or a name.
     except (RecursionError, pa.ArrowInvalid):
         raise InvalidArgument(f"{file.url} has an object that is nested too deeply") from None
     except UnicodeError:

@@ -15,11 +15,11 @@ from holdfast_kvstore.objects.slices import CHUNK_BYTES
 
 _CHUNK_BYTES = max(CHUNK_BYTES)
 _ENTRY_BYTES = 512
-"""What the cache needs for a chunk beside its content."""
+"""The memory that the cache needs for each chunk, in addition to its content."""
 
 
 class _Scope(Protocol):
-    """What a file uses of its call's `Scope`."""
+    """The part of a call's `Scope` that an open file uses."""
 
     engine: Engine
     held: ExitStack

@@ -34,11 +34,11 @@ _INTEGER_DIGITS = {8: 3, 16: 5, 32: 10, 64: 20}
 def parquet_source(
     scope: Scope, files: Sequence[OpenFile], texts: Texts, share: Share | None
 ) -> Source:
-    """Returns the rows of the files. A share has the types that all files together have."""
+    """Returns the source for Parquet files. A share keeps the types chosen for all the files."""
     for number, file in enumerate(files):
         if share and file.etag != share.files[number][1]:
             raise ConditionFailed(f"{file.url} has changed since the query began: run it again")
-        if not file.size:  # DataFusion would skip it.
+        if not file.size:  # DataFusion would silently skip an empty file.
             raise InvalidArgument(f"{file.url} is empty, so it is not a Parquet file")
     if share:
         stored, added = map(_decoded, share.version.split())
@@ -68,9 +68,9 @@ def _decoded(text: str | bytes) -> pa.Schema:
 def _with_partitions(
     frame: DataFrame, values: Mapping[OpenFile, Mapping[str, pa.Scalar]], added: pa.Schema
 ) -> DataFrame:
-    """Looks up each row's values by its file, which `InputFiles` names DIRECTORY/NUMBER.parquet.
+    """Adds the partition columns by each row's file, which `InputFiles` names DIR/NUMBER.parquet.
 
-    A union with a scan for each partition would hold a row group of every one in memory at once.
+    A union of one scan per partition would hold a row group of each in memory at once.
     """
     name = functions.split_part(functions.input_file_name(), lit("/"), lit(-1))
     number = functions.split_part(name, lit("."), lit(1)).cast(pa.int64()) + lit(1)
@@ -108,7 +108,7 @@ def _schema_of(file: OpenFile) -> pa.Schema:
 
 
 def _has_months(parquet: pq.ParquetFile, name: str) -> bool:
-    """DataFusion would drop an interval's months. It refuses a column that is left as bytes."""
+    """Returns whether an interval column has months, which DataFusion would silently drop."""
     batches = parquet.iter_batches(BATCH_ROWS, columns=[name], use_threads=False)
     return any(it and any(it[:4]) for batch in batches for it in batch[name].to_pylist())
 
@@ -160,13 +160,13 @@ def _merged_schema(scope: Scope, files: Sequence[OpenFile], texts: Texts) -> pa.
 
 
 def _requires(kind: pa.DataType) -> bool:
-    """Returns whether a type has a struct with a required field, which has no nulls of its own."""
+    """Returns whether a type contains a struct with a required (non-nullable) field."""
     fields = [kind.field(number) for number in range(kind.num_fields)]
     return any((types.is_struct(kind) and not it.nullable) or _requires(it.type) for it in fields)
 
 
 def _check_fit(file: OpenFile, schema: pa.Schema, wide: Mapping[str, pa.DataType]) -> None:
-    """DataFusion would round a large integer, and name no file for a time that overflows."""
+    """Raises if a file's values do not fit the merged types, where DataFusion might round them."""
     for field in schema:
         if field.type == (kind := wide[field.name]):
             continue
@@ -187,7 +187,7 @@ def _check_fit(file: OpenFile, schema: pa.Schema, wide: Mapping[str, pa.DataType
 
 
 def _extremes_or_values(parquet: pq.ParquetFile, name: str) -> Iterator[pa.Array]:
-    """Reads only the row groups whose footer does not give the range of a column."""
+    """Yields a column's minimum and maximum per row group, or its values if they are not known."""
     kind = parquet.schema_arrow.field(name).type
     leaves = [n for n, it in enumerate(parquet.schema) if it.path == name]
     for group in range(parquet.num_row_groups):
@@ -201,10 +201,9 @@ def _extremes_or_values(parquet: pq.ParquetFile, name: str) -> Iterator[pa.Array
 
 
 def widened(one: pa.DataType, other: pa.DataType) -> pa.DataType:
-    """Returns the plain type that holds the values of two files' columns, which have plain types.
+    """Returns the plain type that holds the values of two plain types. Raises TypeError if none.
 
-    Raises TypeError if no type holds both. Some values do not fit the result, if `may_lose` says
-    so.
+    `may_lose` tells whether some values might not fit the result exactly.
     """
     if one == other or types.is_null(other):
         return one
@@ -226,7 +225,7 @@ def widened(one: pa.DataType, other: pa.DataType) -> pa.DataType:
     if any(map(types.is_decimal, (one, other))):
         return _decimal(one, other)
     if any(map(types.is_floating, (one, other))) and any(map(types.is_integer, (one, other))):
-        return pa.float64()  # Also for a float, so that the order of the files does not matter.
+        return pa.float64()  # Even for float32, so that the order of the files does not matter.
     schemas = [pa.schema([("", kind)]) for kind in (one, other)]
     return pa.unify_schemas(schemas, promote_options="permissive").types[0]
 
@@ -264,7 +263,7 @@ def may_lose(stored: pa.DataType, wide: pa.DataType) -> bool:
 
 
 def is_castable(stored: pa.DataType, wide: pa.DataType, may_add: bool = True) -> bool:
-    """DataFusion adds missing fields only to structs within structs and plain lists."""
+    """Whether DataFusion can cast. It adds missing fields only within structs and plain lists."""
     if types.is_struct(stored) and stored.num_fields < wide.num_fields and not may_add:
         return False
     may_add &= types.is_struct(stored) or types.is_list(stored)

@@ -37,9 +37,9 @@ def refusal(action: str, message: str) -> PermissionDenied:
 
 
 class Scope:
-    """Lasts for one call.
+    """The context manager that holds the resources of one call.
 
-    DataFusion turns the errors of callbacks into text. Leaving the scope raises the original.
+    DataFusion turns a callback's exception into text, so leaving the scope re-raises the original.
     """
 
     def __init__(
@@ -51,7 +51,7 @@ class Scope:
         """The Iceberg tables that were loaded, by volume and name."""
         self.scanned_bytes = 0
         self._last_read: deque[str] = deque(maxlen=8)
-        """The URLs of the last files. DataFusion does not say which one has a damaged page."""
+        """The URLs of the files read last. DataFusion's error for a damaged page names no file."""
         self.held = ExitStack()
         self._lock = Lock()
         self._failure: Exception | None = None
@@ -83,7 +83,7 @@ class Scope:
 
     @contextmanager
     def callback(self) -> Iterator[None]:
-        """Encloses work that DataFusion asks for, in any thread."""
+        """Wraps a callback from DataFusion: acts for the caller, and records the first error."""
         try:
             with on_behalf_of(self.job.host):
                 yield
@@ -92,12 +92,12 @@ class Scope:
             raise
 
     def may_spill(self) -> None:
-        """Notes that the statement would need less memory if it ran again, and spilled."""
+        """Allows a retry with spilling, should this statement run out of memory."""
         if self.engine.can_spill and not self._has_changed:
             self._allow_retry(True)
 
     def begin_commit(self) -> None:
-        """Keeps the statement from running again, which could apply it twice."""
+        """Forbids any retry of the statement, because a retry could apply its change twice."""
         self._has_changed = True
         self._allow_retry(False)
 

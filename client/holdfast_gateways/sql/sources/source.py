@@ -18,7 +18,7 @@ from holdfast_kvstore.runtime.lru import LruCache
 
 BATCH_ROWS = 8192
 READ_BY_FIELD = {b"holdfast.read_by_field": b"true"}
-"""The metadata of a struct column whose fields are all null where it is null itself."""
+"""Marks a struct column whose fields are null wherever the struct itself is null."""
 _NO_LIMIT = 2**62
 T = TypeVar("T")
 _REMEMBERED_MAX = 4096
@@ -32,7 +32,7 @@ class Bound(NamedTuple):
     operator: str
     """One of <, <=, >, >=, "in" and "prefix"."""
     value: Any
-    """A frozenset for "in"."""
+    """The value to compare with. For "in", it is a frozenset of values."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,18 +40,18 @@ class Share:
     """The part of a scan that one gateway runs."""
 
     version: str
-    """What all parts have in common: a table's metadata file, or the files' schema."""
+    """The version that all shares of a scan read: a table's snapshot, or the files' schema."""
     files: Sequence[tuple[str, str]]
-    """The path and the ETag of each file. The files of a table never change, and have none."""
+    """The path and ETag of each file. A table's files never change, so their ETag is empty."""
 
 
 Divisible = tuple[str, dict[tuple[str, str], int]]
-"""The `version` of shares, and the size of each of their `files`."""
+"""A scan that can be divided: the `version` for its shares, and the size of each of its files."""
 
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """A table."""
+    """Anything that a query reads as a table, such as files, an Iceberg table or a topic."""
 
     schema: pa.Schema
     frame: Callable[[Sequence[Bound]], DataFrame]
@@ -67,7 +67,7 @@ Batches = Callable[[Sequence[str]], Iterable[pa.RecordBatch]]
 
 def streamed(scope: Scope, schema: pa.Schema, batches: Batches) -> DataFrame:
     """Returns a frame whose rows Python produces while the query runs."""
-    # The limit keeps filters in DataFusion. As pyarrow expressions, NOT IN would let nulls pass.
+    # LIMIT stops the pushdown of filters to pyarrow, whose NOT IN would let nulls pass.
     return scope.context.read_table(_Dataset(scope, schema, batches)).limit(_NO_LIMIT)
 
 
@@ -79,7 +79,7 @@ def batches_of(schema: pa.Schema, rows: Iterable[dict[str, Any]]) -> Iterator[pa
 
 
 class _Dataset(pyarrow.dataset.Dataset):  # type: ignore[misc]
-    """As much of a dataset, its only fragment and their scanners as DataFusion uses."""
+    """A minimal pyarrow dataset for DataFusion, which also acts as its own fragment and scanner."""
 
     def __init__(self, scope: Scope, schema: pa.Schema, batches: Batches) -> None:
         self._scope, self._batches = scope, batches
@@ -102,7 +102,7 @@ class _Dataset(pyarrow.dataset.Dataset):  # type: ignore[misc]
         with self._scope.callback():
             batches = iter(self._batches(names))
         while True:
-            with self._scope.callback():  # Each batch may be asked for by another thread.
+            with self._scope.callback():  # DataFusion may request each batch from another thread.
                 if (batch := next(batches, None)) is None:
                     return
                 batch = conformed(batch.select(names), self.schema)
@@ -112,7 +112,7 @@ class _Dataset(pyarrow.dataset.Dataset):  # type: ignore[misc]
 def conformed(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
     """Casts the columns to those of `schema`, by position. Raises ArrowInvalid for lost values."""
     if not len(schema):
-        return batch  # It has rows, but nothing to count them by.
+        return batch  # A batch rebuilt from no columns would lose its number of rows.
     pairs = zip(batch.columns, schema.types, strict=True)
     columns = [column if column.type == kind else column.cast(kind) for column, kind in pairs]
     return pa.RecordBatch.from_arrays(columns, schema=schema)
@@ -161,5 +161,5 @@ def once_for(files: Sequence[OpenFile], how: object, infer: Callable[[], T]) -> 
 def remembered(
     infer: Callable[[OpenFile, Mapping[str, str]], T], file: OpenFile, options: Mapping[str, str]
 ) -> T:
-    """Returns `infer(file, options)` for a text file, which that reads whole."""
+    """Returns `infer(file, options)`, cached because inference reads the whole text file."""
     return once_for([file], (infer.__module__, options), lambda: infer(file, options))

@@ -53,7 +53,7 @@ def _values(bounds: Sequence[Bound], column: str, *operators: str) -> list[Any]:
 
 
 def allowed(bounds: Sequence[Bound], column: str, value: object) -> bool:
-    """Returns whether rows with this value may be wanted."""
+    """Returns whether the bounds allow rows that have `value` in `column`."""
     return all(value in values for values in _values(bounds, column, "in"))
 
 

@@ -26,7 +26,7 @@ _MARKS = (
 _UNDECODED = re.compile("[\x00\udc80-\udcff]")
 _GZIP = b"\x1f\x8b"
 _ZSTD = (b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18")
-"""The starts of a frame, and of the skippable frame that pzstd writes first."""
+"""The magic numbers of a zstd frame, and of the skippable frame that pzstd writes first."""
 
 
 class TextTable(NamedTuple):
@@ -60,9 +60,9 @@ def lines_of(file: OpenFile, options: Mapping[str, str], length_max: int = -1) -
                         f"the text is not {encoding.upper()}: add the file's encoding to the URL, "
                         "such as ?encoding=windows-1252",
                     )
-                if is_start:  # Joined files have several byte order marks.
+                if is_start:  # Concatenated files can have a byte order mark on any line.
                     line = line.removeprefix("\ufeff")  # noqa: PLW2901
-            if line not in ("", "\x1a"):  # The end-of-file mark of DOS.
+            if line not in ("", "\x1a"):  # 0x1A is the end-of-file mark of DOS.
                 yield line
             is_start = line.endswith(("\n", "\r"))
             number += is_start

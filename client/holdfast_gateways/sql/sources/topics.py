@@ -79,7 +79,7 @@ def _fetched(
         results = scope.cluster.streams.fetch(wanted, max_bytes=max_bytes)
         for (partition, offsets), result in zip(some, results, strict=True):
             if isinstance(result, HoldfastError):
-                # The scan continues behind records that have been deleted meanwhile.
+                # If retention has deleted the next records meanwhile, continue after them.
                 if (start := int(result.details.get("start_offset", 0))) <= offsets.start:
                     raise result
             elif result.topic_id != topic.id:

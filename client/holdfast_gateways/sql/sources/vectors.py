@@ -28,7 +28,7 @@ def _schema_of(function: str) -> pa.Schema:
 
 
 def unbound(scope: Scope, function: str) -> Source:
-    """Stands for a search whose parameters are not bound yet."""
+    """Returns an empty source with a search's schema, for a statement without its parameters."""
     return row_source(scope, _schema_of(function), lambda _: ())
 
 

@@ -9,7 +9,7 @@ from holdfast_gateways.sql.syntax.tree import Node, name_of, variant, walk
 _LEAVE_OUT = "leave it out"
 _SAMPLE = "TABLESAMPLE", "filter with WHERE random() < 0.1"
 _CLAUSES = {
-    # By the name of its field or variant: the clause, and what to do instead.
+    # Each key names a field or variant of the tree. Its value is the clause and an alternative.
     "sample": _SAMPLE,
     "TableSample": _SAMPLE,
     "locks": ("FOR UPDATE or FOR SHARE", "there are no locks, and each statement is atomic"),
@@ -30,7 +30,7 @@ _DUPLICATES = "leave out ALL, or number the duplicates first"
 
 
 def refuse_ignored_clauses(tree: Node) -> None:
-    """Raises Unsupported for a statement that has one."""
+    """Raises Unsupported if a statement has a clause that DataFusion would ignore."""
     for name, content in walk(tree):
         if found := _CLAUSES.get(name) or _ignored_part(name, content):
             raise Unsupported(f"{found[0]} is not supported: {found[1]}")
@@ -39,7 +39,7 @@ def refuse_ignored_clauses(tree: Node) -> None:
 
 
 def clauses_of(call: Node) -> list[str]:
-    """Returns those clauses of aggregates that the call of a function has."""
+    """Returns which of DISTINCT, ORDER BY, FILTER and IGNORE NULLS a function call has."""
     listed = variant(call["args"])[1] or {}
     inner = dict(map(variant, listed.get("clauses", ())))
     found = {

@@ -54,7 +54,7 @@ class Operation(NamedTuple):
     left: Node
     right: Node
     original: Node
-    """The tree that has its other parts, such as the list of IN."""
+    """The parser's node, which has the operator's other parts, such as the list of IN."""
 
     def tree(self, left: Node, right: Node) -> Node:
         """Returns a binary operator as a tree, with these operands."""

@@ -28,11 +28,11 @@ from holdfast_gateways.sql.syntax.tokens import (
 from holdfast_gateways.sql.syntax.tree import parsed
 
 TARGET, FILE, ROW = "#target", "#file", "#row"
-"""In the query of a DELETE, UPDATE or MERGE: the table, and its columns for a row's position."""
+"""The names, in the query of a DELETE, UPDATE or MERGE, of the table and of a row's position."""
 ACTION = "#action"
-"""In the query of a MERGE: the column with "INSERT", "UPDATE" or "DELETE"."""
+"""The column of a MERGE's query that holds each row's action: "INSERT", "UPDATE" or "DELETE"."""
 ALL_COLUMNS = "#all"
-"""The column that stands for the `*` of `UPDATE SET *` and `INSERT *`, which the parser lacks."""
+"""A placeholder column for the `*` of `UPDATE SET *` and `INSERT *`, which the parser rejects."""
 _TEXT_BYTES_MAX = 1 << 20
 _PARAMETERS_MAX = 10_000
 _FORBIDDEN = "SET|RESET|CREATE (UNBOUNDED )?EXTERNAL"
@@ -57,9 +57,9 @@ Kind = Literal[
     "drop_schema",
 ]
 ROW_CHANGES = ("delete", "update", "merge")
-"""The kinds that read their table as TARGET."""
+"""The kinds of statement whose queries read the changed table under the name TARGET."""
 MARK = "@#"
-"""Stands between a table's name and the number of its `Version`. No table has "#" in its name."""
+"""Separates a table's name from the index of its `Version`. No real table name contains "#"."""
 _AFTER_TABLE = re.compile(
     "WHERE|JOIN|INNER|LEFT|RIGHT|FULL|CROSS|NATURAL|ON|USING|GROUP|HAVING|WINDOW|QUALIFY|ORDER|"
     r"LIMIT|OFFSET|UNION|EXCEPT|INTERSECT|SELECT|[^\w\"]?"
@@ -69,15 +69,15 @@ _UNIT = re.compile("(YEAR|MONTH|WEEK|DAY|HOUR|MINUTE|SECOND|MILLISECOND)S?")
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """One statement."""
+    """A parsed statement: its kind, its target, and the SQL for DataFusion."""
 
     kind: Kind
-    """ "query", or the name of what `changes.run_change` does."""
+    """Either "query", or the kind of change that `changes.run_change` makes."""
     sql: str = ""
-    """What DataFusion gets, with parameters such as `$1`."""
+    """The SQL that DataFusion runs, with numbered parameters such as `$1`."""
     target: Name = Name("", "", "")  # noqa: RUF009
     clauses: frozenset[str] = frozenset()
-    """Of "optional" (IF EXISTS, IF NOT EXISTS), "replace" and "purge"."""
+    """The statement's flags: "optional" (IF EXISTS or IF NOT EXISTS), "replace" and "purge"."""
     partitioning: tuple[str, ...] | None = None
     """The items of PARTITIONED BY."""
     options: Mapping[str, str] = field(default_factory=dict)
@@ -88,7 +88,7 @@ class Statement:
 
 @lru_cache(2)
 def parse(text: str) -> Statement:
-    """Returns the statement. It is DataFusion that keeps a query from changing anything."""
+    """Parses a statement. Unrecognized ones count as queries, which DataFusion runs read-only."""
     if len(text) > _TEXT_BYTES_MAX:
         raise InvalidArgument("the statement is longer than 1 MiB: use parameters or bulk ingest")
     sql, parameter_count = _normalized(tokens_of(text.removeprefix("\ufeff")))
@@ -96,7 +96,7 @@ def parse(text: str) -> Statement:
     if statement.sql and statement.kind not in ("create", "add_columns"):
         sql, versions = without_versions(tokens_of(statement.sql))
         if statement.kind == "merge" and (error := parsed(sql).error):
-            # The position would be that in the edited text.
+            # The error's position refers to the edited text, so it is left out.
             raise InvalidArgument(f"the MERGE is not valid: {error.partition(' at Line: ')[0]}")
         refuse_ignored_clauses(parsed(sql).tree)
         statement = replace(statement, sql=sql, versions=versions)
@@ -188,7 +188,7 @@ class _Parser:
         for item in assignments:
             if len(item) < 3 or tokens.words[item[1]] != "=" or "#" in tokens.name(item[0]):
                 raise InvalidArgument("write UPDATE TABLE_NAME SET COLUMN_NAME = VALUE, ...")
-            edits[item[0]] = quoted(tokens.name(item[0]))  # DataFusion would not fold its case.
+            edits[item[0]] = quoted(tokens.name(item[0]))  # DataFusion would keep its case.
         if len(set(edits.values())) < len(assignments):
             raise InvalidArgument("UPDATE sets a column twice")
         sql = f"UPDATE {source} SET {tokens.text(start, self._at, edits)}{self._condition()}"
@@ -283,7 +283,7 @@ class _Parser:
             return Statement(kind, target=name)
         return Statement(kind, target=Name(name.namespace, name.table, ""))
 
-    # ------------------------------------------------------------------------ their parts
+    # ------------------------------------------------------------------------ parts of statements
 
     def _accept(self, words: str) -> bool:
         wanted = words.split()
@@ -327,7 +327,7 @@ class _Parser:
         return target, f"{quoted(TARGET)} AS {quoted(self._part() if has_alias else target.table)}"
 
     def _condition(self) -> str:
-        """The brackets keep any other clause from following it."""
+        """Returns the WHERE clause, if any, in parentheses so that no other clause can follow."""
         return f" WHERE ({self._rest()})" if self._accept("WHERE") else ""
 
     def _brackets(self) -> range:
@@ -353,7 +353,7 @@ class _Parser:
 
 
 class Version(NamedTuple):
-    """What selects a snapshot."""
+    """The expression after AS OF that selects a snapshot, by time or by version."""
 
     is_time: bool
     expression: str
@@ -381,7 +381,7 @@ def without_versions(tokens: Tokens) -> tuple[str, tuple[Version, ...]]:
 
 
 def _expression_end(tokens: Tokens, at: int) -> int:
-    """Passes over constants and calls that are joined by `+`, `-` or `::`."""
+    """Returns the position after constants and calls that are joined by `+`, `-` or `::`."""
     while True:
         is_interval = tokens.word(at) == "INTERVAL"
         if is_interval or (tokens.word(at).isidentifier() and tokens.word(at + 1) in (STRING, "(")):

@@ -12,7 +12,7 @@ from holdfast.errors import InvalidArgument
 
 STRING, QUOTED, NUMBER, PARAMETER = "'", '"', "0", "$"
 NAME = r'(?:"|\w\S*)'
-"""In a pattern for `Tokens.find`: any name or keyword."""
+"""A pattern for `Tokens.find` that matches any name or keyword."""
 
 _TOKEN = re.compile(
     r"(?P<comment>--[^\n]*|/\*.*?(?:\*/|\Z))"
@@ -57,7 +57,7 @@ class Tokens:
         return len(self.words)
 
     def word(self, at: int) -> str:
-        """Returns the word at a position, or nothing beyond either end."""
+        """Returns the word at a position, or "" if the position is out of range."""
         return self.words[at] if 0 <= at < len(self.words) else ""
 
     def name(self, at: int) -> str:
@@ -76,7 +76,7 @@ class Tokens:
             yield bisect_right(self._starts, found.start()) - 1
 
     def outermost(self, start: int, end: int) -> Iterator[int]:
-        """Yields the positions of a range, without those in its brackets."""
+        """Yields the positions in a range, skipping everything inside brackets."""
         while start < end:
             yield start
             start = max(start, self.partner.get(start, start)) + 1

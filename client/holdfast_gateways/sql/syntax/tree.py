@@ -27,21 +27,21 @@ _POSITIONS = frozenset(
     ("span", "select_token", "with_token", "closing_paren_token", "wildcard_token", "case_token")
 )
 _WITHOUT_EXPRESSIONS = _POSITIONS | {"name", "data_type", "fields", "window_frame", "Dot"}
-"""Their content only looks like an expression, or DataFusion takes nothing but literals there."""
+"""Fields that are never rewritten: they only look like expressions, or must stay literals."""
 _QUERY_WORDS = ("SELECT", "WITH", "VALUES", "FROM")
 _PLACE = re.compile(r"\0(\d+)\0")
 _NOWHERE = {"start": {"line": 0, "column": 0}, "end": {"line": 0, "column": 0}}
 
 
 class Parsed(NamedTuple):
-    """A statement."""
+    """The result of parsing a statement."""
 
     prefix: str
-    """EXPLAIN with its options, which only DataFusion knows, or nothing."""
+    """A leading EXPLAIN with its options, or "". Only DataFusion can parse this part."""
     tree: Node
-    """None if the text is no valid statement."""
+    """The syntax tree, or None if the text is not a valid statement."""
     error: str = ""
-    """The parser's reason for that."""
+    """The parser's message if the text is not valid."""
 
 
 @lru_cache(2)
@@ -96,7 +96,7 @@ def verbatim(sql: str) -> Node:
 
 
 def string_literal(text: str) -> str:
-    """Returns a text as SQL."""
+    """Returns a text as a quoted SQL string literal."""
     return "'" + text.replace("'", "''") + "'"
 
 
@@ -155,7 +155,7 @@ def operands_of(node: Node) -> list[Node]:
 
 
 def escaped(sql: str) -> str:
-    """Returns a text as a part of a format string."""
+    """Escapes braces, so that SQL can be part of a format string."""
     return sql.replace("{", "{{").replace("}", "}}")
 
 
@@ -170,7 +170,7 @@ def printed(statement: Node) -> str:
 
 
 def _printable(node: Node) -> Node:
-    """sqlparser would drop some quotes in names and texts, and print `- -1` as a comment."""
+    """Returns a tree that sqlparser prints correctly. It would drop quotes, and print `--1`."""
     if isinstance(node, list | tuple):
         return type(node)(map(_printable, node))
     if not isinstance(node, dict):

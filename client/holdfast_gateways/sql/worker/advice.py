@@ -1,4 +1,4 @@
-"""Adds a way round to those of DataFusion's errors that name none."""
+"""Adds a workaround to the error messages of DataFusion that suggest none."""
 
 from __future__ import annotations
 

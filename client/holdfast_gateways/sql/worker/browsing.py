@@ -19,23 +19,23 @@ _SQL_INFO: dict[int, str | bool | int] = {
     0: "Holdfast",
     1: VERSION,
     2: pa.__version__,
-    3: False,  # read-only
-    4: True,  # SQL
-    5: False,  # Substrait
-    8: 0,  # transactions
-    9: False,  # CancelFlightInfo
-    10: True,  # bulk ingest
-    11: False,  # bulk ingest in transactions
-    500: False,  # CREATE and DROP of catalogs
-    501: True,  # of schemas
-    502: True,  # of tables
-    504: '"',  # the quote of identifiers
-    513: "\\",  # the escape character of patterns
-    529: "namespace",  # the word for a schema
-    531: "volume",  # the word for a catalog
-    532: True,  # a name starts with the catalog
-    563: False,  # transactions
-    564: 1,  # the isolation levels: none
+    3: False,  # Whether the server is read-only.
+    4: True,  # Whether it takes SQL.
+    5: False,  # Whether it takes Substrait plans.
+    8: 0,  # The support for transactions: none.
+    9: False,  # Whether CancelFlightInfo is supported.
+    10: True,  # Whether bulk ingest is supported.
+    11: False,  # Whether bulk ingest is supported in transactions.
+    500: False,  # Whether catalogs can be created and dropped.
+    501: True,  # Whether schemas can be created and dropped.
+    502: True,  # Whether tables can be created and dropped.
+    504: '"',  # The quote character of identifiers.
+    513: "\\",  # The escape character of patterns.
+    529: "namespace",  # The term for a schema.
+    531: "volume",  # The term for a catalog.
+    532: True,  # Whether a qualified name starts with the catalog.
+    563: False,  # Whether SQL transactions are supported.
+    564: 1,  # The supported isolation levels: none.
 }
 _INFO_TYPES = {
     "string_value": _TEXT,

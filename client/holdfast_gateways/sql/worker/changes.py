@@ -1,4 +1,4 @@
-"""Runs the statements that change something. Each one is one commit."""
+"""Runs the statements that change tables, namespaces or files. Each statement is one commit."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _NOTHING_TO_DO: dict[str, type[Exception]] = {
     "drop": iceberg.NoSuchTableError,
     "drop_schema": iceberg.NoSuchNamespaceError,
 }
-"""What IF EXISTS and IF NOT EXISTS ignore."""
+"""The error that IF EXISTS or IF NOT EXISTS suppresses, for each kind of statement."""
 _ROW_GROUP_BYTES = 64 << 20
 
 
@@ -89,9 +89,9 @@ def ingest(
     """Adds rows to a table, and returns their number.
 
     Args:
-        scope: The call.
+        scope: The call's scope.
         name: The table's full name.
-        rows: Their columns are matched with the table's by name.
+        rows: The rows. Their columns are matched with the table's by name.
         create: Whether to create a missing table, and its namespace.
         existing: What to do with an existing table: "fail", "append" or "replace".
     """
@@ -118,7 +118,7 @@ def _change_catalog(warehouse: Warehouse, name: Name, statement: Statement) -> N
 
 
 def _add_columns(scope: Scope, name: Name, statement: Statement) -> None:
-    """Changes only the schema. Readers take a column that a file lacks for null."""
+    """Adds columns to the schema. No file is rewritten, because a missing column reads as null."""
     fields = iceberg_schema(declared_schema(scope, statement.sql, is_added=True)).fields
     if reserved := [it.name for it in fields if it.name[:1] in ("", "#")]:
         raise InvalidArgument(f"a column's name cannot be empty or start with #: {reserved[0]!r}")
@@ -151,7 +151,7 @@ def _create(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.
 
 
 def _uuid_columns(scope: Scope, query: Query, result: pa.Schema) -> set[str]:
-    """Where a query meets UUIDs, 16 bytes are one, unless a table has such a column as bytes."""
+    """Returns the columns whose 16-byte values count as UUIDs, if the query involves any UUID."""
     fields = [field for table in scope.tables.values() for field in table.schema().fields]
     if query.casts_to_uuid or any(it.field_type == UUIDType() for it in fields):
         return set(result.names) - {it.name for it in fields if it.field_type == FixedType(16)}
@@ -241,7 +241,7 @@ def _write_parquet(file: IO[bytes], schema: pa.Schema, groups: Iterator[pa.Table
 
 
 def _write_csv(file: IO[bytes], schema: pa.Schema, groups: Iterator[pa.Table]) -> None:
-    """Every value is in quotes, so that a null differs from an empty text."""
+    """Writes CSV with every value in quotes, so that a null differs from an empty string."""
 
     def line(values: tuple[object, ...]) -> bytes:
         cells = (

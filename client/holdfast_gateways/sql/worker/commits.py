@@ -30,11 +30,11 @@ class Outcome(NamedTuple):
 
     rows: int
     previous_snapshot_id: int | None = None
-    """If it has removed or replaced rows: the snapshot that still has them."""
+    """The id of the snapshot that still has the rows which the statement removed or replaced."""
 
 
 def outcome_of(rows: int, committed: TableMetadata) -> Outcome:
-    """Names the parent of the new snapshot, which may be newer than what the statement read."""
+    """Returns an outcome that names the new snapshot's parent as the snapshot to restore."""
     snapshot = committed.current_snapshot()
     return Outcome(rows, snapshot.parent_snapshot_id if snapshot else None)
 
@@ -49,22 +49,22 @@ def commit(
     """Commits one snapshot. Returns the new metadata, or None after a conflict.
 
     Args:
-        transaction: It may already give the table other columns, partitions or properties.
+        transaction: The transaction, which may have staged new columns, partitions or properties.
         added: The new files.
-        removed: The files that they replace, or None for all.
-        sets_all_rows: Whether an append of another writer is a conflict, as when all files go.
-        is_upsert: Whether it adds rows because the table lacks them. An append is then a conflict
-            too, unless it is known to be blind, and so could as well have come later.
+        removed: The files that the new ones replace, or None for all the table's files.
+        sets_all_rows: Whether the change decides all rows, so that a concurrent append conflicts.
+        is_upsert: Whether rows are added because the table lacks them. A concurrent append then
+            conflicts too, unless it is blind (read nothing) and so could have come later.
     """
     table, (redefinition, required) = table_of(transaction), staged_in(transaction)
     base, warehouse, io = table.metadata, table.catalog, table.io
     assert isinstance(warehouse, Warehouse) and isinstance(io, VolumeFileIO)
-    # Files are replaced only after appends and compactions, and all rows only after compactions.
+    # The operations that other writers may have committed meanwhile. REPLACE is a compaction.
     allowed = [Operation.APPEND, Operation.REPLACE] if removed else []
     is_append = removed is not None and not removed and not sets_all_rows
     if sets_all_rows or is_upsert or removed is None:
         allowed = [Operation.REPLACE]
-    # In other columns the rows would be nulls, and in other partitions they would be pruned.
+    # Under another schema the new rows would read as nulls, and under another spec be pruned.
     required += (*_layout_of(base), u.AssertTableUUID(uuid=base.table_uuid))
     for attempt in range(1, _ATTEMPTS_MAX + 1):
         metadata, updates = table.metadata, [*redefinition]
@@ -73,7 +73,7 @@ def commit(
         metadata = u.update_table_metadata(metadata, redefinition) if redefinition else metadata
         change = FileChange(metadata, io, added, removed)
         if len(change.gone) < len(set(removed or ())):
-            break  # They have been compacted.
+            break  # A compaction has already replaced some of the files to remove.
         if added or (allowed and base.current_snapshot()):
             updates += on_main(change.write(is_append, is_blind=is_append and not is_upsert))
         if not updates:
@@ -85,7 +85,7 @@ def commit(
             ).metadata
         except CommitFailedException:
             change.writer.discard()
-        if is_new:  # Another writer has created it first.
+        if is_new:  # Another writer has created the table first.
             break
         time.sleep(RANDOM.uniform(0, 0.02 * attempt))
         table = warehouse.load_table(table.name())

@@ -71,7 +71,7 @@ def declared_schema(scope: Scope, columns: str, is_added: bool = False) -> pa.Sc
 
 
 def storable_schema(schema: pa.Schema, uuid_columns: Collection[str]) -> pa.Schema:
-    """Returns the columns in types that Iceberg has. DataFusion knows a UUID only as 16 bytes."""
+    """Returns the schema in Iceberg's types. 16-byte columns in `uuid_columns` become UUIDs."""
     if len(set(schema.names)) < len(schema):
         raise InvalidArgument("two columns have the same name: rename one with AS")
     fields = (it.with_type(plain_type(it.type, _storable)) for it in schema)
@@ -95,9 +95,9 @@ def _storable(kind: pa.DataType) -> pa.DataType:
 def redefine(
     transaction: Transaction, schema: pa.Schema, partitioning: Sequence[str] | None
 ) -> None:
-    """Gives a table that is being emptied other columns or partitions, unless it has these.
+    """Changes the columns and partitioning of a table whose rows are all being replaced.
 
-    A column of the same name and type stays, and without `partitioning` so do its partitions.
+    A column with the same name and type is kept. Without `partitioning`, so are its partitions.
     """
     old = transaction.table_metadata.schema()
     new = assign_fresh_schema_ids(iceberg_schema(schema))

@@ -1,6 +1,6 @@
 """The calls of Flight SQL, with their tickets and handles of prepared statements.
 
-They are signed with the caller's key. A ticket grants nothing: files are read with that key too.
+Both are signed with the caller's key, and grant nothing: files are read with that key too.
 """
 
 from __future__ import annotations
@@ -47,15 +47,15 @@ _WITH_TEXT = (
 _WITH_HANDLE = ("CommandPreparedStatementQuery", "CommandPreparedStatementUpdate")
 _INGEST = "CommandStatementIngest"
 COMMANDS = (*_WITH_TEXT, *_WITH_HANDLE, _INGEST, *BROWSING)
-"""All that are supported."""
+"""The names of all the commands that the gateway supports."""
 _COUNT = pa.schema([("count", pa.int64())])
 _HANDLE = "prepared statement"
 _SPREAD_FILES_MAX = 10_000
-"""More would not fit into one message."""
+"""The most files of a scan that is spread over gateways. More would not fit into one message."""
 
 
 def seal(key: str, purpose: str, content: dict[str, Any], life_s: float | None = None) -> bytes:
-    """Returns signed content."""
+    """Returns `content` compressed and signed with `key`. It expires after `life_s`, if given."""
     expires_s = None if life_s is None else time.time() + life_s
     body = zlib.compress(json.dumps([expires_s, content]).encode(), 1)
     if len(body) > _BYTES_MAX:
@@ -64,7 +64,7 @@ def seal(key: str, purpose: str, content: dict[str, Any], life_s: float | None =
 
 
 def unseal(key: str, purpose: str, sealed: bytes) -> dict[str, Any]:
-    """Returns the content. Raises PermissionDenied or Expired."""
+    """Returns the content that `seal` has signed. Raises PermissionDenied or Expired."""
     signature, body = sealed[:_SIGNATURE_BYTES], sealed[_SIGNATURE_BYTES:]
     if not hmac.compare_digest(signature, _signature(key, purpose, body)):
         raise refusal("UseTicket", f"the {purpose} was changed, or was issued for another key")
@@ -79,7 +79,7 @@ def _signature(key: str, purpose: str, body: bytes) -> bytes:
 
 
 def encode_parameters(table: pa.Table) -> str:
-    """Returns parameters as text."""
+    """Returns rows of parameters as an Arrow stream in Base64."""
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, table.schema) as writer:
         writer.write_table(table)
@@ -96,24 +96,24 @@ def decode_parameters(text: str) -> list[list[pa.Scalar]]:
 
 
 class FlightCall:
-    """One call. Its requests end only if the upload is complete."""
+    """One Flight call. Its iterator of requests ends normally only if the upload is complete."""
 
     def __init__(self, scope: Scope) -> None:
         self._scope, self._key = scope, scope.job.key
         self._unrecorded = ""
-        """The call's statement, until the audit log has been told of it."""
+        """The text of the call's statement, while that is not in the audit log yet."""
 
     def run(self, requests: Iterator[bytes]) -> Iterator[Message]:
         """Yields the replies."""
         try:
             yield from self._run(requests)
         except Exception:
-            if self._unrecorded:  # Even an error can tell the caller something about a table.
+            if self._unrecorded:  # Audit it, because even an error can reveal facts about a table.
                 self._record("Plan", self._unrecorded)
             raise
 
     def _record(self, action: str, text: str) -> None:
-        """Precedes each execution, also of a ticket, because a caller can seal its own."""
+        """Audits a statement before it runs, also from a ticket, as callers can sign their own."""
         self._unrecorded, job = "", self._scope.job
         if not job.attempt:
             audit = self._scope.cluster.audit
@@ -150,7 +150,7 @@ class FlightCall:
         }
 
     def _adopt(self, request: Request) -> Request:
-        """Makes short names mean what they meant when the statement was first seen."""
+        """Restores the default volume and namespace under which the statement was first sent."""
         job = self._scope.job
         self._scope.job = replace(job, volume=request["volume"], namespace=request["namespace"])
         self._unrecorded = request["sql"]
@@ -193,7 +193,7 @@ class FlightCall:
             query = self._query(request)
             schema = query.schema() if self._scope.job.wants_schema else pa.schema([])
             endpoints = self._spread(request, query)
-        else:  # It runs now, because a client may fetch its result twice or not at all.
+        else:  # A change runs now, because a client may fetch its result twice or not at all.
             count, undo = self._change(request)
             schema = _COUNT.with_metadata(undo)
             endpoints = [self._endpoint({"count": count, "undo": undo})]
@@ -207,7 +207,7 @@ class FlightCall:
 
     def _spread(self, request: Request, query: Query) -> list[pb.FlightEndpoint]:
         """Divides a scan's files among the gateways. Each endpoint names the others as spares."""
-        is_local = is_loopback(self._scope.job.host)  # One without TLS listens on loopback.
+        is_local = is_loopback(self._scope.job.host)  # Gateways without TLS are on loopback.
         gateways = [it for it in self._scope.cluster.gateways("sql") if it.tls or is_local]
         version, sizes = (len(gateways) > 1 and query.divisible()) or ("", {})
         if not 1 < len(sizes) <= _SPREAD_FILES_MAX:
@@ -239,7 +239,7 @@ class FlightCall:
             query = self._query(content)
             schema = query.schema()
             batches = query.batches(schema)
-            # A client reports an error best if it comes before the schema.
+            # Compute the first batch now: clients report errors best before the schema.
             return flight.encode(schema, chain(list(islice(batches, 1)), batches))
         if "count" in content:
             table = pa.table([[content["count"]]], _COUNT.with_metadata(content.get("undo", {})))
@@ -263,9 +263,9 @@ class FlightCall:
         return pb.Result(body=flight.pack("ActionCreatePreparedStatementResult", result))
 
     def _prepared_schemas(self, statement: Statement) -> tuple[pa.Schema | None, pa.Schema]:
-        """Returns the columns of a query, and the parameters. One whose type is open is text."""
+        """Returns the schemas of the result and the parameters. Untyped parameters are text."""
         scope, is_query, target = self._scope, statement.kind == "query", None
-        if not scope.job.wants_schema:  # It is planned when it runs.
+        if not scope.job.wants_schema:  # Planning is left until the statement runs.
             return None, pa.schema([])
         names = [f"${number + 1}" for number in range(statement.parameter_count)]
         if statement.kind in ROW_CHANGES:
@@ -328,7 +328,7 @@ def _uploaded(messages: Iterator[pb.FlightData]) -> tuple[pa.Schema, Iterator[pa
 
 
 def _in_milliseconds(kind: pa.DataType) -> pa.DataType:
-    """Arrow's JDBC driver sends a number of milliseconds, whichever unit it is asked for."""
+    """Returns a time type in milliseconds, which Arrow's JDBC driver sends for any unit."""
     if pa.types.is_timestamp(kind):
         return pa.timestamp("ms", kind.tz)
     return pa.time32("ms") if pa.types.is_time(kind) else kind

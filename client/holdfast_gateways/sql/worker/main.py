@@ -1,4 +1,4 @@
-"""The main loop of a worker process. The fork server imports this module, and so the libraries."""
+"""The main loop of a worker process. The fork server preloads this module and its libraries."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def serve(connection: Connection, upstream: Upstream, limits: QueryLimits) -> No
 
 
 def _allow_deep_recursion() -> None:
-    """A statement's tree is as deep as its longest chain of OR or UNION, which programs write."""
+    """Raises the recursion limits, since generated chains of OR or UNION make very deep trees."""
     hard = resource.getrlimit(resource.RLIMIT_STACK)[1]
     soft = _STACK_BYTES if hard == resource.RLIM_INFINITY else min(_STACK_BYTES, hard)
     resource.setrlimit(resource.RLIMIT_STACK, (soft, hard))
@@ -132,7 +132,7 @@ def _explained(error: Exception, engine: Engine) -> errors.HoldfastError:
     if isinstance(error, MemoryError) or "Resources exhausted: " in message:
         why = "a part of it" if engine.can_spill else "this gateway"
         return out_of_memory(engine.limits, f", and {why} cannot spill to disk")
-    if type(error) is Exception:  # DataFusion has no classes of its own.
+    if type(error) is Exception:  # DataFusion raises plain Exceptions.
         return errors.InvalidArgument(with_advice(message))
     for theirs, ours in _ERRORS.items():
         if isinstance(error, theirs):

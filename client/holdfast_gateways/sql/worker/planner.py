@@ -22,20 +22,20 @@ _STORING = SQLOptions().with_allow_ddl(False).with_allow_statements(False)
 
 
 class Planner:
-    """Gives texts to DataFusion."""
+    """Has DataFusion plan the SQL of one statement, with the statement's parameters."""
 
     def __init__(self, context: SessionContext, statement: Statement, values: Values) -> None:
         self._context, self._statement, self._values = context, statement, dict(values)
 
     def query(self, sql: str) -> DataFrame:
-        """Plans a text that can only read."""
+        """Plans SQL that is allowed only to read."""
         return self._plan(sql, READ_ONLY)
 
     def statement(self, sql: str) -> DataFrame:
-        """Plans a form of the statement. For one that stores rows, those are the result."""
+        """Plans the statement. An INSERT or UPDATE only yields the rows that it would store."""
         if self._statement.kind not in ("insert", "overwrite", "update"):
             return self.query(sql)
-        (rows,) = self._plan(sql, _STORING).logical_plan().inputs()  # They have the table's types.
+        (rows,) = self._plan(sql, _STORING).logical_plan().inputs()  # Cast to the table's types.
         return self._context.create_dataframe_from_logical_plan(rows)
 
     def _plan(self, sql: str, options: SQLOptions) -> DataFrame:
@@ -47,7 +47,7 @@ class Planner:
         return self._context.sql(self._with_typed_parameters(Tokens(sql)), options, self._values)
 
     def _with_typed_parameters(self, tokens: Tokens) -> str:
-        """DataFusion plans before it binds, but some functions must know their arguments' types."""
+        """Returns the SQL with typed parameters, without which some calls cannot be planned."""
         edits: Edits = {}
         for at in tokens.find(re.escape(PARAMETER)):
             value = self._values.get(tokens.texts[at][1:].lstrip("0"), pa.scalar(None))
@@ -64,11 +64,11 @@ class Planner:
     def explained(
         self, correct: Callable[[], tuple[Rewritten, DataFrame]]
     ) -> tuple[Rewritten, DataFrame]:
-        """Returns `correct()`. If that fails, it prefers the error of the statement as written."""
+        """Returns `correct()`. If that fails, it prefers the error of the original statement."""
         try:
             return correct()
         except Exception as error:
-            if self._statement.kind == "merge":  # DataFusion cannot plan it as written.
+            if self._statement.kind == "merge":  # DataFusion cannot plan the original MERGE.
                 raise
             self.statement(self._statement.sql)
             if isinstance(error, HoldfastError):
@@ -82,6 +82,6 @@ class Planner:
         """Returns the names of the result's columns, which no correction may change."""
         names = frame.schema().names
         if not rewritten.has_own_names or any(GENERATED in it for it in names):
-            with suppress(Exception):  # Only the corrections may make it valid.
+            with suppress(Exception):  # The original statement may be invalid without corrections.
                 return list(self.statement(self._statement.sql).schema().names)
         return [it.partition(GENERATED)[0] for it in names]

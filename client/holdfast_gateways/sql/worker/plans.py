@@ -19,21 +19,21 @@ _ROW_BY_ROW = (expr.Projection, expr.Filter, expr.SubqueryAlias, expr.TableScan)
 _HOLDING_ROWS = (expr.Sort, expr.Aggregate, expr.Distinct, expr.WindowExpr, expr.Join)
 _PREFIX_PATTERN = re.compile(r"[^%_\\]*")
 _EXACT = ("int", "string", "date32", "decimal", "timestamp[us", "timestamp[ms")
-"""The starts of the names of types that Python and Iceberg compare as DataFusion does."""
+"""The name prefixes of the types that Python and Iceberg compare just as DataFusion does."""
 _DIRECTIONS = {"<": "<=", "<=": "<=", ">": ">=", ">=": ">=", "in": "in"}
 _WIDEST: dict[str, Callable[[Any, Any], Any]] = {"<=": max, ">=": min, "in": frozenset.union}
 _MILLISECONDS = pa.timestamp("ms", "UTC")
 _DAYS = "Date32"
 _ORDERED_CASTS = (_DAYS, 'Timestamp(µs, "UTC")')
-"""The casts of such a time whose bounds are also bounds of the time itself."""
+"""The casts of a `_MILLISECONDS` column that keep its order, so bounds apply to the column."""
 _Column = tuple[str, str]
-"""A column of a scan, and the type to which it is cast or nothing."""
+"""The name of a scan's column, and the type to which it is cast, or "" without a cast."""
 
 
 def _nodes(plan: LogicalPlan, parent: Any = None) -> Iterator[tuple[Any, Any]]:
     """Yields each node with its parent, but not the subqueries within expressions."""
     node = None
-    with suppress(Exception):  # The binding lacks some kinds of node.
+    with suppress(Exception):  # DataFusion's Python binding lacks some kinds of node.
         node = plan.to_variant()
     yield node, parent
     for child in plan.inputs():
@@ -47,7 +47,7 @@ def _joining_session() -> SessionContext:
 
 
 def bounds_of_query(frame: DataFrame, schemas: Mapping[str, pa.Schema]) -> dict[str, set[Bound]]:
-    """As `bounds_of_scans`, also for scalar subqueries, whose scans show only in joins."""
+    """Like `bounds_of_scans`, but first turns scalar subqueries into joins to see their scans."""
     plan = frame.optimized_logical_plan()
     if "Subquery:" in plan.display_indent():
         with suppress(Exception):  # Not every subquery can become a join.
@@ -59,7 +59,7 @@ def bounds_of_query(frame: DataFrame, schemas: Mapping[str, pa.Schema]) -> dict[
 def bounds_of_scans(
     plan: LogicalPlan, schemas: Mapping[str, pa.Schema] | None = None
 ) -> dict[str, set[Bound]]:
-    """Returns, by table, the bounds that all its scans have. It is empty if any scan is hidden.
+    """Returns the bounds common to all scans of each table, or {} if a scan cannot be inspected.
 
     With a table's schema, it also finds the bounds of times that are cast.
     """
@@ -71,7 +71,7 @@ def bounds_of_scans(
     found: dict[str, set[Bound]] = {}
     for scan, parent in scans:
         name, above, computed, bounds = scan.table_name(), parent, None, set()
-        if isinstance(parent, expr.Projection):  # It computes what the filter uses twice.
+        if isinstance(parent, expr.Projection):  # It holds the filter's common subexpressions.
             above, computed = parents[id(parent)], _computed_columns(parent)
         if isinstance(above, expr.Filter) and scan.fetch() is None:
             times = {it.name for it in (schemas or {}).get(name, ()) if it.type == _MILLISECONDS}
@@ -91,7 +91,7 @@ def _computed_columns(projection: Any) -> dict[str, _Column | None]:
 
 
 def _column(operand: Any) -> _Column | None:
-    """Looks through one cast, and through the call that hides it from the optimizer."""
+    """Returns the column that an expression reads, looking through one cast and through `least`."""
     kind = operand.variant_name()
     if kind == "Column":
         return operand.to_variant().name(), ""
@@ -122,7 +122,7 @@ def _either(left: set[Bound], right: set[Bound]) -> set[Bound]:
 def _bounds(
     condition: Any, computed: Mapping[str, _Column | None] | None, times: set[str]
 ) -> set[Bound]:
-    """`times` are the columns that hold milliseconds in UTC."""
+    """Returns the bounds that a filter implies. `times` names the `_MILLISECONDS` columns."""
     kind = condition.variant_name()
     if kind not in ("BinaryExpr", "InList", "Like"):
         return set()
@@ -176,7 +176,7 @@ def is_streaming(plan: LogicalPlan) -> bool:
 
 
 def is_divisible(optimized: LogicalPlan) -> bool:
-    """Returns whether the result is that of each file on its own, in any order."""
+    """Returns whether a plan can run on each file separately, with results in any order."""
     is_row_by_row = all(isinstance(node, _ROW_BY_ROW) for node, _ in _nodes(optimized))
     return is_row_by_row and bounds_of_scans(optimized).keys() in ({"source_0"}, {"?table?"})
 
@@ -186,7 +186,7 @@ def parameter_types(plan: LogicalPlan) -> dict[str, pa.DataType]:
     found: dict[str, pa.DataType] = {}
 
     def visit(expression: Any) -> None:
-        with suppress(Exception):  # The binding cannot look into some expressions.
+        with suppress(Exception):  # The Python binding cannot inspect some expressions.
             kind = expression.variant_name()
             if kind == "Placeholder":
                 field = expression.to_variant().field()

@@ -1,6 +1,6 @@
 """Checks that each correction of DataFusion still works, before a gateway serves a statement.
 
-A probe is a query that DataFusion alone gets wrong. Its rows are one value, which must be true.
+A probe is a query that DataFusion alone gets wrong. It returns one value, which must be true.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ class Probe(NamedTuple):
 
     sql: str
     error: str = ""
-    """A part of the message with which it must fail, if that is the right outcome."""
+    """If the probe must fail, a part of the expected error message."""
     spills: bool = False
     files: tuple[int, ...] = (0, 1)
-    """Which of them it reads."""
+    """The indexes in `FILES` of the files that the probe reads."""
 
 
 FILES = [
@@ -141,7 +141,7 @@ PROBES = {
 
 
 class _FileInMemory:
-    """As much of an `OpenFile` as a scan uses."""
+    """An in-memory Parquet file, with the parts of `OpenFile` that a scan uses."""
 
     def __init__(self, number: int, columns: dict[str, Any]) -> None:
         pq.write_table(pa.table(columns), buffer := io.BytesIO())

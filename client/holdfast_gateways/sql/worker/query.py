@@ -88,7 +88,7 @@ class Query:
         self._precomputed: dict[str, DataFrame] = {}
         self._looked_up: set[object] = set()
         self._read: set[object] = set()
-        """The sources that it scans. An INSERT also looks up the table that it stores in."""
+        """The keys of the sources that are scanned, which leaves out an INSERT's target."""
         config = SessionConfig().with_default_catalog_and_schema(DEFAULT, DEFAULT)
         session = scope.engine.session(config.with_information_schema(False), scope.job.attempt)
         self._context = with_added_functions(session)
@@ -97,7 +97,7 @@ class Query:
         for spelling in {*vectors.FUNCTIONS, *_SEARCHES.findall(statement.sql)}:
             self._context.register_udtf(udtf(partial(self._search, spelling.lower()), spelling))
         self._planner = Planner(self._context, statement, {})
-        # The session refers back to this object from Rust, where Python cannot see the cycle.
+        # Break the cycle with the session, which runs through Rust and cannot be collected.
         scope.held.callback(self.__dict__.clear)
 
     def bind(self, values: Sequence[pa.Scalar]) -> Query:
@@ -117,7 +117,7 @@ class Query:
         return self._provide(name, lambda: self._find(name))
 
     def _is_function(self, name: Name) -> bool:
-        """DataFusion looks up a table function as a table too. A table may be named text_search."""
+        """Returns whether a name that DataFusion looks up as a table is a table function's."""
         if name.table in _TABLE_FUNCTIONS:
             return True
         if name.table not in vectors.FUNCTIONS or name.table == self._statement.target.table:
@@ -172,11 +172,11 @@ class Query:
                 return source.frame(())
             name = f"source_{len(self._stand_ins)}"
             self._stand_ins[name] = key
-            self._scope.context.deregister_table(name)  # That of an earlier attempt.
+            self._scope.context.deregister_table(name)  # An earlier query may have used the name.
             return self._scope.context.from_arrow(source.schema.empty_table(), name)
 
         self._looked_up.add(key)
-        if key not in self._frames:  # DataFusion cannot be called from within its own callback.
+        if key not in self._frames:  # A thread, as DataFusion's callbacks cannot re-enter it.
             (self._frames[key],) = self._scope.in_threads(frame, [None])
         return catalog.Table(self._frames[key])
 
@@ -209,7 +209,7 @@ class Query:
 
     @property
     def casts_to_uuid(self) -> bool:
-        """Whether it has such a cast. DataFusion knows a UUID only as 16 bytes."""
+        """Whether the statement casts to UUID, which its result's types do not show."""
         return Trait.UUID in self._first[0].traits
 
     def schema(self) -> pa.Schema:
@@ -221,7 +221,7 @@ class Query:
         return plain_schema(pa.schema(zip(names, frame.schema().types, strict=True)))
 
     def parameter_types(self) -> dict[str, pa.DataType]:
-        """Returns the types of those parameters whose place gives them one."""
+        """Returns the types of the parameters whose context in the statement determines one."""
         limits = (
             it for name, it in walk(parsed(self._statement.sql).tree) if name == "limit_clause"
         )
@@ -229,7 +229,7 @@ class Query:
         return plans.parameter_types(self._first[1].logical_plan()) | counts
 
     def divisible(self) -> Divisible | None:
-        """Returns the files of a query whose result is the results of its files together."""
+        """Returns the files to divide among gateways, or None if the query cannot be divided."""
         corrected, frame = self._first
         if corrected.table_count != 1 or corrected.precomputed or Trait.CLOCK in corrected.traits:
             return None
@@ -244,7 +244,7 @@ class Query:
         corrected, frame = self._first
         holds_rows = corrected.precomputed or not plans.is_streaming(frame.logical_plan())
         if self._sources or holds_rows or Trait.SUBQUERY in corrected.traits:
-            self._scope.may_spill()  # Smaller batches help a scan too.
+            self._scope.may_spill()  # Even a plain scan needs less with a retry's smaller batches.
         for name, sql in corrected.precomputed.items():
             self._precomputed[name] = self._with_rows(self._planner.query, sql).cache()
         if corrected.precomputed or self._read.intersection(self._stand_ins.values()):
@@ -253,7 +253,7 @@ class Query:
             yield conformed(batch, schema)
 
     def _with_rows(self, plan: Callable[[str], DataFrame], sql: str) -> DataFrame:
-        """Plans a text over the stand-ins, and then over the sources within its bounds."""
+        """Plans `sql` on the stand-ins to find its bounds, and again on the pruned sources."""
         self._looked_up, stand_ins = set(), dict(self._frames)
         schemas = {name: self._sources[key].schema for name, key in self._stand_ins.items()}
         bounds = plans.bounds_of_query(plan(sql), schemas)
@@ -265,7 +265,7 @@ class Query:
 
 
 def _started(frame: DataFrame) -> Iterator[pa.RecordBatch]:
-    """Holds back the first rows. Until they are sent, a query that lacks memory can run again."""
+    """Runs a frame, and buffers its first rows: until a row is sent, a retry is still possible."""
     batches = (batch.to_pyarrow() for batch in frame.execute_stream())
     held, held_bytes = [], 0
     while held_bytes < _HELD_BYTES_MAX and (batch := next(batches, None)) is not None:

@@ -1,8 +1,8 @@
 """RESTORE TABLE, which commits a new snapshot with the rows of an earlier one.
 
-Files that both snapshots have stay. A file that comes back gets a new name, as a copy that shares
-its chunks: when the snapshot that removed a file expires, Iceberg's Java library deletes the file
-without looking whether a later snapshot has added it again.
+Files that are in both snapshots stay. A file that returns is copied under a new name, sharing its
+chunks. This is because Iceberg's Java library deletes a file when the snapshot that removed it
+expires, without checking whether a later snapshot has added it again.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from holdfast_gateways.tables import TableState, VolumeFileIO
 from holdfast_gateways.tables.own_files import OwnFiles
 
 _Files = dict[DataFile, list[FileScanTask]]
-"""A snapshot can list a file more than once."""
+"""The scan tasks of each data file. A snapshot can list a file more than once."""
 
 
 def restore(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.Scalar]) -> Outcome:
-    """Returns the number of rows that the table has afterwards."""
+    """Runs RESTORE TABLE. The outcome has the number of rows that the table has afterwards."""
     query = Query(scope, statement).bind(values)
     version = str(pa.Table.from_batches(query.batches(query.schema()))[0][0].as_py())
     for table in attempts(scope, name):
@@ -42,7 +42,7 @@ def restore(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.
         old, now = _files(reader), _files(TableReader(scope, table.scan(), table.schema(), None))
         kept = {it for it in old.keys() & now.keys() if _deletes(old[it]) == _deletes(now[it])}
         returning = [task for file in old if file not in kept for task in old[file]]
-        # Position deletes name a file by its path, and a new file must be of the current spec.
+        # Rewrite files with position deletes, which name a path, or with an old partition spec.
         spec_id, transaction = table.metadata.default_spec_id, table.transaction()
         whole = {it.file for it in returning if not it.delete_files and it.file.spec_id == spec_id}
         whole -= now.keys()
@@ -65,7 +65,7 @@ def restore(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.
 
 
 def _check_columns(name: Name, old: Schema, new: Schema, version: str) -> None:
-    """Columns may have been added, renamed, widened or dropped since, but not replaced."""
+    """Raises if columns were replaced or made required since. Other schema changes are fine."""
     before = {it.field_id: it for it in old.fields}
     is_replaced = before.keys().isdisjoint(it.field_id for it in new.fields) or any(
         it.field_id not in before and it.name in old.column_names for it in new.fields

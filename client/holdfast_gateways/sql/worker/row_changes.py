@@ -41,14 +41,14 @@ def attempts(scope: Scope, name: Name) -> Iterator[Table]:
 
 
 def kept_changing() -> ConditionFailed:
-    """Returns the error after the last attempt."""
+    """Returns the error for a change whose attempts have all ended in conflicts."""
     return ConditionFailed("other writers kept changing the table, and nothing was stored")
 
 
 def change_rows(
     scope: Scope, name: Name, statement: Statement, values: Sequence[pa.Scalar]
 ) -> Outcome:
-    """Returns the number of changed rows. After a conflict, it runs again on the new version."""
+    """Runs a DELETE, UPDATE or MERGE, and repeats it on the new version after a conflict."""
     is_merge = statement.kind == "merge"
     for table in attempts(scope, name):
         target, transaction, count = Target(scope, table), table.transaction(), 0
@@ -115,7 +115,7 @@ class Target:
                 yield batch.append_column(FILE, files).append_column(ROW, pa.array(rows))
 
     def mark(self, files: NDArray[np.int64], rows: NDArray[np.int64]) -> None:
-        """Notes rows that are to go."""
+        """Marks rows for removal, each given by its file's number and its position in the file."""
         for number in np.unique(files).tolist():
             self._flags(self._marked, number)[rows[files == number]] = True
 
@@ -134,11 +134,11 @@ class Target:
         return by_file[number]
 
     def marked_files(self) -> list[DataFile]:
-        """Returns the files that have such rows."""
+        """Returns the files that have rows marked for removal."""
         return [self._tasks[number].file for number in self._marked]
 
     def unmarked_rows(self) -> Iterator[pa.RecordBatch]:
-        """Yields the other rows of those files."""
+        """Yields the rows that remain in the files that have marked rows."""
         for number, marked in sorted(self._marked.items()):
             tasks, start = [] if marked.all() else [self._tasks[number]], 0
             for batch in self._reader.batches(tasks, ()):

@@ -24,7 +24,7 @@ _FILE_BYTES = 128 << 20
 
 
 class FileWriter:
-    """Matches columns by name. A `with` block that raises deletes the files: commit after it."""
+    """Writes data files, matching columns by name. If its `with` block raises, it deletes them."""
 
     def __init__(self, scope: Scope, transaction: Transaction) -> None:
         io = table_of(transaction).io
@@ -67,7 +67,7 @@ class FileWriter:
         self._io.volume.batch.copy(pairs)
 
     def flush(self) -> list[DataFile]:
-        """Writes the rows that it holds, and returns all files so far."""
+        """Writes the buffered rows, and returns all the files written so far."""
         if self._held:
             rows = pa.Table.from_batches(self._held)
             self._held, self._held_bytes = [], 0
@@ -76,7 +76,7 @@ class FileWriter:
         return self._files
 
     def discard(self) -> None:
-        """Deletes the files."""
+        """Deletes the files that have been written or copied."""
         delete_files(self._io, [it.file_path for it in self._files])
         self._files = []
 
@@ -86,5 +86,5 @@ def _column(batch: pa.RecordBatch, field: pa.Field) -> pa.Array:
     if values.null_count and not field.nullable:
         raise InvalidArgument(f"column {field.name!r} is NOT NULL, and a row has no value for it")
     options = pc.CastOptions(field.type)
-    options.allow_time_truncate = field.type != pa.date32()  # Iceberg has microseconds.
+    options.allow_time_truncate = field.type != pa.date32()  # Iceberg has no nanoseconds.
     return pc.cast(values, options=options)

@@ -9,7 +9,7 @@ import pyarrow as pa
 
 
 class Column(NamedTuple):
-    """See `RecordColumns.finish`."""
+    """The buffers of one column, as `RecordColumns.finish` returns them."""
 
     name: str
     kind: str
@@ -43,14 +43,14 @@ def array_of(column: Column, kind: pa.DataType) -> pa.Array:
     values = _bits(column.values) if column.kind == "boolean" else pa.py_buffer(column.values)
     if column.kind in ("string", "binary"):
         small = pa.string() if column.kind == "string" else pa.binary()
-        if 1 not in column.valid:  # So is any column of a type that JSON lacks.
+        if 1 not in column.valid:  # All null, as for any type that JSON cannot express.
             return pa.nulls(rows, kind)
         return pa.Array.from_buffers(small, rows, [valid, offsets, values]).cast(kind)
     return pa.Array.from_buffers(kind, rows, [valid, values])
 
 
 def _field(column: Column, field: pa.Field) -> pa.Array:
-    """A required field lacks values only where its parent does, and Arrow allows no null there."""
+    """Returns a child array. A required one is all valid, as Arrow demands even under a null."""
     if not field.nullable:
         column = column._replace(valid=b"\1" * len(column.valid))
     return array_of(column, field.type)

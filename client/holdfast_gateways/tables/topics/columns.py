@@ -40,7 +40,7 @@ RECORD_SCHEMA = assign_fresh_schema_ids(
         )
     )
 )
-"""That of a new table."""
+"""The schema with which a topic's table is created."""
 _INFERRED: dict[str, t.IcebergType] = {
     "boolean": t.BooleanType(),
     "long": t.LongType(),
@@ -106,7 +106,7 @@ def _extended_fields(
 
 
 def _extended(old: Any, column: Column, ids: Iterator[int]) -> t.IcebergType | None:
-    """Returns None for a new column whose values are too empty to have a type."""
+    """Returns a column's type with its new fields, or None if it is new and has no typed value."""
     if column.kind == "struct":
         fields = _extended_fields(old.fields if old is not None else (), column, ids)
         return t.StructType(*fields) if fields else old

@@ -18,7 +18,7 @@ from holdfast_gateways.tables.snapshots import delete_files
 from holdfast_gateways.tables.warehouse import without_code
 
 _PARTITIONS_MAX = 256
-"""Of one pass. Each takes a file, and other tables wait meanwhile."""
+"""The most table partitions that one pass writes. Each needs a file, while other tables wait."""
 
 
 class UnwritableError(Exception):
@@ -30,14 +30,13 @@ class UnwritableError(Exception):
 
 
 class PassFiles(VolumeFileIO):
-    """Remembers the files that are written through it."""
+    """A `FileIO` that remembers the files that a pass writes, so that they can be discarded."""
 
     def __init__(self, io: VolumeFileIO) -> None:
         super().__init__(io.volume, io.origins)
         self._written: list[str] = []
 
     def new_output(self, location: str) -> Any:
-        """See `VolumeFileIO.new_output`."""
         file = super().new_output(location)
         self._written.append(location)
         return file
@@ -52,7 +51,6 @@ class PassFiles(VolumeFileIO):
             raise UnwritableError(len(rows), str(error)) from None
 
     def discard(self) -> None:
-        """Deletes the files."""
         delete_files(self, self._written)
 
 

@@ -22,7 +22,7 @@ from holdfast_proto import streams_pb2 as pb
 _POLL_S = 0.5
 _PASS_S_MAX = 120.0
 _REFUSED_S = 10.0
-"""After the cluster has refused the token, or if it is too old to have such tables."""
+"""The wait after the cluster has refused the token, or is too old to have topic tables."""
 _KEYS_MAX = 16_384
 _SET_AGAIN = "set the topic's table again, with a valid key"
 _KEY_ENDED = f"its key was revoked or has expired: {_SET_AGAIN}"
@@ -31,7 +31,7 @@ _LOG = structlog.get_logger("gateway")
 
 
 class TopicTables(Job):
-    """Any number of gateways can run it. Stopping kills a pass, which another gateway repeats."""
+    """The job that writes topics' tables. Another gateway repeats a pass that a stop kills."""
 
     name = "write-topic-tables"
 
@@ -45,7 +45,7 @@ class TopicTables(Job):
         """Tenants and secrets by key id. Each lookup is audited, so there is one per key."""
 
     def work(self) -> float:
-        """Runs one pass, or returns when to ask again."""
+        """Runs one pass if a table is due. Returns the seconds to wait before the next call."""
         try:
             topic = self._client.claim_table()
         except HoldfastError as error:
@@ -69,7 +69,6 @@ class TopicTables(Job):
         return 0
 
     def finish(self) -> None:
-        """Ends the process that runs the passes."""
         self._runner.close()
 
     def _pass(self, topic: pb.TopicRecord, key_id: str) -> Outcome:
@@ -90,6 +89,6 @@ class TopicTables(Job):
         return outcome
 
     def _secret_of(self, key_id: str) -> tuple[str, str]:
-        if not self._client.find_access_keys([key_id]):  # Unlike the lookup, this is not audited.
+        if not self._client.find_access_keys([key_id]):  # Unlike `secret_of`, this is not audited.
             raise NotFound(_KEY_ENDED)
         return self._client.secret_of(key_id)

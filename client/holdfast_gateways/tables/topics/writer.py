@@ -1,8 +1,8 @@
 """One pass that appends a topic's new records to its table.
 
-The table has a property with the first offset of each partition that it lacks. The commit that adds
-rows also changes that property, and applies only to the version of the table in which it was
-checked. So each record appears once, whichever passes overlap or are cut short.
+A table property holds the next offset to append from each partition. The commit that adds rows also
+changes that property, and applies only to the version of the table in which it was checked. So each
+record appears exactly once, even if passes overlap or are cut short.
 """
 
 from __future__ import annotations
@@ -52,17 +52,17 @@ _ROWS_BYTES_MAX = 128 << 20
 _ROWS_MIN, _ROWS_MAX = 16, 1 << 22
 _FETCH_BYTES = 4 << 20
 _READ_S = 10.0
-"""A pass then commits what it has, so that it ends well within its claim."""
+"""The most time that a pass reads before it commits, so that it ends well within its claim."""
 
 
 def write_table(memory_bytes: int, cluster: Cluster, claim: Sequence[Any]) -> Outcome:
-    """Returns the offsets that the table has afterwards, and the number of new rows.
+    """Appends a topic's new records. Returns the table's next offsets and the number of new rows.
 
-    Rows that cannot be written are halved, until the first ones can, or one is left. That is
-    kept as bytes.
+    If the rows cannot be written, it retries with the first half. A single record that still cannot
+    be written is stored as raw bytes.
 
     Args:
-        memory_bytes: What the process may use.
+        memory_bytes: The memory that the process may use.
         cluster: A client with the table's key.
         claim: The name of the topic, the id of that key, and how many passes have just failed.
     """
@@ -72,7 +72,7 @@ def write_table(memory_bytes: int, cluster: Cluster, claim: Sequence[Any]) -> Ou
     volume, *name = table_path(topic.table)
     table = _Table(Warehouse(cluster.volume(volume)), tuple(name), topic)
     base, bytes_max = table.open(), min(_ROWS_BYTES_MAX, memory_bytes // 16)
-    # A pass that was killed for its memory or its time must not be repeated as it was.
+    # Read fewer rows after each failure, in case the pass ran out of memory or time.
     rows_max, reason = max(_ROWS_MIN, _ROWS_MAX >> 2 * claim[2]), None
     fields, order = value_fields(base.metadata.schema()), list(range(topic.partitions))
     RANDOM.shuffle(order)
@@ -101,7 +101,7 @@ def _read(
     offsets: list[int],
     gathered: RecordColumns,
 ) -> HoldfastError | None:
-    """Advances `offsets`. A partition that cannot be read does not hold up the others."""
+    """Gathers records and advances `offsets`. Returns the error of a partition that it skipped."""
     ends, problem = {it: topic.ranges[it].end_offset for it in order}, None
     for each in topic.ranges:
         offsets[each.partition] = max(offsets[each.partition], each.start_offset)
@@ -111,12 +111,12 @@ def _read(
         for partition, fetched in zip(behind, cluster.streams.fetch(wanted), strict=True):
             if isinstance(fetched, HoldfastError):
                 del ends[partition]
-                # The next pass starts behind records that have just been deleted.
+                # Deleted records are no error: the next pass starts after them.
                 problem = problem if fetched.reason is Reason.OFFSET_OUT_OF_RANGE else fetched
             elif fetched.topic_id != topic.id:
                 return None
             elif fetched.data:
-                ends[partition] = ends.pop(partition)  # The others come first in the next fetch.
+                ends[partition] = ends.pop(partition)  # Moves the partition to the end.
                 start, end = offsets[partition], fetched.next_offset
                 first_left = gathered.add(fetched.data, partition, start, end)
                 offsets[partition] = end if first_left is None else first_left
@@ -130,7 +130,7 @@ class _Table:
         self._warehouse, self._name, self._topic = warehouse, name, topic
         self._property = f"holdfast.topic.{topic.name}.offsets"
         self._identity = f"{topic.id}-{topic.created_at_ms}"
-        """It differs for another topic of the same name, also in another cluster."""
+        """Distinguishes this topic from others of the same name, also in other clusters."""
 
     def open(self) -> TableState:
         """Returns the current version, and first creates the table if there is none."""
@@ -146,7 +146,7 @@ class _Table:
         return warehouse.state_of(name)
 
     def offsets_in(self, metadata: TableMetadata) -> list[int]:
-        """Returns the first offset of each partition that the table lacks."""
+        """Returns the next offset to append from each partition."""
         try:
             stored = json.loads(metadata.properties.get(self._property, "{}"))
             offsets = (
@@ -160,7 +160,7 @@ class _Table:
         return offsets + [0] * (self._topic.partitions - len(offsets))
 
     def append(self, base: TableState, columns: Sequence[Column], offsets: list[int]) -> bool:
-        """Commits rows that were read for `base`. Returns False if they no longer follow it."""
+        """Commits rows that were read for `base`. Returns False after a conflicting commit."""
         stored = json.dumps({"id": self._identity, "offsets": offsets}, separators=(",", ":"))
         updates: list[u.TableUpdate] = [u.SetPropertiesUpdate(updates={self._property: stored})]
         metadata, schema = base.metadata, extended_schema(base.metadata, columns[-1])
@@ -188,9 +188,9 @@ class _Table:
         files: list[DataFile],
         failed: ExitStack,
     ) -> bool:
-        """Keeps `failed` from deleting any file, unless the commit has certainly not applied."""
+        """Tries one commit. `failed` keeps its cleanup only if the commit surely did not apply."""
         metadata = state.metadata
-        if len(updates) > 1:  # It gets new columns.
+        if len(updates) > 1:  # The updates add columns to the table.
             metadata = updated(metadata, state.metadata_location, updates)
         change = FileChange(metadata, state.io, files, ())
         failed.callback(change.writer.discard)
