@@ -30,7 +30,14 @@ from holdfast_gateways.sql.rewriting.functions import (
 from holdfast_gateways.sql.rewriting.numbers import Operands
 from holdfast_gateways.sql.rewriting.scopes import Scope
 from holdfast_gateways.sql.syntax.clauses import clauses_of
-from holdfast_gateways.sql.syntax.tree import Node, name_of, operands_of, outline, variant, verbatim
+from holdfast_gateways.sql.syntax.tree import (
+    Node,
+    expressions_in,
+    name_of,
+    outline,
+    variant,
+    verbatim,
+)
 
 Bind = Callable[[Node, Scope], Expression]
 _CLOCKS = ("now", "current_timestamp", "current_date", "current_time", "today")
@@ -59,13 +66,11 @@ class Call:
         self._node, self._scope, self._bind, self._conversions = node, scope, bind, conversions
         self._name = name_of(node["name"][-1])
         self._is_aggregate = self._name in aggregate_functions() and not node["over"]
-        listed = variant(node["args"])[1] or {"args": []}
         self._clauses = clauses_of(node)
         if self._is_aggregate:
             self._scope = replace(scope, prefers_aliases=False, group_keys=frozenset())
-        bare: Node = {"filter": None, "over": None, "within_group": []}
-        bare |= {"args": {"List": listed | {"clauses": []}}}
-        self._arguments = [bind(it, self._scope) for it in operands_of({"Function": node | bare})]
+        listed = (variant(node["args"])[1] or {}) | {"clauses": []}
+        self._arguments = [bind(it, self._scope) for it in expressions_in(listed)]
         others = self._other_nodes()
         if "DISTINCT" in self._clauses:  # With DISTINCT, sort keys must equal the arguments.
             others = [it.get("SortKey", it) for it in others]
@@ -73,7 +78,7 @@ class Call:
 
     def _other_nodes(self) -> list[Node]:
         """Returns the expressions of ORDER BY, FILTER and the window."""
-        return operands_of({"Function": self._node})[len(self._arguments) :]
+        return expressions_in(self._node)[len(self._arguments) :]
 
     def _built(self, arguments: Operands, name: str = "") -> Expression:
         """Returns this call with other arguments, and to the function `name` if that is given."""
@@ -95,9 +100,8 @@ class Call:
         elif name == "unnest":
             return Trait.VARIABLE
         is_ordered = self._window.get("order_by") or "ORDER BY" in self._clauses
-        rounds = name not in ("min", "max", "count") and any(
-            it.has(is_floating) for it in self._arguments
-        )
+        has_float = any(it.has(is_floating) for it in self._arguments)
+        rounds = has_float and name not in ("min", "max", "count")
         if traits and (not is_ordered if name in _ORDER_DEPENDENT else rounds):
             traits |= Trait.UNREPEATABLE
         return traits
@@ -148,10 +152,8 @@ class Call:
         """Returns NULLIF as a CASE, because DataFusion's compares floats and intervals by bits."""
         left, right = self._conversions.compared(arguments)
         unified = self._conversions.unified(arguments)
-        template = (
-            # The last two branches make the result type depend on both arguments.
-            "CASE WHEN {} = {} THEN NULL WHEN true THEN {} ELSE {} END"
-        )
+        # The last two branches make the result type depend on both arguments.
+        template = "CASE WHEN {} = {} THEN NULL WHEN true THEN {} ELSE {} END"
         return numbers.passed_on(lambda each: corrected(template, left, right, *each), unified)
 
     def _rounded(self, arguments: Operands) -> Expression:
@@ -201,10 +203,9 @@ class Call:
         self._node = self._node | {"over": over}
         self._others = [self._bind(it, self._scope) for it in self._other_nodes()]
         if keys:  # Disguise the key, or the optimizer reverses the call to share another's sort.
-            first = hidden(hidden(self._others[-len(keys)]))
-            self._others[-len(keys)] = (
-                hidden(first) if keys[0]["options"]["asc"] is False else first
-            )
+            at, is_descending = -len(keys), keys[0]["options"]["asc"] is False
+            first = hidden(hidden(self._others[at]))
+            self._others[at] = hidden(first) if is_descending else first
         return self._built(self._arguments, name).marked(Trait.CORRECTED)
 
 

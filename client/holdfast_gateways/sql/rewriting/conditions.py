@@ -7,13 +7,7 @@ from dataclasses import replace
 
 from holdfast.errors import Unsupported
 from holdfast_gateways.sql.rewriting.conversions import is_null
-from holdfast_gateways.sql.rewriting.expression import (
-    BOOLEAN,
-    Expression,
-    Trait,
-    composed,
-    hidden,
-)
+from holdfast_gateways.sql.rewriting.expression import BOOLEAN, Expression, Trait, composed, hidden
 from holdfast_gateways.sql.rewriting.numbers import Operands, without_negative_zero
 
 
@@ -68,7 +62,7 @@ def connected(word: str, conditions: Operands) -> Expression:
     seen: set[frozenset[str] | None] = set()
     parts = []
     for condition in conditions:
-        is_repeated = counts[condition.listed] > 1 if condition.listed is not None else False
+        is_repeated = condition.listed is not None and counts[condition.listed] > 1
         is_unsafe = condition.listed in seen if word == "AND" else condition.is_negated
         parts.append(hidden(condition) if is_repeated and is_unsafe else condition)
         seen.add(condition.listed)

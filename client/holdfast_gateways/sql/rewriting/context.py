@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -12,7 +12,10 @@ from holdfast_gateways.sql.rewriting.conversions import Conversions
 from holdfast_gateways.sql.rewriting.expression import Trait
 from holdfast_gateways.sql.rewriting.scopes import GENERATED, Column, Cte, Level, Relation
 from holdfast_gateways.sql.syntax.tokens import quoted
-from holdfast_gateways.sql.syntax.tree import Node, as_query, printed, query_tree, walk
+from holdfast_gateways.sql.syntax.tree import Node, as_query, printed, query_tree, select_sql, walk
+
+Values = Mapping[str, pa.Scalar]
+"""The values of a statement's parameters, keyed by the parameter's number."""
 
 
 @dataclass(slots=True)
@@ -22,8 +25,8 @@ class Context:
     schema_of: Callable[[str], pa.Schema]
     """Plans a query with DataFusion, and returns the schema of its result."""
     conversions: Conversions
-    will_run: bool
-    """False while a statement is prepared without its parameters."""
+    values: Values | None
+    """The statement's parameters, or None while it is only being prepared."""
     quotes_expressions: bool
     """Whether the statement may refer to a column by an automatic name, such as "sum(t.n)"."""
     stores_decimals: bool = False
@@ -37,10 +40,8 @@ class Context:
 
     def table_schema(self, table: Node) -> pa.Schema:
         """Returns the columns of a table that the statement reads."""
-        query = query_tree("SELECT * FROM t")
-        query["body"]["Select"]["from"][0]["relation"] = table
         self.table_count += 1
-        return self.schema_of(printed({"Query": query}))
+        return self.schema_of(select_sql("*", [{"relation": table, "joins": []}]))
 
     def given_names(self, select: Node, level: Level) -> list[str]:
         """Returns DataFusion's column names for the original SELECT, or [] if not needed."""
@@ -65,7 +66,7 @@ class Context:
             level: The query's level, whose WITH queries it may read.
             order: The result of `mark` when the query was bound, if that was earlier.
         """
-        if query.is_correlated or not self.will_run:
+        if query.is_correlated or self.values is None:
             return query
         name = self.new_name()
         visible = list(level.ctes.values())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from decimal import Decimal
@@ -14,7 +14,8 @@ import pyarrow as pa
 from holdfast.errors import Unsupported
 from holdfast_gateways.sql.rewriting import conditions, numbers, times
 from holdfast_gateways.sql.rewriting.calls import Call
-from holdfast_gateways.sql.rewriting.conversions import NULL, Conversions, sort_key
+from holdfast_gateways.sql.rewriting.context import Context
+from holdfast_gateways.sql.rewriting.conversions import NULL, sort_key
 from holdfast_gateways.sql.rewriting.expression import (
     BOOLEAN,
     Expression,
@@ -40,8 +41,6 @@ from holdfast_gateways.sql.syntax.tree import (
     verbatim,
 )
 
-Values = Mapping[str, pa.Scalar]
-"""The values of a statement's parameters, keyed by the parameter's number."""
 _COMPARISONS = {
     "Eq": "=",
     "NotEq": "<>",
@@ -72,21 +71,11 @@ def _is_column(node: Node) -> bool:
 
 
 class ExpressionBinder:
-    """Binds the names in the expressions of one statement, and corrects the expressions.
+    """Binds and corrects the expressions of one statement. `bind_query` does so for subqueries."""
 
-    Args:
-        bind_query: Binds and corrects a subquery.
-        conversions: The statement's type conversions.
-        values: The statement's parameters, or None while it is only being prepared.
-    """
-
-    def __init__(
-        self,
-        bind_query: Callable[[Node, Level], Relation],
-        conversions: Conversions,
-        values: Values | None,
-    ) -> None:
-        self._bind_query, self._conversions, self._values = bind_query, conversions, values
+    def __init__(self, context: Context, bind_query: Callable[[Node, Level], Relation]) -> None:
+        self.context, self.bind_query = context, bind_query
+        self._conversions, self._values = context.conversions, context.values
 
     def rewritten(self, node: Node, scope: Scope, place: Place = Place.VALUE) -> Node:
         """Returns a part of a query with all its expressions corrected."""
@@ -210,27 +199,25 @@ class ExpressionBinder:
         return result
 
     def _case(self, content: Node, scope: Scope) -> Expression:
-        cases = content["conditions"]
+        cases, fallback = content["conditions"], content["else_result"]
         if content["operand"]:
             nodes = [content["operand"], *(it["condition"] for it in cases)]
             tests = self._conversions.compared(self._typed(nodes, scope))
         else:
             tests = [self.bind(it["condition"], scope) for it in cases]
-        nodes = [it["result"] for it in cases] + [content["else_result"]] * bool(
-            content["else_result"]
-        )
+        nodes = [it["result"] for it in cases] + ([fallback] if fallback else [])
         results = self._conversions.unified([self.bind(it, scope) for it in nodes])
         first = len(tests) - len(cases)
         parts = ["CASE {0}" if first else "CASE"]
         parts += (f"WHEN {{{first + n}}} THEN {{{len(tests) + n}}}" for n in range(len(cases)))
-        parts += [f"ELSE {{{len(tests) + len(cases)}}}"] * bool(content["else_result"])
+        parts += [f"ELSE {{{len(tests) + len(cases)}}}"] if fallback else []
         template = f"{' '.join(parts)} END"
         return numbers.passed_on(lambda each: composed(template, [*tests, *each]), results)
 
     def _subquery(self, query: Node, scope: Scope) -> Subquery:
         level = scope.level.nested(scope)
         level.is_in_expression = True
-        return Subquery(self._bind_query(query, level), level.outermost)
+        return Subquery(self.bind_query(query, level), level.outermost)
 
     def _operation(self, operation: Operation, scope: Scope, place: Place) -> Expression:
         name, left, right = operation[:3]

@@ -12,21 +12,20 @@ from dataclasses import replace
 import pyarrow as pa
 
 from holdfast.errors import InvalidArgument, Unsupported
-from holdfast_gateways.sql.rewriting.context import Context
 from holdfast_gateways.sql.rewriting.expression import Expression, Trait, holds
-from holdfast_gateways.sql.rewriting.queries import QueryBinder
+from holdfast_gateways.sql.rewriting.expressions import ExpressionBinder
 from holdfast_gateways.sql.rewriting.scopes import Column, Level, Scope
+from holdfast_gateways.sql.rewriting.tables import From
 from holdfast_gateways.sql.syntax.statements import ACTION, ALL_COLUMNS
 from holdfast_gateways.sql.syntax.tokens import quoted
 from holdfast_gateways.sql.syntax.tree import (
     Node,
     expression_sql,
     name_of,
-    printed,
     query_tree,
+    select_sql,
     table_alias,
     variant,
-    verbatim,
 )
 
 _JOINED, _CLAUSE, _HAS_SOURCE = "#joined", "#clause", "#has source"
@@ -44,8 +43,9 @@ _JOINS = {
 class Merge:
     """One MERGE statement."""
 
-    def __init__(self, node: Node, context: Context, binder: QueryBinder, level: Level) -> None:
-        self._node, self._context, self._binder, self._level = node, context, binder, level
+    def __init__(self, node: Node, expressions: ExpressionBinder, level: Level) -> None:
+        self._node, self._expressions, self._level = node, expressions, level
+        self._context = context = expressions.context
         self._clauses = node["clauses"]
         self._kinds = [it["clause_kind"].removesuffix("ByTarget") for it in self._clauses]
         self._alias = _alias_of(node["table"])
@@ -54,8 +54,11 @@ class Merge:
         context.stores_decimals = any(holds(it, pa.types.is_decimal) for it in types)
         source = _with_marker(node["source"]) if _TARGET_ONLY in self._kinds else node["source"]
         operator = _JOINS[_SOURCE_ONLY in self._kinds, _TARGET_ONLY in self._kinds]
+        join = {"relation": node["table"], "global": False}
+        join["join_operator"] = {operator: {"On": node["on"]}}
         try:
-            self._join = binder.tables(level).bind([_join(source, node, operator)])
+            # The source comes first, because a hash join holds its left side in memory.
+            self._join = From(expressions, level).bind([{"relation": source, "joins": [join]}])
         except (Unsupported, ValueError):
             self._plan_as_written(node["on"], _BOTH)
             raise
@@ -98,7 +101,7 @@ class Merge:
                 # Without the cast, CASE would give all its results one type, which may be inexact.
                 texts.append(f"cast_to_type({text}, {old})")
             items.append(_by_clause(texts, name))
-        joined = _select(f"*, {self._chosen_clause()} AS {quoted(_CLAUSE)}", self._join.tree)
+        joined = select_sql(f"*, {self._chosen_clause()} AS {quoted(_CLAUSE)}", self._join.tree)
         # A match that no clause takes is kept only to detect rows that match twice.
         where = "" if _BOTH in self._kinds else f" WHERE {quoted(_CLAUSE)} IS NOT NULL"
         return f"SELECT {', '.join(items)} FROM ({joined}) AS {quoted(_JOINED)}{where}"
@@ -165,7 +168,7 @@ class Merge:
 
     def _bound(self, node: Node, kind: str, columns: Sequence[Column]) -> Expression:
         try:
-            expression = self._binder.expressions.bind(node, Scope(self._level, columns))
+            expression = self._expressions.bind(node, Scope(self._level, columns))
         except Unsupported:
             self._plan_as_written(node, kind)
             raise
@@ -187,7 +190,7 @@ class Merge:
         source, target = self._node["source"], self._node["table"]
         tables = {_SOURCE_ONLY: [source], _TARGET_ONLY: [target]}.get(kind, [source, target])
         items = [{"relation": it, "joins": []} for it in tables]
-        self._context.schema_of(_select(expression_sql(expression), items))
+        self._context.schema_of(select_sql(expression_sql(expression), items))
 
 
 def _alias_of(table: Node) -> str:
@@ -198,24 +201,9 @@ def _alias_of(table: Node) -> str:
 
 def _with_marker(source: Node) -> Node:
     """Adds a column that is null only where an outer join has found no row of the source."""
-    rows = _select(f"*, true AS {quoted(_HAS_SOURCE)}", [{"relation": source, "joins": []}])
+    rows = select_sql(f"*, true AS {quoted(_HAS_SOURCE)}", [{"relation": source, "joins": []}])
     derived = query_tree(f"SELECT 1 FROM ({rows})")["body"]["Select"]["from"][0]["relation"]
     return {"Derived": derived["Derived"] | {"alias": table_alias(_alias_of(source), [])}}
-
-
-def _join(source: Node, merge: Node, operator: str) -> Node:
-    """Returns the join, with the source on the left, which a hash join holds in memory."""
-    join = {"relation": merge["table"], "global": False}
-    return {
-        "relation": source,
-        "joins": [join | {"join_operator": {operator: {"On": merge["on"]}}}],
-    }
-
-
-def _select(items: str, tables: list[Node]) -> str:
-    query = query_tree("SELECT 1")
-    query["body"]["Select"] |= {"projection": [{"UnnamedExpr": verbatim(items)}], "from": tables}
-    return printed({"Query": query})
 
 
 def _outer(column: Column) -> str:

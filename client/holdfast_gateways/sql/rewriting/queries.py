@@ -9,7 +9,7 @@ from holdfast.errors import Unsupported
 from holdfast_gateways.sql.rewriting.context import Context
 from holdfast_gateways.sql.rewriting.conversions import sort_key
 from holdfast_gateways.sql.rewriting.expression import UNCORRELATED, Expression, Trait
-from holdfast_gateways.sql.rewriting.expressions import ExpressionBinder, Values
+from holdfast_gateways.sql.rewriting.expressions import ExpressionBinder
 from holdfast_gateways.sql.rewriting.functions import result_type
 from holdfast_gateways.sql.rewriting.scopes import Column, Cte, Level, Relation, Scope
 from holdfast_gateways.sql.rewriting.select_list import SelectList, Wanted
@@ -18,6 +18,7 @@ from holdfast_gateways.sql.rewriting.tables import From, renamed
 from holdfast_gateways.sql.syntax.tree import (
     Node,
     as_query,
+    expressions_in,
     name_of,
     query_tree,
     replaced,
@@ -31,13 +32,9 @@ _ALL_COLUMNS = query_tree("SELECT *")["body"]["Select"]["projection"]
 class QueryBinder:
     """Rewrites the queries of one statement."""
 
-    def __init__(self, context: Context, values: Values | None) -> None:
+    def __init__(self, context: Context) -> None:
         self._context = context
-        self.expressions = ExpressionBinder(self.bind, context.conversions, values)
-
-    def tables(self, level: Level) -> From:
-        """Returns a binder for the FROM clause of the query at `level`."""
-        return From(self._context, self.expressions, self.bind, level)
+        self.expressions = ExpressionBinder(context, self.bind)
 
     def bind(self, query: Node, level: Level, wanted: Wanted = ()) -> Relation:
         """Returns the corrected query."""
@@ -135,11 +132,9 @@ class QueryBinder:
             operands = list(self._context.conversions.unified(operands))
             for (side, number), operand in zip(group, operands, strict=True):
                 values[side][number] = operand
-            is_literal = all(it.source.exact for it in sources)
             merged = _of_one_type(operands)
-            columns.append(
-                Column((), sources[0].name, replace(merged, exact=merged if is_literal else None))
-            )
+            exact = merged if all(it.source.exact for it in sources) else None
+            columns.append(Column((), sources[0].name, replace(merged, exact=exact)))
         return [projected(*pair) for pair in zip(sides, values, strict=True)], columns
 
     def _values(self, node: Node, level: Level, wanted: Wanted) -> Relation:
@@ -162,7 +157,7 @@ class QueryBinder:
 
     def _select(self, node: Node, level: Level, wanted: Wanted) -> tuple[Relation, Scope]:
         """Returns the corrected SELECT, and the scope in which its ORDER BY is bound."""
-        expressions, tables = self.expressions, self.tables(level).bind(node["from"])
+        expressions, tables = self.expressions, From(self.expressions, level).bind(node["from"])
         kind, grouping = variant(node["group_by"])
         windows = {name_of(name): it for name, it in node["named_window"]}
         is_grouped = kind == "All" or bool(grouping[0])
@@ -172,10 +167,10 @@ class QueryBinder:
         is_correlated = level.outermost < level.depth
         written = node["projection"] or (_ALL_COLUMNS if node["flavor"] != "Standard" else [])
         names = self._context.given_names(node, level)
-        listed = SelectList(self._context, expressions, scope, wanted, names).bind(written)
+        listed = SelectList(expressions, scope, wanted, names).bind(written)
         if keys := self._flexible_keys(node["group_by"], replace(scope, aliases=listed.columns)):
             scope = replace(scope, group_keys=keys)
-            listed = SelectList(self._context, expressions, scope, wanted, names).bind(written)
+            listed = SelectList(expressions, scope, wanted, names).bind(written)
         if written:
             tree |= {"projection": listed.items, "flavor": "Standard"}
         scope = replace(scope, aliases=listed.columns)
@@ -200,10 +195,8 @@ class QueryBinder:
         outputs = [it.source for it in scope.aliases]
         keys = [it for it in outputs if "All" in group_by and Trait.AGGREGATE not in it.traits]
 
-        def note(node: Node) -> None:
-            keys.append(_by_position(self.expressions.bind(node, scope), outputs))
-
-        replaced(group_by, note)
+        written = [self.expressions.bind(it, scope) for it in expressions_in(group_by)]
+        keys += [_by_position(it, outputs) for it in written]
         return frozenset(it.leaves for it in keys if (it.exact or it.wide) and not it.is_constant)
 
     def _group_key(self, node: Node, scope: Scope) -> Node:
@@ -230,11 +223,11 @@ class QueryBinder:
         """Binds one step such as `|> WHERE`."""
         (kind, content), scope = variant(node), Scope(level, columns)
         if kind in ("Select", "Extend"):
-            listed = SelectList(self._context, self.expressions, scope).bind(content["exprs"])
+            listed = SelectList(self.expressions, scope).bind(content["exprs"])
             kept = columns if kind == "Extend" else []
             return Relation({kind: {"exprs": listed.items}}, [*kept, *listed.columns])
         if kind == "Join":
-            joined = self.tables(level).join(Relation(None, columns), content)
+            joined = From(self.expressions, level).join(Relation(None, columns), content)
             return replace(joined, tree={kind: joined.tree})
         if kind == "As":
             return Relation(node, renamed(columns, {"name": content["alias"], "columns": []}))
@@ -249,7 +242,7 @@ class QueryBinder:
                 {"ExprWithAlias": it} if it["alias"] else {"UnnamedExpr": it["expr"]}
                 for it in items
             ]
-            columns = SelectList(self._context, self.expressions, scope).bind(items).columns
+            columns = SelectList(self.expressions, scope).bind(items).columns
         level.traits |= Trait.LIMITED | Trait.UNREPEATABLE if kind == "Limit" else Trait.NONE
         return Relation({kind: self.expressions.rewritten(content, scope, Place.CONJUNCT)}, columns)
 

@@ -8,14 +8,13 @@ from dataclasses import replace
 import pyarrow as pa
 from pyarrow.types import is_floating, is_interval
 
-from holdfast_gateways.sql.rewriting.context import Context
 from holdfast_gateways.sql.rewriting.expression import Expression, Trait
 from holdfast_gateways.sql.rewriting.expressions import ExpressionBinder
 from holdfast_gateways.sql.rewriting.scopes import Column, Scope
 from holdfast_gateways.sql.syntax.tree import (
     Node,
+    aliased,
     expression_sql,
-    identifier,
     name_of,
     variant,
     verbatim,
@@ -29,7 +28,6 @@ class SelectList:
     """The items of one SELECT, and the columns that they produce.
 
     Args:
-        context: The statement's context.
         expressions: Binds each item.
         scope: The columns that the items can refer to.
         wanted: The types of the columns into which an INSERT stores the items.
@@ -38,13 +36,12 @@ class SelectList:
 
     def __init__(
         self,
-        context: Context,
         expressions: ExpressionBinder,
         scope: Scope,
         wanted: Wanted = (),
         given_names: Sequence[str] = (),
     ) -> None:
-        self._context, self._expressions, self._scope = context, expressions, scope
+        self._context, self._expressions, self._scope = expressions.context, expressions, scope
         self._wanted, self._given_names = wanted, given_names
         self.items: list[Node] = []
         self.columns: list[Column] = []
@@ -66,10 +63,8 @@ class SelectList:
             if self.columns[column].name in self._unqualified:
                 source = self.columns[column].source
                 name = self._context.new_name(source.name[-1])
-                self.items[item], self.columns[column] = (
-                    _named(source, name),
-                    Column((), name, source),
-                )
+                self.items[item] = aliased(source.text, name)
+                self.columns[column] = Column((), name, source)
         return self
 
     def _add(self, expression: Expression, alias: str | None, node: Node = None) -> None:
@@ -85,11 +80,11 @@ class SelectList:
         # ORDER BY must rewrite keys of these types, and so cannot refer to them by position.
         needs_name = not name and (expression.has(is_floating) or expression.has(is_interval))
         if alias or needs_name or Trait.CORRECTED in expression.traits:
-            is_new = name is None
+            if name and not alias:
+                self._unqualified.add(name)
             name = name or context.new_name(expression_sql(node))
-            self.items.append(_named(expression, name))
+            self.items.append(aliased(expression.text, name))
             self.columns.append(Column((), name, expression))
-            self._unqualified.update([name] if not is_new and not alias else [])
         else:
             self._qualified.append((len(self.items), number))
             self.items.append({"UnnamedExpr": verbatim(expression.text)})
@@ -102,11 +97,8 @@ class SelectList:
             columns = [it for it in scope.columns if not it.is_hidden]
         else:
             table = name_of(content[0]["ObjectName"][-1])
-            columns = [
-                replace(it, merged=None, is_hidden=False)
-                for it in scope.columns
-                if table in it.table[-1:]
-            ]
+            columns = [it for it in scope.columns if table in it.table[-1:]]
+            columns = [replace(it, merged=None, is_hidden=False) for it in columns]
         left_out = _identifiers(options["opt_exclude"]) + _identifiers(options["opt_except"])
         items = (options["opt_replace"] or {}).get("items", [])
         others = {
@@ -123,10 +115,10 @@ class SelectList:
             value = other or column.merged or column.reference(scope.level.depth)
             if is_written_out:
                 self._add(value, column.name if other else None)
+            elif other:
+                self.columns.append(Column((), column.name, value))
             else:
-                self.columns.append(
-                    Column((), column.name, value) if other else replace(column, source=value)
-                )
+                self.columns.append(replace(column, source=value))
         if is_written_out:
             return
         if items:
@@ -134,10 +126,6 @@ class SelectList:
             items = [it | {"expr": text} for it, text in zip(items, texts, strict=True)]
             options = options | {"opt_replace": {"items": items}}
         self.items.append({kind: options if kind == "Wildcard" else (content[0], options)})
-
-
-def _named(expression: Expression, name: str) -> Node:
-    return {"ExprWithAlias": {"expr": verbatim(expression.text), "alias": identifier(name)}}
 
 
 def _identifiers(node: Node) -> list[str]:

@@ -10,14 +10,15 @@ import pyarrow as pa
 
 from holdfast.errors import Unsupported
 from holdfast_gateways.sql.rewriting import times
-from holdfast_gateways.sql.rewriting.context import Context
+from holdfast_gateways.sql.rewriting.context import Context, Values
 from holdfast_gateways.sql.rewriting.conversions import Conversions
 from holdfast_gateways.sql.rewriting.expression import Trait, holds
-from holdfast_gateways.sql.rewriting.expressions import Values, python_value
+from holdfast_gateways.sql.rewriting.expressions import ExpressionBinder, python_value
 from holdfast_gateways.sql.rewriting.merges import Merge
 from holdfast_gateways.sql.rewriting.queries import QueryBinder
 from holdfast_gateways.sql.rewriting.scopes import Level, Scope
 from holdfast_gateways.sql.rewriting.subqueries import Place
+from holdfast_gateways.sql.rewriting.tables import From
 from holdfast_gateways.sql.syntax.tokens import QUOTED, STRING, tokens_of
 from holdfast_gateways.sql.syntax.tree import (
     Node,
@@ -65,13 +66,12 @@ def rewritten(
     kind, content = variant(tree)
     tokens = tokens_of(sql)
     texts = [tokens.string(at) for at in tokens.find(STRING)]
-    texts += [
-        str(it) for it in map(python_value, (values or {}).values()) if isinstance(it, str | date)
-    ]
+    parameters = map(python_value, (values or {}).values())
+    texts += [str(it) for it in parameters if isinstance(it, str | date)]
     conversions = Conversions(any(map(times.is_distant, texts)), spills)
     quotes_expressions = any({*"(."} & {*tokens.name(at)} for at in tokens.find(QUOTED))
-    context = Context(schema_of, conversions, values is not None, quotes_expressions)
-    binder, level, has_own_names = QueryBinder(context, values), Level(), True
+    context = Context(schema_of, conversions, values, quotes_expressions)
+    binder, level, has_own_names = QueryBinder(context), Level(), True
     if kind == "Query":
         query = binder.bind(content, level)
         content = as_query(query.tree)
@@ -82,9 +82,9 @@ def rewritten(
         context.stores_decimals = any(holds(it, pa.types.is_decimal) for it in wanted)
         content = content | {"source": as_query(binder.bind(content["source"], level, wanted).tree)}
     elif kind == "Update":
-        content = _update(content, binder, level, conversions)
+        content = _update(content, binder.expressions, level)
     elif kind == "Merge":
-        sql = Merge(content, context, binder, level).query()
+        sql = Merge(content, binder.expressions, level).query()
         return Rewritten(sql, level.traits, context.precomputed_queries(), context.table_count)
     else:
         return Rewritten(sql)
@@ -92,13 +92,13 @@ def rewritten(
     return Rewritten(sql, level.traits, queries, context.table_count, has_own_names)
 
 
-def _update(node: Node, binder: QueryBinder, level: Level, conversions: Conversions) -> Node:
-    scope = Scope(level, binder.tables(level).bind([node["table"]]).columns)
+def _update(node: Node, expressions: ExpressionBinder, level: Level) -> Node:
+    scope = Scope(level, From(expressions, level).bind([node["table"]]).columns)
     types = {it.name: it.source.type for it in scope.columns}
-    assignments = []
+    conversions, assignments = expressions.context.conversions, []
     for assignment in node["assignments"]:
-        value = binder.expressions.bind(assignment["value"], scope)
-        value = conversions.stored(value, types.get(name_of(assignment["target"]["ColumnName"][0])))
+        kind = types.get(name_of(assignment["target"]["ColumnName"][0]))
+        value = conversions.stored(expressions.bind(assignment["value"], scope), kind)
         assignments.append(assignment | {"value": verbatim(value.text)})
-    condition = binder.expressions.rewritten(node["selection"], scope, Place.CONJUNCT)
+    condition = expressions.rewritten(node["selection"], scope, Place.CONJUNCT)
     return node | {"assignments": assignments, "selection": condition}

@@ -20,13 +20,13 @@ from holdfast_gateways.sql.rewriting.expression import (
 from holdfast_gateways.sql.rewriting.scopes import Column, Relation
 from holdfast_gateways.sql.syntax.tree import (
     Node,
+    aliased,
     as_query,
-    identifier,
+    name_of,
     printed,
     query_tree,
     table_alias,
     variant,
-    verbatim,
     walk,
 )
 
@@ -66,10 +66,8 @@ def projected(relation: Relation, expressions: Sequence[Expression]) -> Relation
         Column((), column.name, it)
         for column, it in zip(relation.columns, expressions, strict=True)
     ]
-    select["projection"] = [
-        {"ExprWithAlias": {"expr": verbatim(it.source.text), "alias": identifier(it.name or name)}}
-        for it, name in zip(columns, names, strict=True)
-    ]
+    pairs = zip(columns, names, strict=True)
+    select["projection"] = [aliased(it.source.text, it.name or name) for it, name in pairs]
     traits = relation.traits | Trait.CORRECTED
     return replace(relation, tree={"Select": select}, columns=columns, traits=traits)
 
@@ -146,11 +144,9 @@ class Subquery:
             return operand, projected(self._relation, columns)
         operand, value = conversions.compared([operand, self._relation.columns[0].source])
         # Without AS, a cast of the value would have the same name as a correlated column.
-        item = {
-            "expr": verbatim(value.text),
-            "alias": items[0][1].get("alias", identifier("#value")),
-        }
-        return operand, self._with(projection=[{"ExprWithAlias": item}])
+        kind, item = items[0]
+        name = name_of(item["alias"]) if kind == "ExprWithAlias" else "#value"
+        return operand, self._with(projection=[aliased(value.text, name)])
 
     def _with(self, **clauses: Node) -> Relation:
         body = {"Select": self._select | clauses}

@@ -2,19 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
 from holdfast.errors import InvalidArgument, Unsupported
 from holdfast_gateways.sql.rewriting import conditions
-from holdfast_gateways.sql.rewriting.context import Context
-from holdfast_gateways.sql.rewriting.expression import (
-    Expression,
-    Trait,
-    corrected,
-    type_of,
-)
+from holdfast_gateways.sql.rewriting.expression import Expression, Trait, corrected, type_of
 from holdfast_gateways.sql.rewriting.expressions import ExpressionBinder
 from holdfast_gateways.sql.rewriting.scopes import Column, Level, Relation, Scope
 from holdfast_gateways.sql.rewriting.subqueries import Place
@@ -43,15 +37,8 @@ def renamed(columns: Sequence[Column], alias: Node) -> list[Column]:
 class From:
     """The FROM clause of one query."""
 
-    def __init__(
-        self,
-        context: Context,
-        expressions: ExpressionBinder,
-        bind_query: Callable[[Node, Level], Relation],
-        level: Level,
-    ) -> None:
-        self._context, self._expressions, self._bind_query = context, expressions, bind_query
-        self._level = level
+    def __init__(self, expressions: ExpressionBinder, level: Level) -> None:
+        self._context, self._expressions, self._level = expressions.context, expressions, level
         self._merges = False
 
     def bind(self, items: list[Node]) -> Relation:
@@ -78,19 +65,17 @@ class From:
         right = self._table(join["relation"], [*before, *left.columns])
         operator, constraint = variant(join["join_operator"])
         columns = [*left.columns, *right.columns]
+        pads_left, pads_right = operator in _PADS_LEFT, operator in _PADS_RIGHT
         kind, content = variant(constraint or "None")
         if kind == "On":
             condition = self._expressions.bind(content, Scope(self._level, columns), Place.FILTER)
-            is_outer = operator in (*_PADS_LEFT, *_PADS_RIGHT)
-            if is_outer and condition.depth < self._level.depth:
+            if (pads_left or pads_right) and condition.depth < self._level.depth:
                 raise _correlated_outer_join()
             constraint = {"On": verbatim(condition.text)}
         elif kind in ("Using", "Natural"):
             names = [name_of(it[-1]) for it in content] if content else _shared_names(left, right)
             constraint, columns = self._merged(operator, names, left.columns, right.columns)
-        if (left.is_correlated and operator in _PADS_LEFT) or (
-            right.is_correlated and operator in _PADS_RIGHT
-        ):
+        if (left.is_correlated and pads_left) or (right.is_correlated and pads_right):
             raise _correlated_outer_join()
         if "Semi" in operator or "Anti" in operator:
             columns = list(right.columns if operator.startswith("Right") else left.columns)
@@ -165,7 +150,7 @@ class From:
 
     def _derived(self, content: Node, before: Sequence[Column]) -> Relation:
         level = self._level.nested(Scope(self._level, before) if content["lateral"] else None)
-        query = self._bind_query(content["subquery"], level)
+        query = self._expressions.bind_query(content["subquery"], level)
         self._level.include(level.traits, level.outermost)
         is_correlated = level.outermost < self._level.depth
         if is_correlated and query.is_total:

@@ -106,6 +106,18 @@ def table_alias(name: str, columns: list[str]) -> Node:
     return {"explicit": True, "name": identifier(name), "columns": declared}
 
 
+def aliased(sql: str, name: str) -> Node:
+    """Returns the item `sql AS name` of a SELECT."""
+    return {"ExprWithAlias": {"expr": verbatim(sql), "alias": identifier(name)}}
+
+
+def select_sql(items: str, tables: list[Node]) -> str:
+    """Returns `SELECT items FROM tables`."""
+    query = query_tree("SELECT 1")
+    query["body"]["Select"] |= {"projection": [{"UnnamedExpr": verbatim(items)}], "from": tables}
+    return printed({"Query": query})
+
+
 def query_tree(sql: str) -> Node:
     """Returns the tree of a query that is known to be valid."""
     return sqloxide.parse_sql(sql, "generic")[0]["Query"]
@@ -147,11 +159,11 @@ def outline(node: Node) -> tuple[str, list[Node]]:
     return _PLACE.sub(r"{\1}", escaped(expression_sql({kind: replaced(content, place)}))), operands
 
 
-def operands_of(node: Node) -> list[Node]:
-    """Returns the operands of an expression, in the order of its `outline`."""
-    operands: list[Node] = []
-    replaced(variant(node)[1], operands.append)
-    return operands
+def expressions_in(node: Node) -> list[Node]:
+    """Returns the outermost expressions in a tree, in the order in which `replaced` visits them."""
+    found: list[Node] = []
+    replaced(node, found.append)
+    return found
 
 
 def escaped(sql: str) -> str:

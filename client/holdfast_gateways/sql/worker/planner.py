@@ -10,7 +10,7 @@ import pyarrow as pa
 from datafusion import DataFrame, SessionContext, SQLOptions
 
 from holdfast.errors import HoldfastError, Unsupported
-from holdfast_gateways.sql.rewriting.expressions import Values
+from holdfast_gateways.sql.rewriting.context import Values
 from holdfast_gateways.sql.rewriting.functions import READ_ONLY
 from holdfast_gateways.sql.rewriting.scopes import GENERATED
 from holdfast_gateways.sql.rewriting.statement import Rewritten
