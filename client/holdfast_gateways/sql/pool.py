@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import asdict, replace
 from functools import partial
 from itertools import chain
-from multiprocessing.connection import Connection, Pipe
+from multiprocessing.connection import Connection
 from threading import Condition, Event, Lock, Thread
 
 import structlog
@@ -21,7 +21,6 @@ import structlog
 from holdfast.errors import Closed, DeadlineExceeded, HoldfastError, Internal, QuotaExceeded
 from holdfast_gateways.runtime.call_slots import CallSlots
 from holdfast_gateways.runtime.config import Upstream
-from holdfast_gateways.runtime.process import WorkerProcess
 from holdfast_gateways.sql import worker_directories
 from holdfast_gateways.sql.protocol import (
     ATTEMPTS,
@@ -37,6 +36,7 @@ from holdfast_gateways.sql.protocol import (
     send,
 )
 from holdfast_gateways.tables.maintainer import Maintainer
+from holdfast_gateways.tables.passes import TenantProcess
 from holdfast_kvstore.errors import from_wire
 from holdfast_kvstore.runtime.forking.client import preload
 
@@ -85,12 +85,9 @@ class _Call:
         return may_retry and self.is_repeatable
 
 
-class _Worker(WorkerProcess):
+class _Worker(TenantProcess):
     def __init__(self, tenant: str, upstream: Upstream, limits: QueryLimits) -> None:
-        self.tenant = tenant
-        self.connection, theirs = Pipe()
-        with theirs:
-            super().__init__(partial(_work, upstream, limits), theirs.fileno(), _WORKER_MODULES)
+        super().__init__(tenant, partial(_work, upstream, limits), _WORKER_MODULES)
         self.since_s = time.monotonic()
         """The time at which the worker last became idle."""
         self.killed_for: HoldfastError | None = None
@@ -108,10 +105,6 @@ class _Worker(WorkerProcess):
         """Ends a busy worker. Its call raises `reason`."""
         self.killed_for = reason
         self.process.kill()
-
-    def close(self) -> None:
-        self.process.kill()
-        self.connection.close()
 
 
 class WorkerPool:
@@ -161,11 +154,8 @@ class WorkerPool:
                 return (yield from self._attempt(job, call))
             except QuotaExceeded as error:
                 job = replace(job, attempt=job.attempt + 1)
-                if (
-                    error.details != MEMORY_LIMIT
-                    or job.attempt == len(ATTEMPTS)
-                    or not call.rewind()
-                ):
+                may_spill = error.details == MEMORY_LIMIT and job.attempt < len(ATTEMPTS)
+                if not may_spill or not call.rewind():
                     raise
 
     def _attempt(self, job: Job, call: _Call) -> Generator[bytes, None, int]:
@@ -215,10 +205,8 @@ class WorkerPool:
                 worker = _Worker(tenant, self._upstream, self._limits)
             with self._changed:
                 if worker not in self._living:
-                    self._living = {
-                        worker,
-                        *(it for it in self._living if not it.process.has_exited()),
-                    }
+                    self._living = {it for it in self._living if not it.process.has_exited()}
+                    self._living.add(worker)
                 if self._stopping.is_set():
                     raise Closed(_STOPPED)
                 call.start_s = call.start_s or time.monotonic()

@@ -23,7 +23,7 @@ from pyiceberg.typedef import Identifier
 from holdfast.errors import ConditionFailed, FailedPrecondition
 from holdfast_gateways.tables import properties
 from holdfast_gateways.tables.corrections import read_batches
-from holdfast_gateways.tables.data_files import write_data_files
+from holdfast_gateways.tables.data_files import gathered, write_data_files
 from holdfast_gateways.tables.history import main_branch
 from holdfast_gateways.tables.namespaces import ATTEMPTS_MAX
 from holdfast_gateways.tables.own_files import OwnFiles, entries_of, manifests_of
@@ -121,9 +121,8 @@ class Compaction:
         expected = [file.record_count for file in group]
         try:
             for rows, is_full in self._buffers(self._batches(group, expected)):
-                written += write_data_files(
-                    self._writing(group[0].spec_id, is_full), self._io, rows
-                )
+                metadata = self._writing(group[0].spec_id, is_full)
+                written += write_data_files(metadata, self._io, rows)
             if (count := sum(file.record_count for file in written)) != sum(expected):
                 raise FailedPrecondition(
                     f"merging {group[0].file_path} with others gave {count} rows, but the "
@@ -202,15 +201,8 @@ class Compaction:
     def _buffers(self, batches: Iterable[pa.RecordBatch]) -> Iterator[tuple[pa.Table, bool]]:
         """Yields the rows of one file at a time, and whether they fill the buffer."""
         schema = schema_to_pyarrow(self._metadata.schema(), include_field_ids=False)
-        held, held_bytes = [], 0
-        for batch in batches:
-            held.append(batch.cast(schema))
-            held_bytes += held[-1].nbytes
-            if held_bytes >= self._buffer_bytes:
-                yield pa.Table.from_batches(held), True
-                held, held_bytes = [], 0
-        if held:
-            yield pa.Table.from_batches(held), False
+        for held in gathered((batch.cast(schema) for batch in batches), self._buffer_bytes):
+            yield pa.Table.from_batches(held), sum(it.nbytes for it in held) >= self._buffer_bytes
 
     def _writing(self, spec_id: int, is_full: bool) -> TableMetadata:
         """Returns metadata that makes pyiceberg write a buffer as one file, under `spec_id`."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from multiprocessing.connection import Connection, Pipe
@@ -46,7 +46,7 @@ class PassRunner:
     ) -> None:
         self._function, self._upstream = function, replace(upstream, token=None)
         self._memory_bytes, self._time_s = memory_bytes, time_s
-        self._worker: _Worker | None = None
+        self._worker: TenantProcess | None = None
         self._idle_end_s = 0.0
 
     def run(
@@ -55,11 +55,11 @@ class PassRunner:
         """Returns the outcome of a pass with a tenant's key."""
         outcome = None
         try:
-            if self._worker and (
-                self._worker.tenant != tenant or self._worker.process.has_exited()
-            ):
+            worker = self._worker
+            if worker is None or worker.tenant != tenant or worker.process.has_exited():
                 self.close()
-            self._worker = worker = self._worker or _Worker(self._function, self._upstream, tenant)
+                work = partial(_work, self._function, self._upstream, tenant)
+                worker = self._worker = TenantProcess(tenant, work, [__name__])
             worker.connection.send_bytes(json.dumps([key, argument]).encode())
             end_s = time.monotonic() + self._time_s
             while outcome is None and not worker.connection.poll(_WATCH_S):
@@ -86,20 +86,24 @@ class PassRunner:
     def close(self) -> None:
         """Ends the process. The next pass starts another."""
         if self._worker is not None:
-            self._worker.process.kill()
-            self._worker.connection.close()
+            self._worker.close()
             self._worker.process.has_exited(1)
             self._worker = None
 
 
-class _Worker(WorkerProcess):
-    def __init__(self, function: Pass, upstream: Upstream, tenant: str) -> None:
+class TenantProcess(WorkerProcess):
+    """A worker process for one tenant. `work` gets the descriptor of `connection`'s other end."""
+
+    def __init__(self, tenant: str, work: Callable[[int], None], modules: Sequence[str]) -> None:
         self.tenant = tenant
         self.connection, theirs = Pipe()
         with theirs:
-            super().__init__(
-                partial(_work, function, upstream, tenant), theirs.fileno(), [__name__]
-            )
+            super().__init__(work, theirs.fileno(), modules)
+
+    def close(self) -> None:
+        """Kills the process, and closes the connection."""
+        self.process.kill()
+        self.connection.close()
 
 
 def _work(function: Pass, upstream: Upstream, tenant: str, descriptor: int) -> None:

@@ -10,7 +10,7 @@ import secrets
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import datetime
 from functools import reduce
 
 import pyarrow as pa
@@ -22,6 +22,7 @@ from pyiceberg.manifest import DataFileContent, FileFormat, ManifestContent
 from pyiceberg.schema import Schema
 from pyiceberg.table import DataScan, FileScanTask, Table
 from pyiceberg.table.snapshots import Snapshot
+from pyiceberg.utils.datetime import datetime_to_millis
 
 from holdfast.errors import ConditionFailed, NotFound, Unsupported
 from holdfast_gateways.sql.sources import system
@@ -55,7 +56,6 @@ _PREDICATES = {
     "prefix": expressions.StartsWith,
 }
 SUFFIX = "$snapshots"
-_EPOCH = datetime.fromtimestamp(0, UTC)
 _SCHEMA = pa.schema(
     {
         "committed_at": pa.timestamp("ms", "UTC"),
@@ -234,7 +234,7 @@ def snapshot_of(table: Table, version: str) -> int:
     if snapshot is None and version.isdecimal():
         snapshot = table.snapshot_by_id(int(version))
     elif snapshot is None and (time := _time_of(version)):
-        snapshot = table.snapshot_as_of_timestamp((time - _EPOCH) // timedelta(milliseconds=1))
+        snapshot = table.snapshot_as_of_timestamp(datetime_to_millis(time))
         if snapshot is None:
             raise NotFound(
                 f"table {table.name()[-1]} has no snapshot of {version}: it had no rows yet, or "
@@ -246,8 +246,6 @@ def snapshot_of(table: Table, version: str) -> int:
 
 
 def _time_of(text: str) -> datetime | None:
-    try:
-        time = datetime.fromisoformat(text)
-    except ValueError:
-        return None
-    return time if time.tzinfo else time.replace(tzinfo=UTC)
+    with suppress(ValueError):
+        return datetime.fromisoformat(text)
+    return None

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from datetime import UTC, datetime, timedelta
 from itertools import islice
 from typing import Any
 
 import pyarrow as pa
+from pyiceberg.utils.datetime import datetime_to_millis
 
 from holdfast import FetchByTime, TopicInfo
 from holdfast.errors import Corrupt, HoldfastError, NotFound
@@ -28,7 +28,6 @@ TOPIC = pa.schema(
         ("headers", pa.list_(pa.struct([("key", pa.string()), ("value", pa.binary())]))),
     ]
 )
-_EPOCH = datetime.fromtimestamp(0, UTC)
 _INTEGER_MAX = 2**63 - 1
 _FETCH_BYTES_MIN, _FETCH_BYTES_MAX = 1 << 20, 8 << 20
 _FETCHED_PARTITIONS_MAX = 64
@@ -67,7 +66,7 @@ def _fetched(
 ) -> Iterator[tuple[int, range, memoryview]]:
     """Yields a partition, the offsets that are wanted of it, and record batches."""
     unread = _wanted_offsets(topic, bounds)
-    since_ms, until_ms = _limits(bounds, "timestamp", _milliseconds)
+    since_ms, until_ms = _limits(bounds, "timestamp", datetime_to_millis)
     # The first fetch is small, for a LIMIT. A search by time discards part of what it reads.
     max_bytes = _FETCH_BYTES_MAX if since_ms > 0 else _FETCH_BYTES_MIN
     while unread and since_ms <= until_ms:
@@ -122,7 +121,3 @@ def _limits(
         if operator in ("<", "<=", "in"):
             highest = min(highest, max(values))
     return lowest, highest
-
-
-def _milliseconds(time: datetime) -> int:
-    return (time.replace(tzinfo=time.tzinfo or UTC) - _EPOCH) // timedelta(milliseconds=1)

@@ -28,6 +28,7 @@ from holdfast_gateways.sql.worker.row_changes import attempts, change_rows, kept
 from holdfast_gateways.sql.worker.writing import FileWriter
 from holdfast_gateways.tables import Warehouse
 from holdfast_gateways.tables.corrections import iceberg_schema, table_of
+from holdfast_gateways.tables.data_files import gathered
 from holdfast_gateways.tables.maintenance import maintain_table
 from holdfast_kvstore.sql.sql_values import rows_of, text_of
 
@@ -218,14 +219,10 @@ def copy_to_file(scope: Scope, query: Query, options: Mapping[str, str]) -> int:
 
     def groups() -> Iterator[pa.Table]:
         nonlocal count
-        held, held_bytes = [], 0
-        for batch in query.batches(schema):
-            held.append(batch)
-            count, held_bytes = count + batch.num_rows, held_bytes + batch.nbytes
-            if held_bytes >= min(_ROW_GROUP_BYTES, scope.limits.memory_bytes // 16):
-                yield pa.Table.from_batches(held)
-                held, held_bytes = [], 0
-        yield pa.Table.from_batches(held, schema)
+        group_bytes = min(_ROW_GROUP_BYTES, scope.limits.memory_bytes // 16)
+        for batches in gathered(query.batches(schema), group_bytes):
+            count += sum(map(len, batches))
+            yield pa.Table.from_batches(batches)
 
     with scope.volume(volume).open(path, "wb") as file:
         write(file, schema, groups())

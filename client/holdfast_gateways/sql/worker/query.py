@@ -24,18 +24,13 @@ from holdfast_gateways.sql.rewriting.statement import Rewritten, rewritten
 from holdfast_gateways.sql.sources import vectors
 from holdfast_gateways.sql.sources.catalog import DEFAULT, Name, find_source
 from holdfast_gateways.sql.sources.scope import Scope
-from holdfast_gateways.sql.sources.source import (
-    Divisible,
-    Share,
-    Source,
-    conformed,
-    plain_schema,
-)
+from holdfast_gateways.sql.sources.source import Divisible, Share, Source, conformed, plain_schema
 from holdfast_gateways.sql.syntax.statements import MARK, TARGET, Statement
 from holdfast_gateways.sql.syntax.tokens import tokens_of
 from holdfast_gateways.sql.syntax.tree import parsed, walk
 from holdfast_gateways.sql.worker import plans
 from holdfast_gateways.sql.worker.planner import Planner
+from holdfast_gateways.tables.data_files import gathered
 
 _HELD_BYTES_MAX = 4 << 20
 _TABLE_FUNCTIONS = ("generate_series", "range", "vector_search")
@@ -222,10 +217,9 @@ class Query:
 
     def parameter_types(self) -> dict[str, pa.DataType]:
         """Returns the types of the parameters whose context in the statement determines one."""
-        limits = (
-            it for name, it in walk(parsed(self._statement.sql).tree) if name == "limit_clause"
-        )
-        counts = {it: pa.int64() for name, it in walk([*limits]) if name == "Placeholder"}
+        tree = parsed(self._statement.sql).tree
+        limits = [it for name, it in walk(tree) if name == "limit_clause"]
+        counts = {it: pa.int64() for name, it in walk(limits) if name == "Placeholder"}
         return plans.parameter_types(self._first[1].logical_plan()) | counts
 
     def divisible(self) -> Divisible | None:
@@ -267,8 +261,4 @@ class Query:
 def _started(frame: DataFrame) -> Iterator[pa.RecordBatch]:
     """Runs a frame, and buffers its first rows: until a row is sent, a retry is still possible."""
     batches = (batch.to_pyarrow() for batch in frame.execute_stream())
-    held, held_bytes = [], 0
-    while held_bytes < _HELD_BYTES_MAX and (batch := next(batches, None)) is not None:
-        held.append(batch)
-        held_bytes += batch.nbytes
-    return chain(held, batches)
+    return chain(next(gathered(batches, _HELD_BYTES_MAX), []), batches)
