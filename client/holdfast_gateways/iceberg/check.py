@@ -5,11 +5,7 @@ from __future__ import annotations
 import json
 import os
 
-from holdfast_gateways.runtime.checks import (
-    GatewayTarget,
-    expect_equal,
-    http_call,
-)
+from holdfast_gateways.runtime.checks import GatewayTarget, expect_equal, http_call
 
 
 def check(target: GatewayTarget) -> str:

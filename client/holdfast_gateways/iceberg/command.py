@@ -50,6 +50,5 @@ def create(
     from holdfast_gateways.iceberg.daemon import IcebergGateway
     from holdfast_gateways.tables.maintainer import MaintenanceLimits
 
-    return IcebergGateway(
-        config, s3_url, MaintenanceLimits(memory_bytes=maintenance_memory), worker_memory
-    )
+    maintenance = MaintenanceLimits(memory_bytes=maintenance_memory)
+    return IcebergGateway(config, s3_url, maintenance, worker_memory)

@@ -10,12 +10,7 @@ from urllib.parse import parse_qsl, unquote_plus
 
 from pyiceberg.exceptions import CommitStateUnknownException
 
-from holdfast.errors import (
-    ConfigInvalid,
-    InvalidArgument,
-    Unauthenticated,
-    Unsupported,
-)
+from holdfast.errors import ConfigInvalid, InvalidArgument, Unauthenticated, Unsupported
 from holdfast_gateways.iceberg import worker
 from holdfast_gateways.iceberg.messages import error_body, status_of
 from holdfast_gateways.iceberg.operations import OPERATIONS, Json
@@ -61,9 +56,8 @@ class IcebergGateway(HttpGateway):
         require_sound_pyiceberg()
         super().__init__(config)
         self._s3_url = s3_url.rstrip("/")
-        self._maintainer = Maintainer(
-            self.upstream, self.metrics, maintenance or MaintenanceLimits()
-        )
+        limits = maintenance or MaintenanceLimits()
+        self._maintainer = Maintainer(self.upstream, self.metrics, limits)
         self._workers = TenantWorkers(worker.handle, self.upstream, config, memory_bytes)
 
     def listen(self) -> str:

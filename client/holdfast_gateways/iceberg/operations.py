@@ -136,9 +136,8 @@ def _table_exists(call: Call) -> None:
 def _update_table(call: Call) -> Json:
     request = call.parsed(messages.CommitTable)
     retries = not _WITHOUT_RETRIES.match(call.user_agent)
-    return _described(
-        call.warehouse.commit(call.table, request.requirements, request.updates, retries)
-    )
+    state = call.warehouse.commit(call.table, request.requirements, request.updates, retries)
+    return _described(state)
 
 
 def _drop_table(call: Call) -> None:
@@ -232,7 +231,7 @@ def vended_key(
         "s3.session-token-expires-at-ms": str(key.expires_at_ms),
     }
     if renewed_as:
-        namespace, table = quote("\x1f".join(renewed_as[:-1])), quote(renewed_as[-1])
+        namespace, table = quote(LEVEL_SEPARATOR.join(renewed_as[:-1])), quote(renewed_as[-1])
         path = f"v1/{io.volume.name}/namespaces/{namespace}/tables/{table}/credentials"
         properties["client.refresh-credentials-endpoint"] = path
     return properties

@@ -44,9 +44,5 @@ def handle(client: Client, facts: Json, body: bytes) -> tuple[Json, bytes]:
         (status, code), result = status_of(error), error_body(error)
         is_at_fault = is_fault(error) or isinstance(error, CommitStateUnknownException)
     content = b"" if result is None else json.dumps(result, separators=(",", ":")).encode()
-    return {
-        "status": status,
-        "code": code,
-        "is_fault": is_at_fault,
-        "committed": committed,
-    }, content
+    outcome = {"status": status, "code": code, "is_fault": is_at_fault, "committed": committed}
+    return outcome, content

@@ -201,9 +201,8 @@ def encode(key: int, version: int, correlation_id: int, response: Response) -> l
     """Returns the pieces of a frame. A `records` field is a list of buffers, and is not copied."""
     fields, is_flexible = schema_of(key, version, False)
     head = bytearray(struct.pack(">ii", 0, correlation_id))
-    if (
-        is_flexible and key != API_VERSIONS
-    ):  # Clients of every version must be able to read the header of ApiVersions.
+    # Clients of every version must be able to read the header of ApiVersions.
+    if is_flexible and key != API_VERSIONS:
         head.append(0)
     pieces: list[Any] = [head]
     _write(pieces, fields, response, is_flexible)
@@ -235,9 +234,8 @@ def _write(pieces: list[Any], kind: Any, value: Any, is_flexible: bool) -> None:
     else:
         number = _INT16 if kind == "string" else _INT32
         data = value.encode() if isinstance(value, str) else value
-        pieces[-1] += _length(number, -1 if data is None else len(data), is_flexible) + (
-            data or b""
-        )
+        length = _length(number, -1 if data is None else len(data), is_flexible)
+        pieces[-1] += length + (data or b"")
 
 
 def _encoded(kind: tuple[Field, ...], value: Constant, is_flexible: bool) -> bytes:

@@ -211,11 +211,9 @@ class Connection(Stream):
     def _merge_commits(self, exchange: _Exchange, first: Request) -> Request:
         """Consumes the commits that are queued behind `first`, and returns one merged request."""
         commits, items = MergedCommits(first), 0
-        while (
-            commits.is_open
-            and len(arrived := self.peek()) >= _HEAD.size
-            and items < _MERGED_ITEMS_MAX
-        ):
+        while commits.is_open and items < _MERGED_ITEMS_MAX:
+            if len(arrived := self.peek()) < _HEAD.size:
+                break
             size, key, version, correlation_id = _HEAD.unpack_from(arrived)
             is_whole = _HEAD.size <= size + 4 <= len(arrived)
             if not is_whole or (key, version) != (OFFSET_COMMIT, exchange.version):

@@ -16,12 +16,10 @@ from holdfast_gateways.kafka.errors import KafkaError
 from holdfast_kvstore.objects.access import matches
 from holdfast_kvstore.streams.subscriptions import subscribed, topics_of
 
-EMPTY, PREPARING, COMPLETING, STABLE = (
-    "Empty",
-    "PreparingRebalance",
-    "CompletingRebalance",
-    "Stable",
-)
+EMPTY = "Empty"
+PREPARING = "PreparingRebalance"
+COMPLETING = "CompletingRebalance"
+STABLE = "Stable"
 _GATHER_S = 0.2
 """How long the first rebalance waits for members that start together."""
 _TAKEOVER_S = 3.5
@@ -220,11 +218,9 @@ class Group:
     def sync(self, request: Request, now_s: float) -> asyncio.Future[Response]:
         """Returns the future response to SyncGroup."""
         member = self.check(request, request.generation_id, now_s, refused_in=PREPARING)
-        for name, agreed in (
-            ("protocol_type", self.protocol_type),
-            ("protocol_name", self.protocol),
-        ):
-            if getattr(request, name, None) not in (None, agreed):
+        agreed = {"protocol_type": self.protocol_type, "protocol_name": self.protocol}
+        for name, value in agreed.items():
+            if getattr(request, name, None) not in (None, value):
                 raise KafkaError(ErrorCode.inconsistent_group_protocol)
         waiting = self._wait(member, now_s)
         if self.state == COMPLETING and member.id == self.leader:

@@ -101,9 +101,8 @@ def from_batches(batches: memoryview, offset_min: int, magic: int, bytes_max: in
     for time_type, record in _with_time_types(batches):
         if (record.offset or 0) < offset_min:
             continue
-        body = bytes([magic, time_type * magic]) + (
-            struct.pack(">q", record.timestamp_ms) if magic else b""
-        )
+        body = bytes([magic, time_type * magic])
+        body += struct.pack(">q", record.timestamp_ms) if magic else b""
         for it in (record.key, record.value):
             body += struct.pack(">i", -1 if it is None else len(it)) + (it or b"")
         if messages and len(messages) + _MESSAGE_CRC_END + len(body) > bytes_max:

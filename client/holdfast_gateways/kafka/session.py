@@ -150,11 +150,9 @@ class Session:
 
     def log_in(self, caller: Caller) -> None:
         """Makes the session's later calls use the caller's key."""
-        self.caller = caller
-        self.fetcher = Fetcher(
-            self.broker.backend, self.broker.watches, caller, self.broker.responses
-        )
-        self.flusher = self.broker.flushers.setdefault(caller, Flusher(self.broker.backend, caller))
+        self.caller, broker = caller, self.broker
+        self.fetcher = Fetcher(broker.backend, broker.watches, caller, broker.responses)
+        self.flusher = broker.flushers.setdefault(caller, Flusher(broker.backend, caller))
 
     async def check_group(self, name: str) -> Scope:
         """Returns the topics that the key may read. Raises if it may not use the group."""

@@ -13,11 +13,7 @@ from pyiceberg.table.snapshots import Operation, Snapshot, SnapshotSummaryCollec
 from holdfast_gateways.tables import properties
 from holdfast_gateways.tables.file_io import VolumeFileIO
 from holdfast_gateways.tables.own_files import entries_of
-from holdfast_gateways.tables.snapshots import (
-    MANIFEST_ENTRIES,
-    SnapshotWriter,
-    can_write_spec,
-)
+from holdfast_gateways.tables.snapshots import MANIFEST_ENTRIES, SnapshotWriter, can_write_spec
 
 _MERGED_MANIFESTS_MIN = 100
 _BLIND = "holdfast.blind-append"

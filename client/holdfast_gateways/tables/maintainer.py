@@ -141,9 +141,8 @@ class Maintainer(Job):
 def _maintain(memory_bytes: int, cluster: Cluster, table: list[str]) -> Outcome:
     try:
         warehouse, name = Warehouse(cluster.volume(table[0])), tuple(table[1:])
-        return asdict(
-            maintain_table(warehouse, name, memory_bytes=memory_bytes, in_background=True)
-        )
+        report = maintain_table(warehouse, name, memory_bytes=memory_bytes, in_background=True)
+        return asdict(report)
     except NoSuchTableError:
         return {}
     except HoldfastError as error:

@@ -79,20 +79,17 @@ def remove_orphans(warehouse: Warehouse, name: Identifier) -> tuple[list[Entry],
     old = {name_of(it.path): it for it in unreferenced if it.ctime_ns / 1e6 <= cutoff_ms}
     due = [old[it] for it in marked & old.keys()]
     outcomes = volume.batch.delete([it.path for it in due], return_exceptions=True)
-    kept = old.keys() - {
-        name_of(it.path) for it, error in zip(due, outcomes, strict=True) if not error
-    }
-    volume.put(marks_path, "\n".join(kept).encode())
+    gone = {name_of(it.path) for it, error in zip(due, outcomes, strict=True) if not error}
+    volume.put(marks_path, "\n".join(old.keys() - gone).encode())
     deleted = [it for it, outcome in zip(due, outcomes, strict=True) if was_found(outcome)]
     return deleted, grace_ms / 1000 if unreferenced_count > len(due) else math.inf
 
 
 def _read_marks(state: TableState) -> tuple[set[str], float]:
     """Returns the names that were found unreferenced, and when that was."""
+    location = state.io.location_of(state.directory + UNREFERENCED)
     try:
-        with state.io.new_input(
-            state.io.location_of(state.directory + UNREFERENCED)
-        ).open() as file:
+        with state.io.new_input(location).open() as file:
             return set(file.read().decode(errors="replace").split("\n")), file.entry.ctime_ns / 1e6
     except NotFound:
         return set(), -math.inf

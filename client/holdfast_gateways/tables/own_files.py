@@ -76,11 +76,8 @@ def manifests_of(snapshot: Snapshot, io: FileIO) -> list[ManifestFile]:
         raise
     except Exception as error:
         raise _damaged(snapshot.manifest_list) from error
-    if (
-        not manifests
-        and snapshot.summary
-        and snapshot.summary["total-data-files"] not in (None, "0")
-    ):
+    file_count = snapshot.summary["total-data-files"] if snapshot.summary else None
+    if not manifests and file_count not in (None, "0"):
         raise _damaged(snapshot.manifest_list)
     return manifests
 

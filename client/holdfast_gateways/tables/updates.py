@@ -78,9 +78,8 @@ def updated(
         others = {name: it for name, it in new.properties.items() if name != SNAPSHOTS_MAX}
         new = new.model_copy(update={"properties": others})
     # A replacement that began before other commits must not lower the last sequence number.
-    if (last := getattr(start, "last_sequence_number", 0)) > getattr(
-        new, "last_sequence_number", 0
-    ):
+    last = getattr(start, "last_sequence_number", 0)
+    if last > getattr(new, "last_sequence_number", 0):
         return new.model_copy(update={"last_sequence_number": last})
     return new
 

@@ -61,12 +61,7 @@ from holdfast_gateways.tables.yielding import Rebase
 
 _BUSY_SNAPSHOTS = 100
 """Above this many snapshots, old metadata files are too large to wait for orphan removal."""
-_NOT_APPLIED = (
-    *ownership.UNREADABLE,
-    ConditionFailed,
-    QuotaExceeded,
-    AlreadyExists,
-)
+_NOT_APPLIED = (*ownership.UNREADABLE, ConditionFailed, QuotaExceeded, AlreadyExists)
 _LOG = structlog.get_logger("gateway")
 
 
@@ -272,12 +267,9 @@ class Warehouse(Namespaces):
         self, table: Table, requirements: Sequence[TableRequirement], updates: Sequence[TableUpdate]
     ) -> CommitTableResponse:
         state = self.commit(table.name(), requirements, updates)
-        return CommitTableResponse.model_validate(
-            {
-                "metadata": without_code(state.metadata),
-                "metadata-location": state.metadata_location,
-            }
-        )
+        metadata, location = without_code(state.metadata), state.metadata_location
+        response = {"metadata": metadata, "metadata-location": location}
+        return CommitTableResponse.model_validate(response)
 
     def register_table(
         self, identifier: str | Identifier, metadata_location: str, overwrite: bool = False
@@ -336,11 +328,9 @@ class Warehouse(Namespaces):
         content, new = encoded(new, base.metadata if base else None)
         self.volume.put(path, gzip.compress(content, 1) if is_compressed else content)
         pointer = Pointer(metadata=path, directory=directory, origins=io.origins).encode()
+        etag = base.etag if base else None
         try:
-            condition = base.etag if base else None
-            entry = self.volume.put(
-                pointer_of(name), pointer, if_absent=not base, if_match=condition
-            )
+            entry = self.volume.put(pointer_of(name), pointer, if_absent=not base, if_match=etag)
         except OutcomeUnknown as error:
             raise iceberg.CommitStateUnknownException(error.message) from None
         except HoldfastError:

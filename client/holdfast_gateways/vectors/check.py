@@ -5,12 +5,7 @@ from __future__ import annotations
 import json
 import os
 
-from holdfast_gateways.runtime.checks import (
-    GatewayTarget,
-    expect_equal,
-    http_call,
-    signed_headers,
-)
+from holdfast_gateways.runtime.checks import GatewayTarget, expect_equal, http_call, signed_headers
 
 
 def check(target: GatewayTarget) -> str:

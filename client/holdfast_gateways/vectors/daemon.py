@@ -98,9 +98,8 @@ class VectorGateway(HttpGateway):
                     "AccessDenied", "there is no anonymous access: sign with an access key"
                 )
             signature = _Signature(exchange.headers, time.time())
-            return await self._run(
-                record, signature, await self.keys.find(key_id := signature.key_id)
-            )
+            key_id = signature.key_id
+            return await self._run(record, signature, await self.keys.find(key_id))
         except errors.Unauthenticated as error:
             if record.tenant:
                 self.keys.forget(key_id)

@@ -148,25 +148,16 @@ def _describe_index(call: Call, bucket: str, name: str, info: VectorIndexInfo) -
     return {**names, "creationTime": info.created_at_ms / 1000}
 
 
-def _describe_vector(
-    vector: Vector, with_distance: bool = False, scores: Json | None = None
-) -> Json:
-    fields = {
-        "key": vector.key,
-        "data": None if vector.data is None else {"float32": vector.data.tolist()},
-        "metadata": vector.metadata,
-        "distance": vector.distance if with_distance else None,
-        "scores": scores,
-    }
-    return _present(fields)
+def _describe_vector(vector: Vector, **more: object) -> Json:
+    data = None if vector.data is None else {"float32": vector.data.tolist()}
+    return _present({"key": vector.key, "data": data, "metadata": vector.metadata, **more})
 
 
 def _describe_scores(vector: Vector, is_hybrid: bool) -> Json:
     scores = [{"metadataKey": key, "score": it} for key, it in (vector.text_scores or {}).items()]
     fused = vector.score if is_hybrid else None
-    return _present(
-        {"fused": fused, "bm25Scores": scores or None, "vectorDistance": vector.distance}
-    )
+    fields = {"fused": fused, "bm25Scores": scores or None, "vectorDistance": vector.distance}
+    return _present(fields)
 
 
 def _present(fields: Json) -> Json:
@@ -191,9 +182,8 @@ def _create_vector_bucket(call: Call) -> Json:
 
 
 def _get_vector_bucket(call: Call) -> Json:
-    return {
-        "vectorBucket": _describe_bucket(call, call.bucket()) | {"defaultIndexMode": "ENHANCED"}
-    }
+    bucket = _describe_bucket(call, call.bucket())
+    return {"vectorBucket": bucket | {"defaultIndexMode": "ENHANCED"}}
 
 
 def _list_vector_buckets(call: Call) -> Json:
@@ -327,20 +317,16 @@ def _query_vectors(call: Call) -> Json:
         raise InvalidArgument("give queryVector, queryTexts, or both")
     vector = call.floats("queryVector") if has_vector else None
     with_metadata = call.get("returnMetadata", bool, False)
-    options = {
-        "text": texts,
-        "filter": call.get("filter", dict, None),
-        "with_metadata": with_metadata,
-    }
+    condition = call.get("filter", dict, None)
+    options = {"text": texts, "filter": condition, "with_metadata": with_metadata}
     found, metric = call.on_index(lambda it: (it.query(vector, top_k, **options), it.metric))
     with_distance = call.get("returnDistance", bool, False)
     with_scores = call.get("returnScores", bool, False) and texts
-    vectors = [
-        _describe_vector(
-            it, with_distance, _describe_scores(it, has_vector) if with_scores else None
-        )
-        for it in found
-    ]
+    vectors = []
+    for it in found:
+        distance = it.distance if with_distance else None
+        scores = _describe_scores(it, has_vector) if with_scores else None
+        vectors.append(_describe_vector(it, distance=distance, scores=scores))
     return {"vectors": vectors, "distanceMetric": metric}
 
 

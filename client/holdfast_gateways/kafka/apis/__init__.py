@@ -71,6 +71,7 @@ _open = partial(Api, bytes_max=4096, has_error_code=True, is_open=True)
 _partitions = partial(Api, retriable=ErrorCode.not_leader_or_follower)
 _groups = partial(Api, retriable=ErrorCode.coordinator_not_available)
 _group = partial(_groups, has_error_code=True)
+_commits = partial(Api, retriable=ErrorCode.coordinator_load_in_progress)
 APIS = {
     api.key: api
     for api in (
@@ -78,13 +79,7 @@ APIS = {
         _partitions(1, "Fetch", range(19), with_topic_ids(records.fetch), waits=True),
         _partitions(2, "ListOffsets", range(12), records.list_offsets),
         Api(3, "Metadata", range(14), cluster.metadata, ErrorCode.leader_not_available),
-        Api(
-            8,
-            "OffsetCommit",
-            range(11),
-            with_topic_ids(commits.commit),
-            ErrorCode.coordinator_load_in_progress,
-        ),
+        _commits(8, "OffsetCommit", range(11), with_topic_ids(commits.commit)),
         _groups(9, "OffsetFetch", range(11), offsets.fetch),
         _group(10, "FindCoordinator", range(7), groups.find_coordinator),
         _group(11, "JoinGroup", range(10), groups.join, waits=True),

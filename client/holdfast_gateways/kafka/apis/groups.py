@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import uuid
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from time import monotonic
 
@@ -107,10 +108,8 @@ async def _join(call: Call, request: Request) -> Response:
         group.check_protocols(request, None)
         coordinator.offer(call.tenant, request.group_id, new_id)
         return {"error_code": ErrorCode.member_id_required, "member_id": new_id}
+    client = Client(call.client_id, session.caller.host, session.scope, new_id, call.version >= 9)
     with coordinator.change(call.tenant, request.group_id, group, size):
-        client = Client(
-            call.client_id, session.caller.host, session.scope, new_id, call.version >= 9
-        )
         joined = group.join(request, client, monotonic(), arriving)
     return await joined
 
@@ -125,11 +124,8 @@ async def sync(call: Call, request: Request) -> Response:
         synced = group.sync(request, monotonic())
     response = await synced
     if "error_code" not in response:
-        response = {
-            **response,
-            "protocol_type": group.protocol_type,
-            "protocol_name": group.protocol,
-        }
+        agreed = {"protocol_type": group.protocol_type, "protocol_name": group.protocol}
+        response = {**response, **agreed}
     await membership.store(call, request.group_id, group)
     return response
 
@@ -179,13 +175,7 @@ async def describe(call: Call, request: Request) -> Response:
             ],
         }
 
-    results = []
-    for name in dict.fromkeys(request.groups):
-        try:
-            results.append({"group_id": name, **await describe_one(name)})
-        except FAILURES as error:
-            results.append({"group_id": name, **call.failed(error)})
-    return {"groups": results}
+    return {"groups": await _for_each(call, request.groups, describe_one)}
 
 
 async def list_groups(call: Call, request: Request) -> Response:
@@ -224,15 +214,22 @@ async def list_groups(call: Call, request: Request) -> Response:
 async def delete(call: Call, request: Request) -> Response:
     """Deletes the committed offsets of groups that have no members."""
 
-    async def delete_one(name: str) -> None:
+    async def delete_one(name: str) -> Response:
         if any(it.members for it in await open_groups(call, name, waits=False)):
             raise KafkaError(ErrorCode.non_empty_group)
         await call.run(lambda cluster: cluster.streams.delete_group(name))
+        return {}
 
-    results = [{"group_id": name} for name in dict.fromkeys(request.groups_names)]
-    for result in results:
+    return {"results": await _for_each(call, request.groups_names, delete_one)}
+
+
+async def _for_each(
+    call: Call, names: list[str], action: Callable[[str], Awaitable[Response]]
+) -> list[Response]:
+    results: list[Response] = []
+    for name in dict.fromkeys(names):
         try:
-            await delete_one(result["group_id"])
+            results.append({"group_id": name, **await action(name)})
         except FAILURES as error:
-            result.update(call.failed(error))
-    return {"results": results}
+            results.append({"group_id": name, **call.failed(error)})
+    return results

@@ -104,9 +104,8 @@ async def _convert_sets(call: Call, items: list[Any], refused: list[Response | N
 
     indexes = [(index,) for index, refusal in enumerate(refused) if not refusal]
     async with call.session.converting:
-        for (index,), result in zip(
-            indexes, await call.attempt_each(convert, indexes), strict=True
-        ):
+        results = await call.attempt_each(convert, indexes)
+        for (index,), result in zip(indexes, results, strict=True):
             refused[index] = result
 
 

@@ -23,9 +23,11 @@ from holdfast_kvstore.streams.limits import PARTITIONS_MAX
 async def create(call: Call, request: Request) -> Response:
     """Creates topics. Replica counts and placements are ignored: the cluster decides those."""
 
+    is_dry_run = getattr(request, "validate_only", False)
+
     def create_one(cluster: Cluster, topic: Request) -> Response:
-        with suppress(NotFound):
-            if getattr(request, "validate_only", False):
+        if is_dry_run:
+            with suppress(NotFound):
                 cluster.streams.describe(topic.name)
                 raise KafkaError(ErrorCode.topic_already_exists, f"topic {topic.name!r} exists")
         given = {it.name: it.value for it in topic.configs}
@@ -33,10 +35,9 @@ async def create(call: Call, request: Request) -> Response:
             raise KafkaError(ErrorCode.invalid_config, "a setting has no value")
         arguments, partitions = topic_settings.arguments_of(given), _partitions_of(topic)
         uuid = NO_UUID
-        if not getattr(request, "validate_only", False):
-            uuid = uuid_of(
-                cluster.streams.create(topic.name, partitions=partitions, **arguments).id
-            )
+        if not is_dry_run:
+            created = cluster.streams.create(topic.name, partitions=partitions, **arguments)
+            uuid = uuid_of(created.id)
         values = {name: str(topic_settings.parse(name, text)) for name, text in given.items()}
         return {
             "topic_id": uuid,

@@ -87,11 +87,8 @@ def _check_doubts(inferred: Mapping[OpenFile, _Inferred], columns: Mapping[str, 
     is_mixed = len({each.delimiter for each in inferred.values()}) > 1
     for file, each in inferred.items():
         for name, evidence in zip(each.names, each.evidence, strict=True):
-            if (
-                name
-                and evidence.doubt
-                and (columns[name].doubt or (is_mixed and columns[name].kind.decimal))
-            ):
+            merged = columns.get(name)
+            if merged and evidence.doubt and (merged.doubt or (is_mixed and merged.kind.decimal)):
                 raise InvalidArgument(f"{file.url}: in column {name!r}, {evidence.doubt}")
 
 

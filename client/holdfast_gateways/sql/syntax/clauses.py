@@ -42,12 +42,12 @@ def clauses_of(call: Node) -> list[str]:
     """Returns which of DISTINCT, ORDER BY, FILTER and IGNORE NULLS a function call has."""
     listed = variant(call["args"])[1] or {}
     inner = dict(map(variant, listed.get("clauses", ())))
+    treatments = inner.get("IgnoreOrRespectNulls"), call["null_treatment"]
     found = {
         "DISTINCT": listed.get("duplicate_treatment") == "Distinct",
         "ORDER BY": "OrderBy" in inner,
         "FILTER": call["filter"],
-        "IGNORE NULLS": "IgnoreNulls"
-        in (inner.get("IgnoreOrRespectNulls"), call["null_treatment"]),
+        "IGNORE NULLS": "IgnoreNulls" in treatments,
     }
     return [clause for clause, is_used in found.items() if is_used]
 

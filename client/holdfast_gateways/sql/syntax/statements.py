@@ -256,9 +256,8 @@ class _Parser:
         _ = self._accept("COLUMN") or self._accept("COLUMNS")
         self._note("IF NOT EXISTS", "optional")
         if tokens.word(self._at) == "(":
-            return Statement(
-                "add_columns", tokens.text(self._at + 1, self._brackets().stop), target
-            )
+            columns = self._brackets()
+            return Statement("add_columns", tokens.text(columns.start, columns.stop), target)
         if any(tokens.find(", ADD")):
             raise InvalidArgument("add several columns with ADD COLUMNS (NAME TYPE, ...)")
         return Statement("add_columns", self._rest(), target)

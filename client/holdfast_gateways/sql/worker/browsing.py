@@ -97,9 +97,8 @@ def _tables(scope: Scope, body: bytes) -> pa.Table:
 
 
 def _sql_info(scope: Scope, body: bytes) -> pa.Table:
-    names = [
-        it for it in pb.CommandGetSqlInfo.FromString(body).info or _SQL_INFO if it in _SQL_INFO
-    ]
+    wanted = pb.CommandGetSqlInfo.FromString(body).info or _SQL_INFO
+    names = [it for it in wanted if it in _SQL_INFO]
     children: list[list[Any]] = [[] for _ in _INFO_TYPES]
     codes, offsets = [], []
     for name in names:

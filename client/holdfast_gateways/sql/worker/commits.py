@@ -17,9 +17,7 @@ from holdfast_gateways.tables import VolumeFileIO, Warehouse
 from holdfast_gateways.tables.corrections import staged_in, table_of
 from holdfast_gateways.tables.file_change import FileChange, is_blind
 from holdfast_gateways.tables.history import main_branch, operation_of
-from holdfast_gateways.tables.snapshots import (
-    on_main,
-)
+from holdfast_gateways.tables.snapshots import on_main
 from holdfast_kvstore.runtime.randomness import RANDOM
 
 _ATTEMPTS_MAX = 20

@@ -18,7 +18,7 @@ from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.sources.iceberg import arrow_schema
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.source import plain_type
-from holdfast_gateways.sql.syntax.tokens import Tokens, quoted
+from holdfast_gateways.sql.syntax.tokens import NUMBER, Tokens, quoted
 from holdfast_gateways.tables.corrections import iceberg_schema, stage
 
 _UNENFORCED = re.compile(
@@ -147,11 +147,8 @@ def _partition_field(tokens: Tokens) -> tuple[str, transforms.Transform[object, 
             at, transform = 0, "identity"
         case [name, "(", _, ")"] if name.removesuffix("S") in _TRANSFORMS:
             at, transform = 2, _TRANSFORMS[name.removesuffix("S")]
-        case ["BUCKET" | "TRUNCATE" as name, "(", first, ",", second, ")"] if "0" in (
-            first,
-            second,
-        ):
-            at, size = (4, tokens.texts[2]) if first == "0" else (2, tokens.texts[4])
+        case ["BUCKET" | "TRUNCATE" as name, "(", first, ",", last, ")"] if NUMBER in (first, last):
+            at, size = (4, tokens.texts[2]) if first == NUMBER else (2, tokens.texts[4])
             if not size.isdecimal() or not 0 < int(size) < 2**31:
                 raise InvalidArgument(f"{tokens.sql} needs a whole number above 0")
             transform = f"{name.lower()}[{size}]"

@@ -142,12 +142,8 @@ class FlightCall:
         job, command = self._scope.job, pb.CommandBoundStatement.FromString(body)
         self._unrecorded = command.query
         values = base64.b64encode(command.parameters).decode()
-        return {
-            "sql": command.query,
-            "volume": job.volume,
-            "namespace": job.namespace,
-            "parameters": values,
-        }
+        defaults = {"volume": job.volume, "namespace": job.namespace}
+        return {"sql": command.query, **defaults, "parameters": values}
 
     def _adopt(self, request: Request) -> Request:
         """Restores the default volume and namespace under which the statement was first sent."""
@@ -308,9 +304,8 @@ class FlightCall:
         existing = {2: "append", 3: "replace"}.get(options.if_exists, "fail")
         name, create = table_name(self._scope, written), options.if_not_exist == 1
         self._record("Ingest", f"table={'.'.join(name)} create={create} if_exists={existing}")
-        return ingest(
-            self._scope, name, pa.RecordBatchReader.from_batches(schema, batches), create, existing
-        )
+        rows = pa.RecordBatchReader.from_batches(schema, batches)
+        return ingest(self._scope, name, rows, create, existing)
 
 
 def _uploaded(messages: Iterator[pb.FlightData]) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:

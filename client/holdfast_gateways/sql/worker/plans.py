@@ -108,11 +108,8 @@ def _either(left: set[Bound], right: set[Bound]) -> set[Bound]:
     found = left & right
     for one, other in product(left, right):
         direction = _DIRECTIONS.get(one.operator)
-        if (
-            one.column == other.column
-            and direction
-            and direction == _DIRECTIONS.get(other.operator)
-        ):
+        is_alike = one.column == other.column and direction == _DIRECTIONS.get(other.operator)
+        if direction and is_alike:
             widest = _WIDEST[direction](one.value, other.value)
             operator = one.operator if one.operator == other.operator else direction
             found.add(Bound(one.column, operator, widest))

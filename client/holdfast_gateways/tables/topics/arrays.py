@@ -22,10 +22,8 @@ class Column(NamedTuple):
 def array_of(column: Column, kind: pa.DataType) -> pa.Array:
     """Returns a column as the type that it was read for. Fields that `kind` lacks are left out."""
     rows, children = len(column.valid), list(map(Column._make, column.children))
-    valid, offsets = (
-        _bits(column.valid) if 0 in column.valid else None,
-        pa.py_buffer(column.offsets),
-    )
+    valid = _bits(column.valid) if 0 in column.valid else None
+    offsets = pa.py_buffer(column.offsets)
     if column.kind == "unknown" or not rows:
         return pa.nulls(rows, kind)
     if pa.types.is_struct(kind):

@@ -57,10 +57,8 @@ class PassFiles(VolumeFileIO):
 def _count_partitions(metadata: TableMetadata, rows: pa.Table) -> int:
     schema, values = metadata.schema(), {}
     for field in metadata.spec().fields:
-        name, kind = (
-            schema.find_column_name(field.source_id) or "",
-            schema.find_type(field.source_id),
-        )
+        name = schema.find_column_name(field.source_id) or ""
+        kind = schema.find_type(field.source_id)
         if kind == UUIDType() and field.transform == IdentityTransform():
             raise FailedPrecondition(f"partition the table by the UUID {name} as bucket(N, {name})")
         first, *inner = [name] if name in rows.column_names else name.split(".")

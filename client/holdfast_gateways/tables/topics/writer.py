@@ -149,9 +149,8 @@ class _Table:
         """Returns the next offset to append from each partition."""
         try:
             stored = json.loads(metadata.properties.get(self._property, "{}"))
-            offsets = (
-                [*map(int, stored["offsets"])] if stored and stored["id"] == self._identity else []
-            )
+            is_own = stored and stored["id"] == self._identity
+            offsets = [*map(int, stored["offsets"])] if is_own else []
         except (ValueError, LookupError, TypeError):
             raise FailedPrecondition(
                 f"the table's property {self._property} is damaged: restore it, or remove it to "
@@ -209,9 +208,5 @@ class _Table:
     def _basis(self, metadata: TableMetadata) -> tuple[object, ...]:
         """Returns all that the rows of a pass depend on."""
         layout = metadata.current_schema_id, metadata.last_column_id, metadata.default_spec_id
-        return (
-            metadata.table_uuid,
-            metadata.location,
-            layout,
-            metadata.properties.get(self._property),
-        )
+        offsets = metadata.properties.get(self._property)
+        return metadata.table_uuid, metadata.location, layout, offsets
