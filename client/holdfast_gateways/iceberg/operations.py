@@ -105,7 +105,8 @@ def _create_table(call: Call) -> Json:
         request.write_order or UNSORTED_SORT_ORDER,
         request.properties or {},
     )
-    access = _access(call, name, staged)  # First, so that its failure leaves no table behind.
+    # The key is vended first, so that a failure to vend it leaves no table behind.
+    access = _access(call, name, staged)
     state = staged if request.stage_create else call.warehouse.create(name, staged.metadata)
     return _described(state) | access
 

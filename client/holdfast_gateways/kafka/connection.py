@@ -306,7 +306,8 @@ def _renumbered(frame: bytes, correlation_id: int) -> bytes:
 async def _handle(api: Api, call: Call, request: Request) -> Response | None:
     if hasattr(request, "is_too_new"):
         return {**await api_versions(call, request), "error_code": ErrorCode.unsupported_version}
-    if not api.is_open and api.key != PRODUCE:  # Waiting here could reorder batches.
+    # Produce does not wait for memory here, because its batches must reach the flusher in order.
+    if not api.is_open and api.key != PRODUCE:
         await call.memory.take(0)
     try:
         return await api.handler(call, request)

@@ -25,7 +25,7 @@ def is_blind(snapshot: Snapshot) -> bool:
 
 
 class FileChange:
-    """Adds and removes files in one snapshot. pyiceberg's overwrite needs filters, and two."""
+    """Adds and removes given files in one snapshot. pyiceberg would use filters, and two steps."""
 
     def __init__(
         self,

@@ -130,7 +130,8 @@ class Call:
         if name in ("lag", "lead") and abs(distance := self._values_ahead()) > 1:
             return self._looking_back(is_reversed=distance > 0)
         if name in _CONTAINS and arguments and not arguments[0].name:
-            arguments = [hidden(arguments[0]), *arguments[1:]]  # Optimized to IN, it could be null.
+            # The optimizer would turn the call into IN, which can yield null.
+            arguments = [hidden(arguments[0]), *arguments[1:]]
         if name == "get_field" and len(arguments) > 1:
             return reduce(lambda whole, key: field_of(whole, "{0}[{1}]", key), arguments)
         if name == "nullif" and len(arguments) == 2 and _needs_comparison(arguments):

@@ -261,7 +261,7 @@ def _by_position(key: Expression, outputs: Sequence[Expression]) -> Expression:
 
 
 def _of_one_type(values: Sequence[Expression]) -> Expression:
-    """Returns a placeholder with the common type of `values`, for the column that holds them."""
+    """Returns an expression without text that has the common type of a column's `values`."""
     kinds = tuple(dict.fromkeys(it.type for it in values))
     kind = kinds[0] if len(kinds) == 1 else None
     if len(kinds) > 1 and None not in kinds:

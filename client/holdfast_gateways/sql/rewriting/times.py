@@ -141,13 +141,14 @@ def with_days(sign: str, left: Expression, right: Expression) -> Expression | No
 
 
 def total_of(field: str, span: Expression) -> Expression | None:
-    """Returns a duration in the unit `field`, or None if DataFusion's 32-bit result is not used."""
+    """Returns a duration in the unit `field`, or else None. DataFusion would count in 32 bits."""
     field = field.lower().removesuffix("s")
     if span.type is None or not is_duration(span.type) or field not in ("epoch", *_FIELD_NS):
         return None
     step_ns = _UNIT_NS[span.type.unit]
     if field == "epoch":
-        steps, count = 10**9 // step_ns, "CAST({0} AS BIGINT)"  # Too large for a double.
+        # The count is divided in two parts, because a double cannot hold all its digits.
+        steps, count = 10**9 // step_ns, "CAST({0} AS BIGINT)"
         return corrected(f"({count} / {steps} + {count} % {steps} / {steps}e0)", span)
     count = f"CAST(CAST({{}} AS BIGINT) AS DECIMAL(20, 0)) * {step_ns} / {_FIELD_NS[field]}"
     return corrected(f"CAST({count} AS {'BIGINT' if field == 'nanosecond' else 'INT'})", span)

@@ -32,7 +32,7 @@ TARGET, FILE, ROW = "#target", "#file", "#row"
 ACTION = "#action"
 """The column of a MERGE's query that holds each row's action: "INSERT", "UPDATE" or "DELETE"."""
 ALL_COLUMNS = "#all"
-"""A placeholder column for the `*` of `UPDATE SET *` and `INSERT *`, which the parser rejects."""
+"""A dummy column that replaces the `*` in `UPDATE SET *` and `INSERT *`, which the parser lacks."""
 _TEXT_BYTES_MAX = 1 << 20
 _PARAMETERS_MAX = 10_000
 _FORBIDDEN = "SET|RESET|CREATE (UNBOUNDED )?EXTERNAL"

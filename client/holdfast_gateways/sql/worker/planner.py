@@ -35,7 +35,7 @@ class Planner:
         """Plans the statement. An INSERT or UPDATE only yields the rows that it would store."""
         if self._statement.kind not in ("insert", "overwrite", "update"):
             return self.query(sql)
-        (rows,) = self._plan(sql, _STORING).logical_plan().inputs()  # Cast to the table's types.
+        (rows,) = self._plan(sql, _STORING).logical_plan().inputs()  # Already in the table's types.
         return self._context.create_dataframe_from_logical_plan(rows)
 
     def _plan(self, sql: str, options: SQLOptions) -> DataFrame:

@@ -171,7 +171,8 @@ class Query:
             return self._scope.context.from_arrow(source.schema.empty_table(), name)
 
         self._looked_up.add(key)
-        if key not in self._frames:  # A thread, as DataFusion's callbacks cannot re-enter it.
+        # Another thread is used, because DataFusion cannot be called from its own callback.
+        if key not in self._frames:
             (self._frames[key],) = self._scope.in_threads(frame, [None])
         return catalog.Table(self._frames[key])
 
