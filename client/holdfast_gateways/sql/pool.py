@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import asdict, replace
 from functools import partial
 from itertools import chain
-from multiprocessing.connection import Connection, Pipe
+from multiprocessing.connection import Connection
 from threading import Condition, Event, Lock, Thread
 
 import structlog
@@ -21,7 +21,6 @@ import structlog
 from holdfast.errors import Closed, DeadlineExceeded, HoldfastError, Internal, QuotaExceeded
 from holdfast_gateways.runtime.call_slots import CallSlots
 from holdfast_gateways.runtime.config import Upstream
-from holdfast_gateways.runtime.process import WorkerProcess
 from holdfast_gateways.sql import worker_directories
 from holdfast_gateways.sql.protocol import (
     ATTEMPTS,
@@ -37,6 +36,7 @@ from holdfast_gateways.sql.protocol import (
     send,
 )
 from holdfast_gateways.tables.maintainer import Maintainer
+from holdfast_gateways.tables.passes import TenantProcess
 from holdfast_kvstore.errors import from_wire
 from holdfast_kvstore.runtime.forking.client import preload
 
@@ -47,7 +47,7 @@ _SWEEP_S = 2.0
 _EXIT_S = 5.0
 _REMOVAL_S = 15.0
 _REUSABLE_PART = 0.7
-"""Of its memory, what a worker may keep between calls: its cache, and what it has freed."""
+"""A worker is reused only if, after a call, it holds less than this share of its memory limit."""
 _IDLE_S_MAX = 120.0
 _QUEUED_S_MAX = 30.0
 _QUEUE_CHECK_S = 0.1
@@ -56,13 +56,13 @@ _STOPPED = "the gateway has stopped"
 
 
 def _work(upstream: Upstream, limits: QueryLimits, descriptor: int) -> None:
-    from holdfast_gateways.sql.worker.main import serve  # The server itself needs no DataFusion.
+    from holdfast_gateways.sql.worker.main import serve  # Only workers import DataFusion.
 
     serve(Connection(descriptor), upstream, limits)
 
 
 class _Call:
-    """What lasts from one attempt to the next."""
+    """The state of a call that is kept across its attempts, including the requests to replay."""
 
     def __init__(self, requests: Iterator[bytes], is_active: Callable[[], bool]) -> None:
         self.is_active, self._requests = is_active, requests
@@ -79,24 +79,21 @@ class _Call:
         return request
 
     def rewind(self) -> bool:
-        """Returns whether the call can start again."""
+        """Prepares to replay the requests read so far. Returns whether the call may be retried."""
         may_retry, self.may_retry = self.may_retry, False
         self._requests, self._kept, self._kept_bytes = chain(self._kept, self._requests), [], 0
         return may_retry and self.is_repeatable
 
 
-class _Worker(WorkerProcess):
+class _Worker(TenantProcess):
     def __init__(self, tenant: str, upstream: Upstream, limits: QueryLimits) -> None:
-        self.tenant = tenant
-        self.connection, theirs = Pipe()
-        with theirs:
-            super().__init__(partial(_work, upstream, limits), theirs.fileno(), _WORKER_MODULES)
+        super().__init__(tenant, partial(_work, upstream, limits), _WORKER_MODULES)
         self.since_s = time.monotonic()
-        """When it last became idle."""
+        """The time at which the worker last became idle."""
         self.killed_for: HoldfastError | None = None
 
     def crash(self) -> Internal:
-        """Logs that it has ended by itself, and returns the error for its caller."""
+        """Logs that the worker has exited unexpectedly, and returns the error for its call."""
         self.process.has_exited(1)
         _LOG.error("a worker ended", tenant=self.tenant, exit_code=self.process.poll())
         return Internal(
@@ -108,10 +105,6 @@ class _Worker(WorkerProcess):
         """Ends a busy worker. Its call raises `reason`."""
         self.killed_for = reason
         self.process.kill()
-
-    def close(self) -> None:
-        self.process.kill()
-        self.connection.close()
 
 
 class WorkerPool:
@@ -126,7 +119,7 @@ class WorkerPool:
         self._idle: list[_Worker] = []
         self._busy: dict[_Worker, _Call] = {}
         self._living: set[_Worker] = set()
-        """Workers that may not have exited. A killed one locks its directory until it has."""
+        """The workers that may still run. A killed worker locks its directory until it exits."""
         self._removing = Lock()
         self._stopping = Event()
         self._is_probed = False
@@ -161,11 +154,8 @@ class WorkerPool:
                 return (yield from self._attempt(job, call))
             except QuotaExceeded as error:
                 job = replace(job, attempt=job.attempt + 1)
-                if (
-                    error.details != MEMORY_LIMIT
-                    or job.attempt == len(ATTEMPTS)
-                    or not call.rewind()
-                ):
+                may_spill = error.details == MEMORY_LIMIT and job.attempt < len(ATTEMPTS)
+                if not may_spill or not call.rewind():
                     raise
 
     def _attempt(self, job: Job, call: _Call) -> Generator[bytes, None, int]:
@@ -215,10 +205,8 @@ class WorkerPool:
                 worker = _Worker(tenant, self._upstream, self._limits)
             with self._changed:
                 if worker not in self._living:
-                    self._living = {
-                        worker,
-                        *(it for it in self._living if not it.process.has_exited()),
-                    }
+                    self._living = {it for it in self._living if not it.process.has_exited()}
+                    self._living.add(worker)
                 if self._stopping.is_set():
                     raise Closed(_STOPPED)
                 call.start_s = call.start_s or time.monotonic()
@@ -241,7 +229,7 @@ class WorkerPool:
                 self._remove_directories()
 
     def _remove_directories(self) -> None:
-        """Waits for other threads first, because a sweep skips what another one is removing."""
+        """Removes dead workers' directories. Sweeps take turns, as one skips what another locks."""
         if self._removing.acquire(timeout=_REMOVAL_S):
             try:
                 worker_directories.sweep(self._limits.spill_directory)

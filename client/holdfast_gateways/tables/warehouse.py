@@ -60,13 +60,8 @@ from holdfast_gateways.tables.updates import check_requirements, updated
 from holdfast_gateways.tables.yielding import Rebase
 
 _BUSY_SNAPSHOTS = 100
-"""A table with more has large metadata files, which cannot wait for the removal of orphans."""
-_NOT_APPLIED = (
-    *ownership.UNREADABLE,
-    ConditionFailed,
-    QuotaExceeded,
-    AlreadyExists,
-)
+"""Above this many snapshots, old metadata files are too large to wait for orphan removal."""
+_NOT_APPLIED = (*ownership.UNREADABLE, ConditionFailed, QuotaExceeded, AlreadyExists)
 _LOG = structlog.get_logger("gateway")
 
 
@@ -87,7 +82,7 @@ class Warehouse(Namespaces):
             try:
                 metadata = read_metadata(self.volume, pointer.metadata)
                 break
-            except NotFound:  # Later commits may have deleted it.
+            except NotFound:  # A later commit may have deleted that metadata file.
                 if pointer.metadata == missing or not attempts_left:
                     raise
                 missing = pointer.metadata
@@ -272,12 +267,9 @@ class Warehouse(Namespaces):
         self, table: Table, requirements: Sequence[TableRequirement], updates: Sequence[TableUpdate]
     ) -> CommitTableResponse:
         state = self.commit(table.name(), requirements, updates)
-        return CommitTableResponse.model_validate(
-            {
-                "metadata": without_code(state.metadata),
-                "metadata-location": state.metadata_location,
-            }
-        )
+        metadata, location = without_code(state.metadata), state.metadata_location
+        response = {"metadata": metadata, "metadata-location": location}
+        return CommitTableResponse.model_validate(response)
 
     def register_table(
         self, identifier: str | Identifier, metadata_location: str, overwrite: bool = False
@@ -336,11 +328,9 @@ class Warehouse(Namespaces):
         content, new = encoded(new, base.metadata if base else None)
         self.volume.put(path, gzip.compress(content, 1) if is_compressed else content)
         pointer = Pointer(metadata=path, directory=directory, origins=io.origins).encode()
+        etag = base.etag if base else None
         try:
-            condition = base.etag if base else None
-            entry = self.volume.put(
-                pointer_of(name), pointer, if_absent=not base, if_match=condition
-            )
+            entry = self.volume.put(pointer_of(name), pointer, if_absent=not base, if_match=etag)
         except OutcomeUnknown as error:
             raise iceberg.CommitStateUnknownException(error.message) from None
         except HoldfastError:
@@ -363,7 +353,7 @@ class Warehouse(Namespaces):
             and settings.is_tidied(metadata)
             and not self.volume.exists(new.directory + ownership.REGISTERED)
         ):
-            # The search for a twin is slow, so a whole log's worth of files goes at once.
+            # The search for a twin table is slow, so a whole log of files is deleted at once.
             paths, may_be_shared = _logged(base.metadata, new) - _logged(metadata, new), True
             with suppress(NotFound):
                 paths |= _logged(read_metadata(self.volume, max(paths)), new) if paths else set()
@@ -375,7 +365,7 @@ class Warehouse(Namespaces):
 
 
 def _logged(metadata: TableMetadata, table: TableState) -> set[str]:
-    """Returns the paths in a metadata log that are the table's. An engine can write any there."""
+    """Returns the table's own metadata files in a log, which a client can fill with any path."""
     paths = set()
     for entry in metadata.metadata_log:
         with suppress(InvalidArgument):

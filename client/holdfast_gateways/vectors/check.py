@@ -1,16 +1,11 @@
-"""The check of `holdfast validate` for this gateway."""
+"""The check that `holdfast validate` runs against the vector gateway."""
 
 from __future__ import annotations
 
 import json
 import os
 
-from holdfast_gateways.runtime.checks import (
-    GatewayTarget,
-    expect_equal,
-    http_call,
-    signed_headers,
-)
+from holdfast_gateways.runtime.checks import GatewayTarget, expect_equal, http_call, signed_headers
 
 
 def check(target: GatewayTarget) -> str:

@@ -23,15 +23,15 @@ _NEW_BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 _TYPES = {str: "a string", int: "an integer", bool: "a boolean", list: "a list", dict: "an object"}
 _UNSUPPORTED = ("tags", "kmsKeyArn")
 _MADE_FOR_VECTORS = {"created-by": "CreateVectorBucket"}
-"""On the directory, if the volume was created with it and is to be deleted with it."""
+"""The metadata of a bucket's directory if its volume was created, and is to be deleted, with it."""
 _PAGE_NUMBERS_MAX = 1 << 20
 _LARGE_BODY_BYTES = 1 << 20
 _PARSING_LARGE_BODY = Lock()
-"""Only the parsed body names the bucket, and it can be 25 times as large as its text."""
+"""Serializes the parsing of large bodies, which precedes authorization and grows them 25-fold."""
 
 
 class Fields:
-    """An object of a request. Every method raises InvalidArgument for a wrong field."""
+    """A JSON object in a request. Every method raises InvalidArgument for an invalid field."""
 
     def __init__(self, content: Any) -> None:
         if not isinstance(content, dict):
@@ -86,7 +86,7 @@ class Call(Fields):
         self.client, self.cluster, self._region = client, client.cluster, region
 
     def arn(self, bucket: str, index: str = "") -> str:
-        """Returns the ARN of a bucket or an index. The key, not the account, names the tenant."""
+        """Returns the ARN of a bucket or an index. Its account is a dummy, as keys name tenants."""
         path = f"{bucket}/index/{index}" if index else bucket
         return f"arn:aws:s3vectors:{self._region}:000000000000:bucket/{path}"
 
@@ -148,25 +148,16 @@ def _describe_index(call: Call, bucket: str, name: str, info: VectorIndexInfo) -
     return {**names, "creationTime": info.created_at_ms / 1000}
 
 
-def _describe_vector(
-    vector: Vector, with_distance: bool = False, scores: Json | None = None
-) -> Json:
-    fields = {
-        "key": vector.key,
-        "data": None if vector.data is None else {"float32": vector.data.tolist()},
-        "metadata": vector.metadata,
-        "distance": vector.distance if with_distance else None,
-        "scores": scores,
-    }
-    return _present(fields)
+def _describe_vector(vector: Vector, **more: object) -> Json:
+    data = None if vector.data is None else {"float32": vector.data.tolist()}
+    return _present({"key": vector.key, "data": data, "metadata": vector.metadata, **more})
 
 
 def _describe_scores(vector: Vector, is_hybrid: bool) -> Json:
     scores = [{"metadataKey": key, "score": it} for key, it in (vector.text_scores or {}).items()]
     fused = vector.score if is_hybrid else None
-    return _present(
-        {"fused": fused, "bm25Scores": scores or None, "vectorDistance": vector.distance}
-    )
+    fields = {"fused": fused, "bm25Scores": scores or None, "vectorDistance": vector.distance}
+    return _present(fields)
 
 
 def _present(fields: Json) -> Json:
@@ -191,9 +182,8 @@ def _create_vector_bucket(call: Call) -> Json:
 
 
 def _get_vector_bucket(call: Call) -> Json:
-    return {
-        "vectorBucket": _describe_bucket(call, call.bucket()) | {"defaultIndexMode": "ENHANCED"}
-    }
+    bucket = _describe_bucket(call, call.bucket())
+    return {"vectorBucket": bucket | {"defaultIndexMode": "ENHANCED"}}
 
 
 def _list_vector_buckets(call: Call) -> Json:
@@ -217,7 +207,7 @@ def _delete_vector_bucket(call: Call) -> Json:
     except NotEmpty:
         raise NotEmpty(f"the vector bucket {volume.name!r} has indexes: delete them") from None
     if directory.metadata == _MADE_FOR_VECTORS:
-        with suppress(NotEmpty, PermissionDenied):  # Other files and snapshots stay.
+        with suppress(NotEmpty, PermissionDenied):  # A volume with other files or snapshots stays.
             call.cluster.delete_volume(volume.name)
     return {}
 
@@ -228,7 +218,7 @@ def _create_index(call: Call) -> Json:
     metadata = Fields(call.get("metadataConfiguration", dict, {}))
     if call.get("dataType", str) != "float32":
         raise InvalidArgument("dataType must be float32")
-    call.cluster.volume(bucket)  # Otherwise it would be created.
+    call.cluster.volume(bucket)  # Raises for a missing bucket, which the next call would create.
     call.cluster.vector_index(
         bucket,
         name,
@@ -327,20 +317,16 @@ def _query_vectors(call: Call) -> Json:
         raise InvalidArgument("give queryVector, queryTexts, or both")
     vector = call.floats("queryVector") if has_vector else None
     with_metadata = call.get("returnMetadata", bool, False)
-    options = {
-        "text": texts,
-        "filter": call.get("filter", dict, None),
-        "with_metadata": with_metadata,
-    }
+    condition = call.get("filter", dict, None)
+    options = {"text": texts, "filter": condition, "with_metadata": with_metadata}
     found, metric = call.on_index(lambda it: (it.query(vector, top_k, **options), it.metric))
     with_distance = call.get("returnDistance", bool, False)
     with_scores = call.get("returnScores", bool, False) and texts
-    vectors = [
-        _describe_vector(
-            it, with_distance, _describe_scores(it, has_vector) if with_scores else None
-        )
-        for it in found
-    ]
+    vectors = []
+    for it in found:
+        distance = it.distance if with_distance else None
+        scores = _describe_scores(it, has_vector) if with_scores else None
+        vectors.append(_describe_vector(it, distance=distance, scores=scores))
     return {"vectors": vectors, "distanceMetric": metric}
 
 

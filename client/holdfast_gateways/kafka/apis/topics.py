@@ -21,11 +21,13 @@ from holdfast_kvstore.streams.limits import PARTITIONS_MAX
 
 
 async def create(call: Call, request: Request) -> Response:
-    """Ignores the number and the places of replicas: the cluster chooses the redundancy."""
+    """Creates topics. Replica counts and placements are ignored: the cluster decides those."""
+
+    is_dry_run = getattr(request, "validate_only", False)
 
     def create_one(cluster: Cluster, topic: Request) -> Response:
-        with suppress(NotFound):
-            if getattr(request, "validate_only", False):
+        if is_dry_run:
+            with suppress(NotFound):
                 cluster.streams.describe(topic.name)
                 raise KafkaError(ErrorCode.topic_already_exists, f"topic {topic.name!r} exists")
         given = {it.name: it.value for it in topic.configs}
@@ -33,10 +35,9 @@ async def create(call: Call, request: Request) -> Response:
             raise KafkaError(ErrorCode.invalid_config, "a setting has no value")
         arguments, partitions = topic_settings.arguments_of(given), _partitions_of(topic)
         uuid = NO_UUID
-        if not getattr(request, "validate_only", False):
-            uuid = uuid_of(
-                cluster.streams.create(topic.name, partitions=partitions, **arguments).id
-            )
+        if not is_dry_run:
+            created = cluster.streams.create(topic.name, partitions=partitions, **arguments)
+            uuid = uuid_of(created.id)
         values = {name: str(topic_settings.parse(name, text)) for name, text in given.items()}
         return {
             "topic_id": uuid,
@@ -66,7 +67,7 @@ def _partitions_of(topic: Request) -> int:
 
 
 async def create_partitions(call: Call, request: Request) -> Response:
-    """Adds partitions."""
+    """Adds partitions to topics."""
 
     def extend(cluster: Cluster, wanted: Request) -> None:
         topic = cluster.topic(_existing(wanted.name))
@@ -123,7 +124,7 @@ async def _for_each(
 
 
 def _existing(name: str) -> str:
-    """As in Kafka, a name that is not valid is reported as that of a missing topic."""
+    """Returns `name` if it is valid. As in Kafka, an invalid one is reported as a missing topic."""
     if not is_valid_name(name):
         raise KafkaError(ErrorCode.unknown_topic_or_partition, "no topic can have this name")
     return name

@@ -12,28 +12,27 @@ from dataclasses import replace
 import pyarrow as pa
 
 from holdfast.errors import InvalidArgument, Unsupported
-from holdfast_gateways.sql.rewriting.context import Context
 from holdfast_gateways.sql.rewriting.expression import Expression, Trait, holds
-from holdfast_gateways.sql.rewriting.queries import QueryBinder
+from holdfast_gateways.sql.rewriting.expressions import ExpressionBinder
 from holdfast_gateways.sql.rewriting.scopes import Column, Level, Scope
+from holdfast_gateways.sql.rewriting.tables import From
 from holdfast_gateways.sql.syntax.statements import ACTION, ALL_COLUMNS
 from holdfast_gateways.sql.syntax.tokens import quoted
 from holdfast_gateways.sql.syntax.tree import (
     Node,
     expression_sql,
     name_of,
-    printed,
     query_tree,
+    select_sql,
     table_alias,
     variant,
-    verbatim,
 )
 
 _JOINED, _CLAUSE, _HAS_SOURCE = "#joined", "#clause", "#has source"
 _BOTH, _SOURCE_ONLY, _TARGET_ONLY = "Matched", "NotMatched", "NotMatchedBySource"
 """The kinds of WHEN clause, as the parser names them."""
 _JOINS = {
-    # By whether a clause needs the source's rows without a match, and the table's.
+    # The key is whether the clauses need the unmatched rows of the source, and of the table.
     (False, False): "Inner",
     (True, False): "LeftOuter",
     (False, True): "RightOuter",
@@ -44,8 +43,9 @@ _JOINS = {
 class Merge:
     """One MERGE statement."""
 
-    def __init__(self, node: Node, context: Context, binder: QueryBinder, level: Level) -> None:
-        self._node, self._context, self._binder, self._level = node, context, binder, level
+    def __init__(self, node: Node, expressions: ExpressionBinder, level: Level) -> None:
+        self._node, self._expressions, self._level = node, expressions, level
+        self._context = context = expressions.context
         self._clauses = node["clauses"]
         self._kinds = [it["clause_kind"].removesuffix("ByTarget") for it in self._clauses]
         self._alias = _alias_of(node["table"])
@@ -54,8 +54,11 @@ class Merge:
         context.stores_decimals = any(holds(it, pa.types.is_decimal) for it in types)
         source = _with_marker(node["source"]) if _TARGET_ONLY in self._kinds else node["source"]
         operator = _JOINS[_SOURCE_ONLY in self._kinds, _TARGET_ONLY in self._kinds]
+        join = {"relation": node["table"], "global": False}
+        join["join_operator"] = {operator: {"On": node["on"]}}
         try:
-            self._join = binder.tables(level).bind([_join(source, node, operator)])
+            # The source comes first, because a hash join holds its left side in memory.
+            self._join = From(expressions, level).bind([{"relation": source, "joins": [join]}])
         except (Unsupported, ValueError):
             self._plan_as_written(node["on"], _BOTH)
             raise
@@ -83,7 +86,7 @@ class Merge:
                 )
 
     def query(self) -> str:
-        """Returns the query. ACTION is null in a row that no clause takes."""
+        """Returns the SQL of the query. The column ACTION is null in a row that no clause takes."""
         actions = [variant(it["action"])[0].upper() for it in self._clauses]
         items = [f"{_outer(it)} AS {quoted(it.label or '')}" for it in (self._file, self._row)]
         items.append(_by_clause([f"'{it}'" for it in actions], ACTION))
@@ -98,13 +101,13 @@ class Merge:
                 # Without the cast, CASE would give all its results one type, which may be inexact.
                 texts.append(f"cast_to_type({text}, {old})")
             items.append(_by_clause(texts, name))
-        joined = _select(f"*, {self._chosen_clause()} AS {quoted(_CLAUSE)}", self._join.tree)
-        # Matches that no clause takes matter only to the check for a second match.
+        joined = select_sql(f"*, {self._chosen_clause()} AS {quoted(_CLAUSE)}", self._join.tree)
+        # A match that no clause takes is kept only to detect rows that match twice.
         where = "" if _BOTH in self._kinds else f" WHERE {quoted(_CLAUSE)} IS NOT NULL"
         return f"SELECT {', '.join(items)} FROM ({joined}) AS {quoted(_JOINED)}{where}"
 
     def _chosen_clause(self) -> str:
-        """Returns the number of a row's clause. No condition sees the rows of another kind."""
+        """Returns SQL for the number of a row's clause. Conditions see only rows of their kind."""
         cases = dict.fromkeys((_BOTH, _SOURCE_ONLY, _TARGET_ONLY), "")
         for number, (clause, kind) in enumerate(zip(self._clauses, self._kinds, strict=True)):
             node = clause["predicate"]
@@ -165,7 +168,7 @@ class Merge:
 
     def _bound(self, node: Node, kind: str, columns: Sequence[Column]) -> Expression:
         try:
-            expression = self._binder.expressions.bind(node, Scope(self._level, columns))
+            expression = self._expressions.bind(node, Scope(self._level, columns))
         except Unsupported:
             self._plan_as_written(node, kind)
             raise
@@ -173,11 +176,11 @@ class Merge:
             raise Unsupported(
                 "a WHEN clause takes no aggregate or window: compute it in the source"
             )
-        # The join has both sides, so only this finds a column of the side that a row lacks.
+        # The join has both sides, so plan it alone to detect a column of the side that a row lacks.
         if expression.type is None or (kind != _BOTH and not expression.name):
             try:
                 self._plan_as_written(node, kind)
-            except Exception as error:  # Any other may be one that the corrections avoid.
+            except Exception as error:  # The rewritten statement may avoid any other error.
                 if "No field named" in str(error):
                     raise
         return expression
@@ -187,7 +190,7 @@ class Merge:
         source, target = self._node["source"], self._node["table"]
         tables = {_SOURCE_ONLY: [source], _TARGET_ONLY: [target]}.get(kind, [source, target])
         items = [{"relation": it, "joins": []} for it in tables]
-        self._context.schema_of(_select(expression_sql(expression), items))
+        self._context.schema_of(select_sql(expression_sql(expression), items))
 
 
 def _alias_of(table: Node) -> str:
@@ -198,24 +201,9 @@ def _alias_of(table: Node) -> str:
 
 def _with_marker(source: Node) -> Node:
     """Adds a column that is null only where an outer join has found no row of the source."""
-    rows = _select(f"*, true AS {quoted(_HAS_SOURCE)}", [{"relation": source, "joins": []}])
+    rows = select_sql(f"*, true AS {quoted(_HAS_SOURCE)}", [{"relation": source, "joins": []}])
     derived = query_tree(f"SELECT 1 FROM ({rows})")["body"]["Select"]["from"][0]["relation"]
     return {"Derived": derived["Derived"] | {"alias": table_alias(_alias_of(source), [])}}
-
-
-def _join(source: Node, merge: Node, operator: str) -> Node:
-    """The source comes first, because a hash join holds its left side in memory."""
-    join = {"relation": merge["table"], "global": False}
-    return {
-        "relation": source,
-        "joins": [join | {"join_operator": {operator: {"On": merge["on"]}}}],
-    }
-
-
-def _select(items: str, tables: list[Node]) -> str:
-    query = query_tree("SELECT 1")
-    query["body"]["Select"] |= {"projection": [{"UnnamedExpr": verbatim(items)}], "from": tables}
-    return printed({"Query": query})
 
 
 def _outer(column: Column) -> str:

@@ -9,7 +9,7 @@ from holdfast.errors import Unsupported
 from holdfast_gateways.sql.rewriting.context import Context
 from holdfast_gateways.sql.rewriting.conversions import sort_key
 from holdfast_gateways.sql.rewriting.expression import UNCORRELATED, Expression, Trait
-from holdfast_gateways.sql.rewriting.expressions import ExpressionBinder, Values
+from holdfast_gateways.sql.rewriting.expressions import ExpressionBinder
 from holdfast_gateways.sql.rewriting.functions import result_type
 from holdfast_gateways.sql.rewriting.scopes import Column, Cte, Level, Relation, Scope
 from holdfast_gateways.sql.rewriting.select_list import SelectList, Wanted
@@ -18,6 +18,7 @@ from holdfast_gateways.sql.rewriting.tables import From, renamed
 from holdfast_gateways.sql.syntax.tree import (
     Node,
     as_query,
+    expressions_in,
     name_of,
     query_tree,
     replaced,
@@ -31,13 +32,9 @@ _ALL_COLUMNS = query_tree("SELECT *")["body"]["Select"]["projection"]
 class QueryBinder:
     """Rewrites the queries of one statement."""
 
-    def __init__(self, context: Context, values: Values | None) -> None:
+    def __init__(self, context: Context) -> None:
         self._context = context
-        self.expressions = ExpressionBinder(self.bind, context.conversions, values)
-
-    def tables(self, level: Level) -> From:
-        """Returns what binds a FROM clause."""
-        return From(self._context, self.expressions, self.bind, level)
+        self.expressions = ExpressionBinder(context, self.bind)
 
     def bind(self, query: Node, level: Level, wanted: Wanted = ()) -> Relation:
         """Returns the corrected query."""
@@ -81,7 +78,7 @@ class QueryBinder:
         return cte, visible, self._context.mark()
 
     def _compute_once(self, cte: Cte, level: Level, order: int) -> None:
-        """DataFusion runs a query of WITH for each use, so that each would see other rows."""
+        """Precomputes a WITH query if DataFusion's running it for each use would be wrong."""
         relation, context = cte.relation, self._context
         differs = cte.uses > 1 and Trait.UNREPEATABLE in relation.traits
         if cte.is_recursive or relation.is_correlated:
@@ -135,11 +132,9 @@ class QueryBinder:
             operands = list(self._context.conversions.unified(operands))
             for (side, number), operand in zip(group, operands, strict=True):
                 values[side][number] = operand
-            is_literal = all(it.source.exact for it in sources)
             merged = _of_one_type(operands)
-            columns.append(
-                Column((), sources[0].name, replace(merged, exact=merged if is_literal else None))
-            )
+            exact = merged if all(it.source.exact for it in sources) else None
+            columns.append(Column((), sources[0].name, replace(merged, exact=exact)))
         return [projected(*pair) for pair in zip(sides, values, strict=True)], columns
 
     def _values(self, node: Node, level: Level, wanted: Wanted) -> Relation:
@@ -161,21 +156,21 @@ class QueryBinder:
         return Relation({"Values": node | {"rows": texts}}, columns)
 
     def _select(self, node: Node, level: Level, wanted: Wanted) -> tuple[Relation, Scope]:
-        """Also returns the scope of its ORDER BY."""
-        expressions, tables = self.expressions, self.tables(level).bind(node["from"])
+        """Returns the corrected SELECT, and the scope in which its ORDER BY is bound."""
+        expressions, tables = self.expressions, From(self.expressions, level).bind(node["from"])
         kind, grouping = variant(node["group_by"])
         windows = {name_of(name): it for name, it in node["named_window"]}
         is_grouped = kind == "All" or bool(grouping[0])
         scope = Scope(level, tables.columns, windows=windows, is_grouped=is_grouped)
-        tree = node | {"from": tables.tree, "named_window": []}  # Each call has its window in it.
+        tree = node | {"from": tables.tree, "named_window": []}  # Calls get their windows inline.
         tree["selection"] = expressions.rewritten(node["selection"], scope, Place.CONJUNCT)
         is_correlated = level.outermost < level.depth
         written = node["projection"] or (_ALL_COLUMNS if node["flavor"] != "Standard" else [])
         names = self._context.given_names(node, level)
-        listed = SelectList(self._context, expressions, scope, wanted, names).bind(written)
+        listed = SelectList(expressions, scope, wanted, names).bind(written)
         if keys := self._flexible_keys(node["group_by"], replace(scope, aliases=listed.columns)):
             scope = replace(scope, group_keys=keys)
-            listed = SelectList(self._context, expressions, scope, wanted, names).bind(written)
+            listed = SelectList(expressions, scope, wanted, names).bind(written)
         if written:
             tree |= {"projection": listed.items, "flavor": "Standard"}
         scope = replace(scope, aliases=listed.columns)
@@ -200,15 +195,13 @@ class QueryBinder:
         outputs = [it.source for it in scope.aliases]
         keys = [it for it in outputs if "All" in group_by and Trait.AGGREGATE not in it.traits]
 
-        def note(node: Node) -> None:
-            keys.append(_by_position(self.expressions.bind(node, scope), outputs))
-
-        replaced(group_by, note)
+        written = [self.expressions.bind(it, scope) for it in expressions_in(group_by)]
+        keys += [_by_position(it, outputs) for it in written]
         return frozenset(it.leaves for it in keys if (it.exact or it.wide) and not it.is_constant)
 
     def _group_key(self, node: Node, scope: Scope) -> Node:
         key = self.expressions.bind(node, scope)
-        if "Identifier" in node and key.is_constant:  # As a number, it would be a position.
+        if "Identifier" in node and key.is_constant:  # A number would be read as a position.
             return node
         return verbatim(key.text)
 
@@ -219,9 +212,9 @@ class QueryBinder:
         def key(node: Node) -> Node:
             written = self.expressions.bind(node["SortKey"], scope)
             meant = _by_position(written, outputs)
-            if meant.name[-1:] == ("",):  # It has no name to be called by.
+            if meant.name[-1:] == ("",):  # The column has no name to refer to.
                 meant = written
-            changed = meant if is_distinct else sort_key(meant)  # It takes only selected keys.
+            changed = meant if is_distinct else sort_key(meant)  # DISTINCT sorts only its output.
             return verbatim((written if changed is meant else changed).text)
 
         return replaced(query["order_by"], lambda it: key(it) if "SortKey" in it else it)
@@ -230,11 +223,11 @@ class QueryBinder:
         """Binds one step such as `|> WHERE`."""
         (kind, content), scope = variant(node), Scope(level, columns)
         if kind in ("Select", "Extend"):
-            listed = SelectList(self._context, self.expressions, scope).bind(content["exprs"])
+            listed = SelectList(self.expressions, scope).bind(content["exprs"])
             kept = columns if kind == "Extend" else []
             return Relation({kind: {"exprs": listed.items}}, [*kept, *listed.columns])
         if kind == "Join":
-            joined = self.tables(level).join(Relation(None, columns), content)
+            joined = From(self.expressions, level).join(Relation(None, columns), content)
             return replace(joined, tree={kind: joined.tree})
         if kind == "As":
             return Relation(node, renamed(columns, {"name": content["alias"], "columns": []}))
@@ -249,13 +242,13 @@ class QueryBinder:
                 {"ExprWithAlias": it} if it["alias"] else {"UnnamedExpr": it["expr"]}
                 for it in items
             ]
-            columns = SelectList(self._context, self.expressions, scope).bind(items).columns
+            columns = SelectList(self.expressions, scope).bind(items).columns
         level.traits |= Trait.LIMITED | Trait.UNREPEATABLE if kind == "Limit" else Trait.NONE
         return Relation({kind: self.expressions.rewritten(content, scope, Place.CONJUNCT)}, columns)
 
 
 def _with_labels(query: Relation) -> Relation:
-    """Gives renamed columns their own names again."""
+    """Returns the query with its generated column names replaced by those that the user knows."""
     if all(it.name == it.label for it in query.columns):
         return query
     query = replace(query, columns=[replace(it, name=it.label) for it in query.columns])
@@ -268,7 +261,7 @@ def _by_position(key: Expression, outputs: Sequence[Expression]) -> Expression:
 
 
 def _of_one_type(values: Sequence[Expression]) -> Expression:
-    """Returns what stands for a column that has all these values."""
+    """Returns an expression without text that has the common type of a column's `values`."""
     kinds = tuple(dict.fromkeys(it.type for it in values))
     kind = kinds[0] if len(kinds) == 1 else None
     if len(kinds) > 1 and None not in kinds:

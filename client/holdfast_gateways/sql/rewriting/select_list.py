@@ -8,43 +8,40 @@ from dataclasses import replace
 import pyarrow as pa
 from pyarrow.types import is_floating, is_interval
 
-from holdfast_gateways.sql.rewriting.context import Context
 from holdfast_gateways.sql.rewriting.expression import Expression, Trait
 from holdfast_gateways.sql.rewriting.expressions import ExpressionBinder
 from holdfast_gateways.sql.rewriting.scopes import Column, Scope
 from holdfast_gateways.sql.syntax.tree import (
     Node,
+    aliased,
     expression_sql,
-    identifier,
     name_of,
     variant,
     verbatim,
 )
 
 Wanted = Sequence[pa.DataType | None]
-"""The types of the columns in which an INSERT stores a query's."""
+"""The types of the target columns of an INSERT, in the order of the query's columns."""
 
 
 class SelectList:
-    """The items of one SELECT, and the columns that they give.
+    """The items of one SELECT, and the columns that they produce.
 
     Args:
-        context: That of the statement.
         expressions: Binds each item.
-        scope: What the items can name.
-        wanted: The types in which they are stored.
-        given_names: The names of all columns, for those without AS, or nothing.
+        scope: The columns that the items can refer to.
+        wanted: The types of the columns into which an INSERT stores the items.
+        given_names: DataFusion's column names, if known. They are used for items without AS.
     """
 
     def __init__(
         self,
-        context: Context,
         expressions: ExpressionBinder,
         scope: Scope,
         wanted: Wanted = (),
         given_names: Sequence[str] = (),
     ) -> None:
-        self._context, self._expressions, self._scope = context, expressions, scope
+        self._context, self._expressions, self._scope = expressions.context, expressions, scope
         self._wanted, self._given_names = wanted, given_names
         self.items: list[Node] = []
         self.columns: list[Column] = []
@@ -52,7 +49,7 @@ class SelectList:
         self._qualified: list[tuple[int, int]] = []
 
     def bind(self, items: Sequence[Node]) -> SelectList:
-        """Adds the items."""
+        """Binds the items, appends them to the list, and returns the list."""
         for kind, content in map(variant, items):
             if kind == "UnnamedExpr":
                 self._add(self._expressions.bind(content, self._scope), None, content)
@@ -66,10 +63,8 @@ class SelectList:
             if self.columns[column].name in self._unqualified:
                 source = self.columns[column].source
                 name = self._context.new_name(source.name[-1])
-                self.items[item], self.columns[column] = (
-                    _named(source, name),
-                    Column((), name, source),
-                )
+                self.items[item] = aliased(source.text, name)
+                self.columns[column] = Column((), name, source)
         return self
 
     def _add(self, expression: Expression, alias: str | None, node: Node = None) -> None:
@@ -82,31 +77,28 @@ class SelectList:
         name = alias or (written[-1] if written else None)
         if name is None and number < len(self._given_names):
             name = self._given_names[number]
-        # ORDER BY needs a name in the place of a position, if it must change the key.
+        # ORDER BY must rewrite keys of these types, and so cannot refer to them by position.
         needs_name = not name and (expression.has(is_floating) or expression.has(is_interval))
         if alias or needs_name or Trait.CORRECTED in expression.traits:
-            is_new = name is None
+            if name and not alias:
+                self._unqualified.add(name)
             name = name or context.new_name(expression_sql(node))
-            self.items.append(_named(expression, name))
+            self.items.append(aliased(expression.text, name))
             self.columns.append(Column((), name, expression))
-            self._unqualified.update([name] if not is_new and not alias else [])
         else:
             self._qualified.append((len(self.items), number))
             self.items.append({"UnnamedExpr": verbatim(expression.text)})
             self.columns.append(Column(written[:-1], name, expression))
 
     def _add_all(self, kind: str, content: Node) -> None:
-        """Adds `*` or `t.*`. It is written out if it would not find renamed columns or keys."""
+        """Adds `*` or `t.*`, expanded to single columns if some are renamed or merged by USING."""
         scope, options = self._scope, content if kind == "Wildcard" else content[1]
         if kind == "Wildcard":
             columns = [it for it in scope.columns if not it.is_hidden]
         else:
             table = name_of(content[0]["ObjectName"][-1])
-            columns = [
-                replace(it, merged=None, is_hidden=False)
-                for it in scope.columns
-                if table in it.table[-1:]
-            ]
+            columns = [it for it in scope.columns if table in it.table[-1:]]
+            columns = [replace(it, merged=None, is_hidden=False) for it in columns]
         left_out = _identifiers(options["opt_exclude"]) + _identifiers(options["opt_except"])
         items = (options["opt_replace"] or {}).get("items", [])
         others = {
@@ -123,10 +115,10 @@ class SelectList:
             value = other or column.merged or column.reference(scope.level.depth)
             if is_written_out:
                 self._add(value, column.name if other else None)
+            elif other:
+                self.columns.append(Column((), column.name, value))
             else:
-                self.columns.append(
-                    Column((), column.name, value) if other else replace(column, source=value)
-                )
+                self.columns.append(replace(column, source=value))
         if is_written_out:
             return
         if items:
@@ -134,10 +126,6 @@ class SelectList:
             items = [it | {"expr": text} for it, text in zip(items, texts, strict=True)]
             options = options | {"opt_replace": {"items": items}}
         self.items.append({kind: options if kind == "Wildcard" else (content[0], options)})
-
-
-def _named(expression: Expression, name: str) -> Node:
-    return {"ExprWithAlias": {"expr": verbatim(expression.text), "alias": identifier(name)}}
 
 
 def _identifiers(node: Node) -> list[str]:

@@ -10,7 +10,7 @@ import secrets
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import datetime
 from functools import reduce
 
 import pyarrow as pa
@@ -22,6 +22,7 @@ from pyiceberg.manifest import DataFileContent, FileFormat, ManifestContent
 from pyiceberg.schema import Schema
 from pyiceberg.table import DataScan, FileScanTask, Table
 from pyiceberg.table.snapshots import Snapshot
+from pyiceberg.utils.datetime import datetime_to_millis
 
 from holdfast.errors import ConditionFailed, NotFound, Unsupported
 from holdfast_gateways.sql.sources import system
@@ -45,7 +46,7 @@ from holdfast_gateways.tables.corrections import Planner, deleted_positions, rea
 Names = tuple[str, ...]
 _FIELD_ID = b"PARQUET:field_id"
 _UNIQUE = secrets.token_hex(8)
-"""Makes a name that no column of a file has."""
+"""A random suffix for column names that no file can have."""
 _PREDICATES = {
     "<": expressions.LessThan,
     "<=": expressions.LessThanOrEqual,
@@ -55,7 +56,6 @@ _PREDICATES = {
     "prefix": expressions.StartsWith,
 }
 SUFFIX = "$snapshots"
-_EPOCH = datetime.fromtimestamp(0, UTC)
 _SCHEMA = pa.schema(
     {
         "committed_at": pa.timestamp("ms", "UTC"),
@@ -75,7 +75,7 @@ def arrow_schema(schema: Schema) -> pa.Schema:
 
 
 def table_source(scope: Scope, volume: str, name: Names, share: Share | None) -> Source:
-    """Returns a table, its `table$snapshots`, or with `table@VERSION` one of these."""
+    """Returns the source for a table, for `table@VERSION`, or for `table$snapshots`."""
     plain, _, version = name[-1].rpartition("@")
     if name[-1].endswith(SUFFIX):
         plain, version = name[-1].removesuffix(SUFFIX), SUFFIX
@@ -103,7 +103,7 @@ def table_source(scope: Scope, volume: str, name: Names, share: Share | None) ->
 
 
 class TableReader:
-    """Reads one snapshot."""
+    """Reads the rows of one snapshot of an Iceberg table."""
 
     def __init__(self, scope: Scope, scan: DataScan, schema: Schema, share: Share | None) -> None:
         self._scope, self._scan, self._schema, self._share = scope, scan, schema, share
@@ -130,7 +130,7 @@ class TableReader:
         return [task for task in tasks if task.file.file_path in wanted]
 
     def _refuse_equality_deletes(self) -> None:
-        """Planning would prune them by the statistics of columns that are not their keys."""
+        """Refuses equality deletes before planning, which could wrongly prune their files."""
         snapshot, io = self._scan.snapshot(), self._scan.io
         if snapshot is not None and any(
             entry.data_file.content == DataFileContent.EQUALITY_DELETES
@@ -159,7 +159,7 @@ class TableReader:
         return reduce(DataFrame.union, frames)
 
     def _open(self, task: FileScanTask) -> tuple[OpenFile, Names | None]:
-        """Returns a file, and what it calls each column, unless only pyiceberg can read it."""
+        """Returns a file and its names for the columns, which are None if it needs pyiceberg."""
         io = self._scan.io
         assert isinstance(io, VolumeFileIO)
         file = OpenFile(self._scope, io.volume, io.path_of(task.file.file_path))
@@ -234,7 +234,7 @@ def snapshot_of(table: Table, version: str) -> int:
     if snapshot is None and version.isdecimal():
         snapshot = table.snapshot_by_id(int(version))
     elif snapshot is None and (time := _time_of(version)):
-        snapshot = table.snapshot_as_of_timestamp((time - _EPOCH) // timedelta(milliseconds=1))
+        snapshot = table.snapshot_as_of_timestamp(datetime_to_millis(time))
         if snapshot is None:
             raise NotFound(
                 f"table {table.name()[-1]} has no snapshot of {version}: it had no rows yet, or "
@@ -246,8 +246,6 @@ def snapshot_of(table: Table, version: str) -> int:
 
 
 def _time_of(text: str) -> datetime | None:
-    try:
-        time = datetime.fromisoformat(text)
-    except ValueError:
-        return None
-    return time if time.tzinfo else time.replace(tzinfo=UTC)
+    with suppress(ValueError):
+        return datetime.fromisoformat(text)
+    return None

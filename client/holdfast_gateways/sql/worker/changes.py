@@ -1,4 +1,4 @@
-"""Runs the statements that change something. Each one is one commit."""
+"""Runs the statements that change tables, namespaces or files. Each statement is one commit."""
 
 from __future__ import annotations
 
@@ -28,6 +28,7 @@ from holdfast_gateways.sql.worker.row_changes import attempts, change_rows, kept
 from holdfast_gateways.sql.worker.writing import FileWriter
 from holdfast_gateways.tables import Warehouse
 from holdfast_gateways.tables.corrections import iceberg_schema, table_of
+from holdfast_gateways.tables.data_files import gathered
 from holdfast_gateways.tables.maintenance import maintain_table
 from holdfast_kvstore.sql.sql_values import rows_of, text_of
 
@@ -38,7 +39,7 @@ _NOTHING_TO_DO: dict[str, type[Exception]] = {
     "drop": iceberg.NoSuchTableError,
     "drop_schema": iceberg.NoSuchNamespaceError,
 }
-"""What IF EXISTS and IF NOT EXISTS ignore."""
+"""The error that IF EXISTS or IF NOT EXISTS suppresses, for each kind of statement."""
 _ROW_GROUP_BYTES = 64 << 20
 
 
@@ -89,9 +90,9 @@ def ingest(
     """Adds rows to a table, and returns their number.
 
     Args:
-        scope: The call.
+        scope: The call's scope.
         name: The table's full name.
-        rows: Their columns are matched with the table's by name.
+        rows: The rows. Their columns are matched with the table's by name.
         create: Whether to create a missing table, and its namespace.
         existing: What to do with an existing table: "fail", "append" or "replace".
     """
@@ -118,7 +119,7 @@ def _change_catalog(warehouse: Warehouse, name: Name, statement: Statement) -> N
 
 
 def _add_columns(scope: Scope, name: Name, statement: Statement) -> None:
-    """Changes only the schema. Readers take a column that a file lacks for null."""
+    """Adds columns to the schema. No file is rewritten, because a missing column reads as null."""
     fields = iceberg_schema(declared_schema(scope, statement.sql, is_added=True)).fields
     if reserved := [it.name for it in fields if it.name[:1] in ("", "#")]:
         raise InvalidArgument(f"a column's name cannot be empty or start with #: {reserved[0]!r}")
@@ -151,7 +152,7 @@ def _create(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.
 
 
 def _uuid_columns(scope: Scope, query: Query, result: pa.Schema) -> set[str]:
-    """Where a query meets UUIDs, 16 bytes are one, unless a table has such a column as bytes."""
+    """Returns the columns whose 16-byte values count as UUIDs, if the query involves any UUID."""
     fields = [field for table in scope.tables.values() for field in table.schema().fields]
     if query.casts_to_uuid or any(it.field_type == UUIDType() for it in fields):
         return set(result.names) - {it.name for it in fields if it.field_type == FixedType(16)}
@@ -218,14 +219,10 @@ def copy_to_file(scope: Scope, query: Query, options: Mapping[str, str]) -> int:
 
     def groups() -> Iterator[pa.Table]:
         nonlocal count
-        held, held_bytes = [], 0
-        for batch in query.batches(schema):
-            held.append(batch)
-            count, held_bytes = count + batch.num_rows, held_bytes + batch.nbytes
-            if held_bytes >= min(_ROW_GROUP_BYTES, scope.limits.memory_bytes // 16):
-                yield pa.Table.from_batches(held)
-                held, held_bytes = [], 0
-        yield pa.Table.from_batches(held, schema)
+        group_bytes = min(_ROW_GROUP_BYTES, scope.limits.memory_bytes // 16)
+        for batches in gathered(query.batches(schema), group_bytes):
+            count += sum(map(len, batches))
+            yield pa.Table.from_batches(batches)
 
     with scope.volume(volume).open(path, "wb") as file:
         write(file, schema, groups())
@@ -241,7 +238,7 @@ def _write_parquet(file: IO[bytes], schema: pa.Schema, groups: Iterator[pa.Table
 
 
 def _write_csv(file: IO[bytes], schema: pa.Schema, groups: Iterator[pa.Table]) -> None:
-    """Every value is in quotes, so that a null differs from an empty text."""
+    """Writes CSV with every value in quotes, so that a null differs from an empty string."""
 
     def line(values: tuple[object, ...]) -> bytes:
         cells = (

@@ -18,7 +18,7 @@ from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.sources.iceberg import arrow_schema
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.source import plain_type
-from holdfast_gateways.sql.syntax.tokens import Tokens, quoted
+from holdfast_gateways.sql.syntax.tokens import NUMBER, Tokens, quoted
 from holdfast_gateways.tables.corrections import iceberg_schema, stage
 
 _UNENFORCED = re.compile(
@@ -71,7 +71,7 @@ def declared_schema(scope: Scope, columns: str, is_added: bool = False) -> pa.Sc
 
 
 def storable_schema(schema: pa.Schema, uuid_columns: Collection[str]) -> pa.Schema:
-    """Returns the columns in types that Iceberg has. DataFusion knows a UUID only as 16 bytes."""
+    """Returns the schema in Iceberg's types. 16-byte columns in `uuid_columns` become UUIDs."""
     if len(set(schema.names)) < len(schema):
         raise InvalidArgument("two columns have the same name: rename one with AS")
     fields = (it.with_type(plain_type(it.type, _storable)) for it in schema)
@@ -95,9 +95,9 @@ def _storable(kind: pa.DataType) -> pa.DataType:
 def redefine(
     transaction: Transaction, schema: pa.Schema, partitioning: Sequence[str] | None
 ) -> None:
-    """Gives a table that is being emptied other columns or partitions, unless it has these.
+    """Changes the columns and partitioning of a table whose rows are all being replaced.
 
-    A column of the same name and type stays, and without `partitioning` so do its partitions.
+    A column with the same name and type is kept. Without `partitioning`, so are its partitions.
     """
     old = transaction.table_metadata.schema()
     new = assign_fresh_schema_ids(iceberg_schema(schema))
@@ -147,11 +147,8 @@ def _partition_field(tokens: Tokens) -> tuple[str, transforms.Transform[object, 
             at, transform = 0, "identity"
         case [name, "(", _, ")"] if name.removesuffix("S") in _TRANSFORMS:
             at, transform = 2, _TRANSFORMS[name.removesuffix("S")]
-        case ["BUCKET" | "TRUNCATE" as name, "(", first, ",", second, ")"] if "0" in (
-            first,
-            second,
-        ):
-            at, size = (4, tokens.texts[2]) if first == "0" else (2, tokens.texts[4])
+        case ["BUCKET" | "TRUNCATE" as name, "(", first, ",", last, ")"] if NUMBER in (first, last):
+            at, size = (4, tokens.texts[2]) if first == NUMBER else (2, tokens.texts[4])
             if not size.isdecimal() or not 0 < int(size) < 2**31:
                 raise InvalidArgument(f"{tokens.sql} needs a whole number above 0")
             transform = f"{name.lower()}[{size}]"
