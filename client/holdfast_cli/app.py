@@ -67,7 +67,7 @@ def shared_options(
     show_version: ShowVersion = False,
 ) -> None:
     """Collects the connection options for the command."""
-    from holdfast_cli.connection import ConnectionOptions  # It imports the whole client.
+    from holdfast_cli.connection import ConnectionOptions  # That module imports the whole client.
 
     context_file = home_expanded(context_file)
     path = context_file or Context.default_path()

@@ -18,14 +18,14 @@ from holdfast_kvstore.runtime.progress import START_S_MAX
 
 LOCK_FILE = "up.lock"
 _START_DEADLINE_S = 2 * START_S_MAX
-"""Longer than the deadlines of the start's own steps, whose errors say more."""
+"""Longer than the deadlines of the startup steps, so that their more specific errors come first."""
 _FLOCK = struct.Struct("hhqqi4x")
 """Linux's `struct flock`: type, whence, start, length and process id."""
 
 
 class Detached:
     """A child process that shares the terminal until the cluster is ready, so that the user sees
-    the progress and any error. The parent waits for that, and then exits."""
+    the progress and any error. The parent exits once the child is ready or has failed."""
 
     def __init__(self) -> None:
         """Forks, and returns only in the child. Call it before any thread or channel exists."""
@@ -84,7 +84,7 @@ class UpProcess:
             self._descriptor = os.open(directory / LOCK_FILE, os.O_RDONLY)
 
     def pid(self) -> int | None:
-        """Returns None if it is not running, and 0 if it runs in another PID namespace."""
+        """Returns the process id: None if it is not running, and 0 in another PID namespace."""
         if self._descriptor is None:
             return None
         query = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
@@ -92,6 +92,5 @@ class UpProcess:
         return None if kind == fcntl.F_UNLCK else max(0, int(pid))
 
     def close(self) -> None:
-        """Closes the lock file."""
         if self._descriptor is not None:
             os.close(self._descriptor)

@@ -37,7 +37,7 @@ _MISSING = {
 
 @dataclass(frozen=True, slots=True)
 class ConnectionOptions:
-    """The global options. Secrets are held by reference only."""
+    """The global options. Keys and secrets are references such as `file:PATH`, not values."""
 
     address: str
     tenant: str
@@ -68,7 +68,7 @@ class ConnectionOptions:
         return configured or (None if self.key else WebIdentity.of_aws_variables())
 
     def assume_role(self) -> AccessKey:
-        """Returns a new key of the role. Raises ConfigInvalid without one."""
+        """Returns a new access key of the role. Raises ConfigInvalid if no role is configured."""
         if (identity := self.identity()) is None:
             raise ConfigInvalid("this command needs --role and --token-file")
         address = self.required("address")

@@ -8,7 +8,7 @@ from holdfast import errors
 
 
 class ExitCode(IntEnum):
-    """Stable: scripts may rely on them."""
+    """The exit statuses. They are stable, so scripts may rely on them."""
 
     OK = 0
     FAILED = 1

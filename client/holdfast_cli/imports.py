@@ -12,10 +12,10 @@ _THREADS = "OPENBLAS_NUM_THREADS"
 
 @contextmanager
 def importing() -> Iterator[None]:
-    """Loads modules without garbage collections, and numpy without threads.
+    """Speeds up the block's imports: it pauses garbage collection, and gives numpy one thread.
 
     Modules are never garbage. numpy would start a spinning thread on each core, although no command
-    multiplies matrices. Workers that do are other processes, which get the user's own variables.
+    multiplies matrices. The variable is restored afterwards, so workers do not inherit it.
     """
     is_chosen = _THREADS in os.environ
     os.environ.setdefault(_THREADS, "1")

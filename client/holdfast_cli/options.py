@@ -87,7 +87,7 @@ def _show_version(wanted: bool) -> None:
 
 
 def _option(help_text: str, names: list[str], variables: list[str]) -> object:
-    # Typer's own list of the variables leaves too little room in 80 columns.
+    # The help text names the variable, because Typer's own note is too wide for 80 columns.
     return typer.Option(
         *names,
         envvar=variables,

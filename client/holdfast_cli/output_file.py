@@ -1,4 +1,4 @@
-"""Writes results and new keys to files: atomically, and over an existing one only when told to."""
+"""Writes results and new keys to files atomically. Overwriting a file needs --force."""
 
 from __future__ import annotations
 
@@ -28,9 +28,8 @@ KeyFile = Annotated[
 def output_file(path: Path, *, overwrite: bool, private: bool = False) -> Iterator[BinaryIO]:
     """Yields a file that takes the place of `path` if the block ends without an exception.
 
-    Devices and pipes are written directly. private: only the owner may read the file.
-
-    Raises InvalidArgument if `path` has content and `overwrite` is false, and OSError.
+    Devices and pipes are written directly. With `private`, only the owner may read the file. Raises
+    InvalidArgument if `path` has content and `overwrite` is false, and OSError.
     """
     if path.exists() and not path.is_file():
         with path.open("wb") as file:
@@ -56,7 +55,7 @@ def output_file(path: Path, *, overwrite: bool, private: bool = False) -> Iterat
 
 
 def _check_overwrite(path: Path, overwrite: bool) -> None:
-    """An empty file, such as one from `mktemp`, has nothing to lose."""
+    """Refuses to overwrite a file unless it is empty, such as one from `mktemp`."""
     if not overwrite and path.exists() and path.stat().st_size:
         raise InvalidArgument(
             f"{path} already exists: choose another file, or pass --force to overwrite it"

@@ -1,8 +1,7 @@
-"""What both sides of Holdfast's KV tier agree on.
+"""The code that clients, metadata nodes and data nodes share.
 
-Only the readers of secrets, configuration and PEM files do input or output. The modules
-`keys`, `placement`, `secret` and `tickets` are used by name, since their functions have short
-names; values and errors are here.
+Values and errors are exported here. The modules `keys`, `placement`, `secret` and `tickets` are
+exported whole, because their functions' short names need the module's name in front.
 """
 
 from typing import TYPE_CHECKING
@@ -22,7 +21,7 @@ _EXPORTS = {
     ".security.tickets": "Ticket TicketKind",
     ".segments": "HasBytes Plane Segments contiguous",
 }
-"""What is imported at its first use. Type checkers read the same names below."""
+"""The names to import lazily, by module. The imports below repeat them for type checkers."""
 
 if TYPE_CHECKING:
     from holdfast_kvstore import errors, keys, placement

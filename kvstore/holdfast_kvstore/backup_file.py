@@ -27,7 +27,7 @@ def header_of(manifest: BackupManifest) -> bytes:
 
 @contextmanager
 def created(path: Path, scratch: Path) -> Iterator[BinaryIO]:
-    """Yields a file to write a backup to, which lies in the folder `scratch` until it is complete.
+    """Yields a file for a backup. It is kept in the folder `scratch` until it is complete.
 
     It then appears at `path`, verified, durable, and readable by its owner alone. Raises OSError.
     """

@@ -17,7 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 WINDOW_S = 3600
-"""The mean lifetime of a count, so that a sum is about that of the last hour."""
+"""The time constant of the exponential decay, so that a sum covers about the last hour."""
 _IDLE_S_MAX = 24 * WINDOW_S
 
 TRAFFIC = slice(0, 4)
@@ -64,5 +64,4 @@ class RecentCounts:
             self._sums = {key: it for key, it in self._sums.items() if now_s - it[0] < _IDLE_S_MAX}
 
     def remove(self, owner: Owner) -> None:
-        """Forgets an owner."""
         del self._sums[owner]

@@ -5,7 +5,7 @@ metadata, so that a caller catches the class that the server raised. A lookup th
 is never an exception; per-key results say so.
 """
 
-# What users catch reads better as `NotFound` than as `NotFoundError`.
+# Exception names have no "Error" suffix: `except NotFound` reads better.
 # ruff: noqa: N818
 
 from __future__ import annotations
@@ -196,7 +196,7 @@ class NotADirectory(FailedPrecondition):
 
 
 class Expired(FailedPrecondition):
-    """A position in a change log, or a lease on data, is too old. Start again from the present."""
+    """A change log position or a slice lease is too old. Start again from the current state."""
 
     code = "expired"
 
@@ -257,7 +257,7 @@ class Busy(Unavailable):
     grpc_status = "RESOURCE_EXHAUSTED"
 
     THROTTLED: ClassVar[str] = Reason.THROTTLED.value
-    """The value of `details["reason"]` if a healthy server is holding the tenant back."""
+    """The value of `details["reason"]` if a healthy server is throttling the tenant."""
 
 
 class DeadlineExceeded(HoldfastError):
@@ -411,7 +411,7 @@ def from_wire(code: str, message: str, details: Mapping[str, str]) -> HoldfastEr
     """
     found = _CLASSES.get(code, HoldfastError)
     error = found.__new__(found)
-    # Not by name: a detail may have any, that of a parameter too.
+    # Bypass the constructor, because a detail's name could clash with one of its parameters.
     Exception.__init__(error, message)
     error.details = dict(details)
     if code not in _CLASSES:

@@ -9,12 +9,12 @@ from typing import NamedTuple
 FUNCTION_PROPERTY = "holdfast.function"
 """Marks the topic of a function's events, and holds the function's name."""
 SOURCE_PROPERTY = "holdfast.function.topic"
-"""Names the further topic that the function reads."""
+"""The property that names the source topic, if the function also reads one."""
 BASELINE_PROPERTY = "holdfast.function.baseline"
-"""Names that topic too, once the function has had an offset in each of its partitions. A partition
-without one is then newer than the function, so all that it has dropped is lost."""
+"""The property that repeats the source topic's name once the function has an offset in each of its
+partitions. A partition without an offset is then new, so every record that it dropped is lost."""
 _METADATA = re.compile(r"lost=([0-9]{1,18})\0?")
-"""confluent-kafka sends the terminator of its C string."""
+"""The metadata of a committed offset. confluent-kafka appends its C string's terminating NUL."""
 
 
 class Progress(NamedTuple):
@@ -22,7 +22,7 @@ class Progress(NamedTuple):
 
     offset: int = 0
     lost: int = 0
-    """Events before `offset` that were dropped before a worker got them."""
+    """The number of events before `offset` that were dropped before a worker got them."""
 
     @classmethod
     def of(cls, offset: int, metadata: str) -> Progress:
@@ -32,11 +32,11 @@ class Progress(NamedTuple):
 
     @property
     def metadata(self) -> str:
-        """What is committed with the offset."""
+        """The metadata string that is committed with the offset."""
         return f"lost={self.lost}" if self.lost else ""
 
     def lost_before(self, start_offset: int, restore_gaps: Sequence[int]) -> int:
-        """Returns all lost events, given that the records before `start_offset` are gone."""
+        """Returns the total of lost events, given that records before `start_offset` are gone."""
         return self.lost + used_offsets(self.offset, start_offset, restore_gaps)
 
 

@@ -7,7 +7,7 @@ from enum import StrEnum
 
 
 class Reason(StrEnum):
-    """An error has at most one. It travels as an entry of the error's `details`."""
+    """The reason of an error. An error has at most one, which is sent in its `details`."""
 
     # Reaching the cluster
     UNREACHED = "unreached"
@@ -15,7 +15,7 @@ class Reason(StrEnum):
     UNTRUSTED = "untrusted"
     """The CA did not sign the server's certificate."""
     THROTTLED = "throttled"
-    """A healthy server is holding the tenant back."""
+    """A healthy server is throttling the tenant."""
     NO_CHECKPOINT = "no_checkpoint"
     """A member is still taking the checkpoint that another has asked for."""
     REPAIRING = "repairing"
@@ -96,7 +96,7 @@ class Reason(StrEnum):
 
     @property
     def detail(self) -> tuple[str, str]:
-        """Its key and value in `details`."""
+        """The key and value that represent this reason in an error's `details`."""
         return _OWN_DETAILS.get(self, ("reason", self.value))
 
 
@@ -109,10 +109,10 @@ _OWN_DETAILS = {
     Reason.WAIT: ("route", "wait"),
     Reason.WORKER_ENDED: ("worker", "ended"),
 }
-"""Released programs know these reasons by keys of their own."""
+"""The reasons that older releases expect under keys of their own, instead of under "reason"."""
 _BY_DETAIL = {reason.detail: reason for reason in Reason}
 ROUTES = frozenset((Reason.ADOPT, Reason.MOVED, Reason.WAIT))
-"""After these, the client sends an operation on a shared volume again."""
+"""The reasons after which a client resends an operation on a shared volume."""
 
 
 def reason_of(details: Mapping[str, str]) -> Reason | None:

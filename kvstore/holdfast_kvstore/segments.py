@@ -20,7 +20,7 @@ from holdfast_kvstore.errors import InvalidArgument
 _INT64_MIN, _INT64_MAX = -(2**63), 2**63 - 1
 Indices = npt.NDArray[np.integer] | Sequence[int]
 PLANES_MAX = 4_096
-"""Planes of one segment list."""
+"""The maximum number of planes in one `Segments`."""
 
 
 class HasBytes(Protocol):
@@ -83,14 +83,14 @@ class Plane:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Segments:
-    """The memory of a batch of blocks, checked against its regions when it is made.
+    """The locations of a batch of blocks in memory regions.
 
-    Raises InvalidArgument that names the first block and plane outside of its region.
+    The constructor raises InvalidArgument that names a block and plane outside its region.
     """
 
     planes: tuple[Plane, ...]
     indices: npt.NDArray[np.int64]
-    """int64[blocks]: which block of the layout each key of the batch is."""
+    """int64[blocks]: for each key of the batch, the index of its block in the planes."""
 
     def __post_init__(self) -> None:
         planes = as_planes(self.planes)
@@ -110,7 +110,7 @@ class Segments:
             raise InvalidArgument(
                 f"index {int(indices.max())} does not fit in a signed 64-bit integer"
             )
-        # A copy: the check below must hold for as long as the list is used.
+        # Keep a read-only copy, so that the caller cannot invalidate the bounds check below.
         kept = np.array(indices, dtype=np.int64, order="C")
         kept.flags.writeable = False
         object.__setattr__(self, "planes", planes)
@@ -126,7 +126,7 @@ class Segments:
             try:
                 nbytes = plane.region.nbytes
                 inside = first + min(ends) >= 0 and end + max(ends) <= nbytes
-            except (AttributeError, TypeError):  # no size, or one that is no number
+            except (AttributeError, TypeError):  # The region has no numeric `nbytes`.
                 raise InvalidArgument(
                     f"the region of plane {number} is a {type(plane.region).__name__}, it must be "
                     "a Region: register the memory first"
@@ -143,16 +143,16 @@ class Segments:
 
     @property
     def blocks(self) -> int:
-        """Blocks of the batch."""
+        """The number of blocks in the batch."""
         return int(self.indices.size)
 
     @property
     def block_bytes(self) -> int:
-        """Bytes of each block, over all planes."""
+        """The size of each block, summed over all planes."""
         return sum(plane.bytes_per_block for plane in self.planes)
 
     def pieces(self, block: int) -> list[tuple[HasBytes, int, int]]:
-        """(region, offset, bytes) of every run of one block, in order."""
+        """Returns (region, offset, bytes) for every run of one block, in order."""
         index = int(self.indices[block])
         return [
             (
@@ -166,7 +166,7 @@ class Segments:
 
 
 def as_planes(planes: Iterable[Plane]) -> tuple[Plane, ...]:
-    """`planes` as a tuple. Raises InvalidArgument for what cannot be gone through."""
+    """Returns `planes` as a tuple. Raises InvalidArgument if it is not iterable."""
     if isinstance(planes, tuple):
         return planes
     if isinstance(planes, Plane):
@@ -180,15 +180,15 @@ def as_planes(planes: Iterable[Plane]) -> tuple[Plane, ...]:
 
 
 def as_array(indices: Indices) -> npt.NDArray[Any]:
-    """`indices` as an array; an empty list, which numpy makes float64, as int64[0].
+    """Returns `indices` as an array. An empty list becomes int64, instead of numpy's float64.
 
-    Raises InvalidArgument for what is no array. Its kind and shape are left to be checked.
+    Raises InvalidArgument if the conversion fails. The caller checks the type and the shape.
     """
     if isinstance(indices, np.ndarray) and indices.size:
         return indices
     try:
         array = np.asarray(indices)
-    except (TypeError, ValueError) as error:  # ragged lists; tensors in GPU memory
+    except (TypeError, ValueError) as error:  # A ragged list, or a tensor in GPU memory.
         raise InvalidArgument(
             f"indices are a {type(indices).__name__} that cannot be converted to integers[blocks]: "
             f"{error}"
@@ -210,11 +210,11 @@ def contiguous(
     offsets: Indices | None = None,
     base: int = 0,
 ) -> Segments:
-    """Blocks that each lie in one piece.
+    """Returns the `Segments` of blocks that are each contiguous in `region`.
 
-    `indices`: block i at base + indices[i] * block_bytes. `offsets`: block i at base +
-    offsets[i], bytes. Neither: as many blocks as fit behind `base`, one after the other. Raises
-    InvalidArgument for both at once or anything outside of the region.
+    Block i starts at `base + indices[i] * block_bytes`, or at `base + offsets[i]`. With neither
+    argument, consecutive blocks fill the region from `base` on. Raises InvalidArgument if both are
+    given, or if a block lies outside the region.
     """
     if indices is not None and offsets is not None:
         raise InvalidArgument("give indices or offsets, not both")

@@ -31,7 +31,7 @@ def printable_lines(text: str) -> str:
 
 
 def shortened(text: str, bytes_max: int) -> str:
-    """Fits a message into a gRPC status by cutting out the middle: the end says what to do."""
+    """Shortens a message for a gRPC status. It cuts the middle, because the end says what to do."""
     data = text.encode()
     # gRPC percent-encodes a message, which triples the size of non-ASCII text.
     limit = bytes_max if text.isascii() else bytes_max // 3

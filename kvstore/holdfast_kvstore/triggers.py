@@ -16,15 +16,15 @@ from holdfast_proto.triggers_pb2 import TriggerSpec
 KINDS = ("put", "write", "attributes", "mkdir", "delete", "rollback", "overflow")
 """The kinds of events on a volume. A rename is a delete and a put."""
 EVENT_TYPE_PREFIX = "holdfast."
-"""With the kind, it makes the `type` of a CloudEvent."""
+"""A CloudEvent's `type` is this prefix followed by the kind of event."""
 CONTENT_TYPE = ("content-type", b"application/cloudevents+json")
 """The header of a record that holds a CloudEvent in structured mode."""
 BACKLOG_MAX = 1_000_000
-"""Changes that a volume keeps for its triggers, whatever its `changes_kept`."""
+"""The limit on the changes that a volume keeps for its triggers, regardless of `changes_kept`."""
 TRIGGERS_MAX = 1000
-"""Triggers of one tenant."""
+"""The maximum number of triggers of one tenant."""
 VOLUME_TRIGGERS_MAX = 100
-"""Triggers on one volume."""
+"""The maximum number of triggers on one volume."""
 DESCRIPTION_CHARACTERS_MAX = 1024
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
 _TEXT_CHARACTERS_MAX = {"topic": 249, "schedule": 256, "description": DESCRIPTION_CHARACTERS_MAX}

@@ -1,4 +1,4 @@
-"""The checks of the cluster, for a machine that may ask as an operator."""
+"""The checks of the cluster that need an operator's credentials."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from holdfast_cli.output.nodes import maintenance_lines
 
 _SUBJECT = "durable capacity"
 _NEARLY_ALL_CONNECTIONS = 0.75
-"""One tenant alone is refused at 82 % of a node's limit, or later."""
+"""A node refuses a single tenant's connections at 82 % of its limit at the earliest."""
 _RAISE_CONNECTIONS = (
     "raise the node's limit of open files (LimitNOFILE=), from which the default follows, or set a "
     "higher serving.connections_max; or lower the clients' connections_per_node"
@@ -34,8 +34,8 @@ def check_connections(admin: AdminClient) -> list[Finding]:
 
 
 def check_durable_capacity(admin: AdminClient) -> list[Finding]:
-    """One finding for each node that is short of durable capacity, or one for the whole cluster if
-    none is. Nothing without durable spaces. Raises the cluster's errors."""
+    """Returns a finding for each node that is short of durable capacity, or else one for the whole
+    cluster. Returns none without durable spaces. Raises the cluster's errors."""
     found = admin.status()
     if not found.durable_spaces:
         return []
@@ -56,8 +56,8 @@ def check_problems(admin: AdminClient) -> list[Finding]:
 
 
 def check_redundancy(admin: AdminClient) -> list[Finding]:
-    """One finding for each redundancy in use, and for each node that lacks a part of what it should
-    hold. Raises what the cluster answers."""
+    """Returns a finding for each redundancy scheme in use, and for each node that has chunks to
+    rebuild. Raises the cluster's errors."""
     found = admin.status()
     findings = []
     for survival, line in zip(found.survivals, fault_tolerance_lines(found), strict=True):

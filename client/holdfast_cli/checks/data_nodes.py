@@ -1,4 +1,4 @@
-"""Whether the data nodes that are installed on this host fit its memory, cores and drives."""
+"""Checks that the data nodes installed on this host fit its memory, cores and drives."""
 
 from __future__ import annotations
 
@@ -30,15 +30,15 @@ class _Node:
     name: str
     config: DataNodeConfig
     cores: frozenset[int]
-    """Those on which it runs, or on which it would run if it were started."""
+    """The cores on which the data node runs, or would run if it were started."""
     numa_node: int | None
-    """That of its drive."""
+    """The NUMA node of the data node's drive."""
 
 
 def check_data_nodes(
     folder: Path, topology: Topology | None = None, proc: Path = Path("/proc")
 ) -> list[Finding]:
-    """Checks the nodes whose `datanode*.toml` is in `folder`. Without any, it finds nothing."""
+    """Checks the nodes whose `datanode*.toml` is in `folder`. Returns [] if there are none."""
     topology = topology or Topology()
     try:
         loaded = {file: _load(file) for file in _config_files(folder)}
@@ -74,7 +74,7 @@ def _config_files(folder: Path) -> list[Path]:
     files = sorted(file for file in folder.iterdir() if file.match("datanode*.toml"))
     if not (folder / "install.env").exists():
         return files
-    # The installer leaves the files of nodes that were taken off the list.
+    # The installer keeps the configuration files of nodes that install.env no longer lists.
     installed = re.split(r"[\s=']", (folder / "install.env").read_text())
     return [file for file in files if file.name in installed]
 

@@ -1,4 +1,4 @@
-"""What the machine offers: io_uring and direct I/O for flash, a disciplined clock, FUSE, a GPU."""
+"""The checks of io_uring and direct I/O for flash, clock synchronization, FUSE and GPUs."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ _PARAMS_BYTES = 120
 _UNSYNCHRONISED = 0x40
 _TIMEX_BYTES = 208
 _STATUS_OFFSET = 40
-"""Of `status` in struct timex with 64-bit longs."""
+"""The offset of `status` in `struct timex` with 64-bit longs."""
 _CLOCK_ERROR = 5
 _SUBJECT = "GPU"
 _STAGING_BYTES = 1 << 20
 
 
 def check_io_uring() -> list[Finding]:
-    """Whether the kernel lets this process use io_uring."""
+    """Checks whether the kernel lets this process use io_uring."""
     library = ctypes.CDLL(None, use_errno=True)
     parameters = ctypes.create_string_buffer(_PARAMS_BYTES)
     descriptor = library.syscall(_IO_URING_SETUP, 1, parameters)
@@ -48,7 +48,7 @@ def check_io_uring() -> list[Finding]:
 
 
 def check_direct_io(folder: Path) -> list[Finding]:
-    """Whether a data node's flash file in `folder` would pass the page cache by."""
+    """Checks whether a flash file in `folder` could bypass the page cache with O_DIRECT."""
     subject = "direct I/O"
     try:
         with tempfile.NamedTemporaryFile(dir=folder) as file:
@@ -61,7 +61,7 @@ def check_direct_io(folder: Path) -> list[Finding]:
 
 
 def check_clock() -> list[Finding]:
-    """Asks the kernel whether something keeps its clock in step: credentials carry the time."""
+    """Checks that the kernel's clock is synchronized, because credentials contain a timestamp."""
     library = ctypes.CDLL(None, use_errno=True)
     timex = ctypes.create_string_buffer(_TIMEX_BYTES)
     state = library.adjtimex(timex)
@@ -79,7 +79,7 @@ def check_clock() -> list[Finding]:
 
 
 def check_fuse() -> list[Finding]:
-    """Checks whether this user can mount. That is only a note, because nothing else needs FUSE."""
+    """Checks whether this user can mount. A failure is only a note, as only mounts need FUSE."""
     if (missing := missing_requirement()) is None:
         return [fine("FUSE", "volumes can be mounted")]
     reason, advice = missing
@@ -87,9 +87,9 @@ def check_fuse() -> list[Finding]:
 
 
 def check_gpu(root: Path = Path("/"), rdma_device: str = "") -> list[Finding]:
-    """Shows each GPU's ports and tests GPUDirect, if NVIDIA's driver is there.
+    """Reports each GPU's RDMA ports and tests GPUDirect, if NVIDIA's driver is loaded.
 
-    root: where `dev` lies. rdma_device: as for `connect`.
+    `root` is the directory that contains `dev`, and `rdma_device` is the argument of `connect`.
     """
     if not (root / "dev/nvidiactl").exists():
         return []

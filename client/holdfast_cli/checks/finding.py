@@ -10,11 +10,11 @@ from holdfast_cli.output.console import say, styled, table
 
 
 class Level(Enum):
-    """How much it matters."""
+    """The severity of a finding."""
 
     FINE = "fine"
     NOTE = "note"
-    """Works, could be faster, or is not there and not needed."""
+    """Something works but could be faster, or an optional feature is missing."""
     PROBLEM = "problem"
     """Something will not work."""
 
@@ -24,7 +24,7 @@ _COLORS = {Level.FINE: "green", Level.NOTE: "yellow", Level.PROBLEM: "red"}
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What was found and what to do about it."""
+    """The result of one check, with advice on what to do about it."""
 
     subject: str
     level: Level
@@ -33,17 +33,17 @@ class Finding:
 
 
 def fine(subject: str, found: str) -> Finding:
-    """All is well."""
+    """Returns a finding that needs no action."""
     return Finding(subject, Level.FINE, found)
 
 
 def note(subject: str, found: str, advice: str) -> Finding:
-    """Works, could be better."""
+    """Returns a finding about something that works, but could be better."""
     return Finding(subject, Level.NOTE, found, advice)
 
 
 def problem(subject: str, found: str, advice: str) -> Finding:
-    """Does not work."""
+    """Returns a finding about something that does not work."""
     return Finding(subject, Level.PROBLEM, found, advice)
 
 

@@ -1,4 +1,4 @@
-"""What `holdfast up` looks at before it starts anything."""
+"""The checks that `holdfast up` runs before it starts any daemon."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _OPTIONS = (("data_nodes", "--data-nodes"), ("arena_mib", "--arena-mib"))
 
 
 def check_arenas(layout: LocalLayout) -> None:
-    """Raises InvalidArgument if the arenas, which are touched at the start, do not fit now."""
+    """Raises InvalidArgument if free memory cannot hold the arenas, which startup pre-faults."""
     free_bytes = room_for_memory()
     if free_bytes is None:
         return
@@ -33,8 +33,8 @@ def check_arenas(layout: LocalLayout) -> None:
 
 
 def changes_of(layout: LocalLayout, folder: Path | None) -> Iterator[str]:
-    """What differs from the cluster that was started in `folder` before; nothing for a new one.
-    Whatever makes the folder unfit is left to the start, which says it."""
+    """Yields a warning for each way in which `layout` differs from the last run in `folder`. An
+    unreadable folder yields nothing, because starting the cluster reports that error."""
     if folder is None:
         return
     try:

@@ -1,4 +1,4 @@
-"""Memory: how much there is, what this process may lock, huge pages."""
+"""The checks of free memory, resource limits and huge pages."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _HUGE = Path("/sys/kernel/mm/transparent_hugepage")
 
 
 def check_memory() -> list[Finding]:
-    """Free memory, the limit of the control group, sealed memory."""
+    """Checks the free memory, the cgroup's limit, and that a sealed memfd can be created."""
     memory = meminfo()
     free = memory.get("MemAvailable", 0)
     found = [
@@ -64,7 +64,7 @@ def _sealed_memory() -> Finding:
 
 
 def check_limits() -> list[Finding]:
-    """Locked memory (RDMA registers with it) and open files."""
+    """Checks the limits on open files and on locked memory, which RDMA registration needs."""
     locked = resource.getrlimit(resource.RLIMIT_MEMLOCK)[0]
     files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     if _may_lock_anything():
@@ -90,7 +90,7 @@ def check_limits() -> list[Finding]:
 
 
 def _may_lock_anything() -> bool:
-    """The capability lifts the limit, but not within a user namespace."""
+    """Returns whether CAP_IPC_LOCK lifts the limit. It has no effect in a user namespace."""
     users = Path("/proc/self/uid_map")
     if users.exists() and users.read_text().split() != _ALL_USERS:
         return False
@@ -99,7 +99,7 @@ def _may_lock_anything() -> bool:
 
 
 def check_huge_pages() -> list[Finding]:
-    """Transparent huge pages for a client's own arrays, and for what `Space.allocate` gives."""
+    """Checks transparent huge pages for private memory and for `Space.allocate`'s shared memory."""
     found = []
     for subject, name, wanted in (
         ("huge pages", "enabled", ("always", "madvise")),
@@ -121,7 +121,7 @@ def check_huge_pages() -> list[Finding]:
 
 
 def _chosen(text: str) -> str:
-    """The word in brackets of "always [madvise] never"."""
+    """Returns the word in brackets, such as "madvise" for "always [madvise] never"."""
     return text.partition("[")[2].partition("]")[0]
 
 

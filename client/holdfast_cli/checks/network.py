@@ -1,4 +1,4 @@
-"""Ports on this machine, and whether the known cluster can be reached."""
+"""The checks that the default ports are free and that the configured cluster is reachable."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from holdfast_kvstore.settings.addresses import split_addresses
 DEFAULT_PORTS = {7300: "metadata node", 7400: "data node"}
 CONNECT_S = 1.0
 CERTIFICATE_DAYS_MIN = 30
-"""Fewer days until a member's certificate ends are worth a note."""
+"""A member's certificate that expires in fewer days than this is reported."""
 
 
 def check_ports() -> list[Finding]:
-    """Whether the daemons' usual ports are free."""
+    """Checks whether the daemons' default ports are free."""
     found = []
     for port, daemon in DEFAULT_PORTS.items():
         with socket.socket() as probe:
@@ -40,15 +40,15 @@ def check_ports() -> list[Finding]:
 
 
 def check_reachable(address: str, ca_file: str = "", wait_s: float = CONNECT_S) -> list[Finding]:
-    """Whether each known metadata member accepts connections, and until when its certificate holds.
+    """Checks that each metadata node accepts connections, and when its certificate expires.
 
-    ca_file: PEM file that it is checked with; empty where members are spoken to without TLS.
+    `ca_file` is the PEM file that verifies the certificates. It is empty if TLS is off.
     """
     if not address:
         return [note("cluster", "none is configured", "`holdfast up` starts one on this machine")]
     tls = None
     if ca_file:
-        # Not the default context: it may refuse what the clients, who use gRPC, accept.
+        # Python's default SSL context may refuse certificates that gRPC clients accept.
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.set_alpn_protocols(["h2"])
         try:

@@ -1,4 +1,4 @@
-"""Whether payload can move by RDMA: devices, addresses, rights, and pyverbs for callers."""
+"""The checks for RDMA: devices, addresses, permissions, and pyverbs for clients."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _SUBJECT = "RDMA"
 
 
 def check_rdma(root: Path = Path("/")) -> list[Finding]:
-    """Every device, then what callers need besides. root: where `sys` and `dev` lie."""
+    """Checks each RDMA device, its permissions and pyverbs. `root` contains `sys` and `dev`."""
     folder = root / "sys/class/infiniband"
     devices = sorted(folder.iterdir()) if folder.is_dir() else []
     if not devices:
@@ -44,8 +44,8 @@ def _device(device: Path) -> Finding:
 
 
 def _addresses(port: Path) -> list[str]:
-    """Index and address of the GIDs that routes can lead to. Every Ethernet port has one of its
-    link alone, which does not count."""
+    """Returns the index and address of each routable GID of a port. The link-local GID, which every
+    Ethernet port has, is left out."""
     if (port / "link_layer").read_text().strip() == "InfiniBand":
         return ["0 is InfiniBand"]
     found = []
@@ -53,7 +53,7 @@ def _addresses(port: Path) -> list[str]:
         try:
             is_usable = kind.read_text().strip() == "RoCE v2"
             gid = IPv6Address((port / "gids" / kind.name).read_text().strip())
-        except OSError:  # a free place of the table
+        except OSError:  # This entry of the GID table is unused.
             continue
         if is_usable and not gid.is_unspecified and not gid.is_link_local:
             found.append(f"{kind.name} is {gid.ipv4_mapped or gid}")
@@ -87,7 +87,7 @@ def _opening(devices: list[Path]) -> list[Finding]:
 
 
 def _verbs(devices: list[str]) -> Finding:
-    """Makes a queue pair on each of them, as a caller does."""
+    """Checks that pyverbs can create a queue pair on each device, as a client does."""
     try:
         check_library()
     except Unsupported as error:
@@ -99,7 +99,7 @@ def _verbs(devices: list[str]) -> Finding:
     for name in devices:
         try:
             check_queue_pair(name)
-        except Exception as error:  # pyverbs has errors of its own
+        except Exception as error:  # pyverbs raises its own exception types.
             advice = "" if isinstance(error, Unsupported) else "; see locked memory above"
             text = f"cannot create a queue pair on {name}: clients use TCP there"
             return note(_SUBJECT, text, f"{error}{advice}")

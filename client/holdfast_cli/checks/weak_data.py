@@ -1,4 +1,4 @@
-"""The check for volumes and topics that are weaker than the cluster allows."""
+"""The check for volumes and topics with less redundancy than the cluster allows."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from holdfast_cli.output.console import counted
 
 
 def check_weak_data(admin: AdminClient) -> list[Finding]:
-    """Returns a finding for each such volume or topic, and for each change that is stalled."""
+    """Returns a finding for each volume or topic with weak or changing redundancy."""
     try:
         found = admin.weak_data()
     except Unsupported:  # The metadata nodes run an earlier release.

@@ -92,7 +92,7 @@ def _print_table(result: pa.Table) -> None:
 
 
 def _print_csv(result: pa.Table) -> None:
-    """A file or pipe gets the exact text, and a terminal gets control characters as escapes."""
+    """Prints CSV. Control characters are escaped on a terminal, but not in a file or pipe."""
     shown = printable if out.is_terminal else str
     writer = csv.writer(sys.stdout)
     writer.writerow(map(shown, result.column_names))
@@ -100,7 +100,7 @@ def _print_csv(result: pa.Table) -> None:
 
 
 def _print_spreadsheet(result: pa.Table) -> None:
-    """A file or pipe gets UTF-8 whatever the locale, as its byte order mark says."""
+    """Prints CSV for spreadsheets. A file or pipe always gets UTF-8, with a byte order mark."""
     for line in spreadsheet_lines(result):
         if out.is_terminal:
             print(printable(line.removeprefix("\ufeff").removesuffix("\r\n")))

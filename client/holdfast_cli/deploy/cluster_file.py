@@ -23,7 +23,7 @@ _LABEL = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 _DNS_NAME = re.compile(rf"({_LABEL}\.)*(?![0-9]+\Z){_LABEL}")
 _RANGE = re.compile(r"([^\[\]]*)\[([0-9]{1,6})-([0-9]{1,6})\]([^\[\]]*)")
 _RELEASE_CHARACTERS_MAX = 40
-"""Leaves room for the suffixes of the chart's object names."""
+"""The length limit of a Helm release's name, which leaves room for the chart's suffixes."""
 
 Settings = dict[str, Any]
 
@@ -41,7 +41,7 @@ class Service:
     settings: Settings
     """Settings of the daemon's configuration, or options of the gateway's command."""
     number: int = 0
-    """Tells the data nodes of a host with several drives apart."""
+    """Distinguishes the data nodes of a host that has several drives."""
 
     @property
     def address(self) -> str:
@@ -73,7 +73,7 @@ class Release:
 
 @contextmanager
 def located(where: object) -> Iterator[None]:
-    """Prefixes the message of a ConfigInvalid with the place of the mistake."""
+    """Prefixes the message of a ConfigInvalid raised in the block with `where`."""
     try:
         yield
     except ConfigInvalid as error:
@@ -129,14 +129,14 @@ def is_ip_address(host: str) -> bool:
 
 
 def section_of(value: object) -> Settings:
-    """Returns its argument. Raises ConfigInvalid unless that is a table."""
+    """Returns `value` if it is a TOML table, and raises ConfigInvalid otherwise."""
     if not isinstance(value, dict):
         raise ConfigInvalid("it must be a section, with its name in single brackets")
     return value
 
 
 def check_keys(table: Settings, known: Collection[str], what: str) -> None:
-    """Raises ConfigInvalid for a key that is not known, and suggests another."""
+    """Raises ConfigInvalid for an unknown key in `table`, and suggests the closest known one."""
     for key in table:
         if key not in known:
             close = difflib.get_close_matches(key.lower(), known, 1)

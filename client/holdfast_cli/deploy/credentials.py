@@ -32,9 +32,7 @@ _PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 class Credentials:
     """Reads the credentials of an output folder, and creates those that it lacks.
 
-    Args:
-        folder: Where they are kept.
-        renew: Whether to issue new certificates even for those that are far from expiry.
+    With `renew`, it issues new certificates and tokens even if the old ones are far from expiry.
     """
 
     def __init__(self, folder: OutputFolder, renew: bool) -> None:
@@ -57,11 +55,11 @@ class Credentials:
             raise ConfigInvalid(f"{path.with_name('ca.pem')} expired on {self.ca_expiry:%Y-%m-%d}")
 
     def metrics_token(self) -> bytes:
-        """Returns the file with the bearer token of Prometheus."""
+        """Returns the contents of the file with the bearer token for Prometheus."""
         return self._folder.kept("metrics.token", _new_secret)
 
     def encryption_key(self, role: str) -> bytes:
-        """Returns the file with the master keys of one kind of node."""
+        """Returns the contents of the master key file for one kind of node."""
         return self._folder.kept(f"{role}-encryption.key", _new_secret)
 
     def gateway_token(self, name: str) -> bytes:

@@ -24,9 +24,9 @@ from holdfast_kvstore.settings.units import parse_size
 
 
 def with_a_node_for_each_drive(services: Sequence[Service], folder: OutputFolder) -> list[Service]:
-    """Returns the services, with each host's drives expanded. Raises ConfigInvalid.
+    """Returns the services with one data node for each drive of a host. Raises ConfigInvalid.
 
-    A drive's number decides its node's identity and ports, so the folder keeps it for good.
+    A drive's number determines its node's identity and ports, so the folder keeps it permanently.
     """
     result: list[Service] = []
     known: dict[str, dict[str, int]] = folder.state.setdefault("drives", {})
@@ -46,7 +46,7 @@ def with_a_node_for_each_drive(services: Sequence[Service], folder: OutputFolder
 
 
 def _keep_single_drive(node: Service, numbers: dict[str, int]) -> None:
-    """Records that a host's only node has number 0, for the day on which it gets `drives`."""
+    """Records the drive of a host's only node as number 0, in case `drives` is set later."""
     path = setting(node.settings, "flash.path")
     if not isinstance(path, str):
         return
@@ -59,7 +59,7 @@ def _keep_single_drive(node: Service, numbers: dict[str, int]) -> None:
 
 
 def _present_drive(host: str, folder: OutputFolder) -> dict[str, int]:
-    """Gives number 0 to the drive of a node from 0.2.0, which recorded it only in its file."""
+    """Returns {drive: 0} for a host set up by 0.2.0, whose drive is only in its datanode.toml."""
     name = f"hosts/{folder_name(host)}/{DATANODE}.toml"
     if not (folder.path / name).exists():
         if name in folder.state.get("written", {}):
@@ -80,7 +80,7 @@ def _nodes(host: Service, numbers: dict[str, int]) -> Iterator[Service]:
             raise ConfigInvalid(f"drives sets {name} for each node: set only one of the two")
     if not isinstance(shared.get("flash", {}), dict):
         raise ConfigInvalid("flash must be a table")
-    # The calculations below rely on valid settings.
+    # Validate the settings first, because the calculations below rely on them.
     first = merged(shared, {"flash": {"path": drives[0]}})
     datanode_settings(replace(host, settings=first), [host.address])
     shared["arena_mib"] = _arena_mib(shared, len(drives))
@@ -104,7 +104,7 @@ def _drives(value: object) -> list[str]:
 
 
 def _drive(path: str) -> str:
-    """Returns the one spelling of a drive's path by which its number is kept."""
+    """Validates a drive's path, and returns the normalized form under which it is numbered."""
     if "," in path:
         advice = "put each drive in quotes of its own"
     elif not set(path).isdisjoint("[]{}*?"):
@@ -119,7 +119,7 @@ def _drive(path: str) -> str:
 
 
 def _arena_mib(settings: Settings, nodes: int) -> int:
-    """Returns each node's part of the host's `arena_mib`, in whole extents."""
+    """Returns each node's share of the host's `arena_mib`, in whole arena extents."""
     extent = settings.get("extent_mib", DataNodeConfig.model_fields["extent_mib"].default)
     host_mib, extent_mib = (
         parse_size(it, "MiB") if isinstance(it, str) else int(it)
@@ -134,7 +134,7 @@ def _arena_mib(settings: Settings, nodes: int) -> int:
 
 
 def _distinct_settings(settings: Settings, node: Service) -> Settings:
-    """Returns the node's own version of each port and path that the cluster file sets."""
+    """Returns the configured ports and paths, made unique for this node by its drive number."""
 
     def shifted(address: object) -> str:
         host, _, port = str(address).rpartition(":")

@@ -37,7 +37,7 @@ class ScheduledExport:
 
     @property
     def timer(self) -> str:
-        """The unit to enable."""
+        """The name of the systemd timer unit to enable."""
         return f"holdfast-export@{self.name}.timer"
 
     @property
@@ -46,7 +46,7 @@ class ScheduledExport:
         return [self.url.removeprefix("file://")] if self.url.startswith("file://") else []
 
     def files(self, members: Sequence[str]) -> dict[str, bytes]:
-        """Returns its files in the host's folder, except for the service's template."""
+        """Returns the export's files for the host's folder, except for the service template."""
         words = (
             f"{self.volume} {self.url} --keep={self.keep} --max-age={self.max_age_s}s "
             f"--address={','.join(members)} --ca-cert=/etc/holdfast/ca.pem"

@@ -88,7 +88,8 @@ class OutputFolder:
 
     def _delete(self, name: str) -> None:
         (self.path / name).unlink()
-        with contextlib.suppress(OSError):  # The first folder that is not empty ends the loop.
+        # Remove the parent folders, up to the first that is not empty.
+        with contextlib.suppress(OSError):
             for parent in Path(name).parents[:-1]:
                 (self.path / parent).rmdir()
 

@@ -105,7 +105,7 @@ def secrets_manifest(release: Release, credentials: Credentials) -> bytes:
         name = service_name(release, f"gateway-{role}")
         parts = name.split(".")
         short_names = (".".join(parts[:count]) for count in (1, 2, 3))
-        # With localhost, the certificate also works through `kubectl port-forward`.
+        # The name localhost lets the certificate work through `kubectl port-forward`.
         pod_names = [f"*.{name}"] if role in ("kafka", "sql") else []
         names = (name, *pod_names, *short_names, "localhost", *release.gateway_names)
         pem, key = credentials.key_pair(f"gateway-{role}", names)

@@ -59,7 +59,7 @@ class HostFolders:
         metanodes = [service for service in services if service.role == METANODE]
         self._members = [node.address for node in metanodes]
         self._membership = membership_settings(metanodes, folder.state)
-        # Only the bootstrap uses it, so adding a data node need not change other hosts' files.
+        # Keep the first value, which only bootstrap uses, so that a new node changes no other host.
         datanodes = sum(service.role == DATANODE for service in services)
         self._planned_nodes: int = folder.state.setdefault("planned_nodes", max(4, datanodes))
 
@@ -101,7 +101,7 @@ class HostFolders:
         host.files[f"{node.stem}.toml"] = toml_file(settings)
         host.files[f"systemd/{unit}"] = _node_unit(node)
         host.files[f"systemd/{unit}.d/storage.conf"] = _storage_drop_in(settings)
-        if f"{node.role}.pem" not in host.files:  # The data nodes of a host share one.
+        if f"{node.role}.pem" not in host.files:  # The data nodes of a host share one certificate.
             self._add_certificate(host, replace(node, number=0))
         if setting(settings, "metrics.token") == f"file:{METRICS_TOKEN}":
             host.files[METRICS_TOKEN] = self._credentials.metrics_token()
@@ -172,20 +172,20 @@ def _extra_folders(settings: Settings) -> list[str]:
 
 
 def _storage_drop_in(settings: Settings) -> bytes:
-    """Lets a node's unit write to the folders and the device that its configuration names."""
+    """Returns a systemd drop-in that lets a node write to its configured folders and device."""
     outside = _extra_folders(settings)
     lines = ["[Unit]", *(f"RequiresMountsFor={folder}" for folder in outside)]
     lines += ["[Service]", *(f"ReadWritePaths={folder}" for folder in outside)]
     if node_configs.has_flash_device(settings):
         lines.append("SupplementaryGroups=disk")
     if setting(settings, "flash.host_drives"):
-        # The sockets of all nodes are in that folder, which systemd would delete when one stops.
+        # All nodes share the runtime directory, which systemd would delete when one of them stops.
         lines.append("RuntimeDirectoryPreserve=yes")
     return (HEADER + "".join(f"{line}\n" for line in lines)).encode()
 
 
 def _secret_drop_in(template: str) -> bytes:
-    """Lets a gateway read the cluster secret. An empty setting resets the template's list."""
+    """Returns a systemd drop-in that resets InaccessiblePaths=, and omits the cluster secret."""
     hidden = [line for line in template.splitlines() if line.startswith("InaccessiblePaths=")]
     lines = ["[Service]", "InaccessiblePaths=", *hidden, ""]
     return (HEADER + "\n".join(lines).replace(f"-{_ETC}/secret ", "")).encode()

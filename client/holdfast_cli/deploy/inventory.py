@@ -12,7 +12,7 @@ from holdfast_kvstore.settings.config_file import read_toml
 from holdfast_kvstore.settings.config_section import ConfigSection
 
 INVENTORY_FILE = "inventory.toml"
-"""Its name beside an operator's context file."""
+"""The name of the inventory file, which is beside the operator's context file."""
 
 
 class Inventory(ConfigSection):
@@ -21,7 +21,7 @@ class Inventory(ConfigSection):
     metanodes: tuple[str, ...] = ()
     datanodes: tuple[str, ...] = ()
     gateways: dict[str, tuple[str, ...]] = {}  # noqa: RUF012 (pydantic copies defaults)
-    """By the name of their protocol."""
+    """The addresses of the gateways, by protocol name."""
 
 
 def read_inventory(path: Path) -> Inventory:

@@ -30,7 +30,8 @@ def membership_settings(nodes: Sequence[Service], state: dict[str, Any]) -> dict
         if known[str(number)]["initial"]
     ]
     added = [node.address for node in nodes if not known[str(ids[node.host])]["initial"]]
-    later = {"join": added} if added else {}  # Emptied initial members must ask these too.
+    # An initial member that lost its disk must also ask the members that were added later.
+    later = {"join": added} if added else {}
     settings = {}
     for node in nodes:
         others = [other.address for other in nodes if other is not node] or [node.address]
@@ -41,7 +42,7 @@ def membership_settings(nodes: Sequence[Service], state: dict[str, Any]) -> dict
 
 
 def _assign_ids(nodes: Sequence[Service], known: dict[str, dict[str, Any]]) -> dict[str, int]:
-    # A host that has had several ids keeps the one in use, or else its newest.
+    # If a host has had several ids, the listed one wins, or else the highest.
     by_age = sorted(known.items(), key=lambda item: (item[1]["listed"], int(item[0])))
     former = {member["host"]: int(number) for number, member in by_age}
     ids: dict[str, int] = {}

@@ -70,7 +70,7 @@ def datanode_settings(node: Service, members: Sequence[str]) -> Settings:
         "tls": {"certificate": "datanode.pem", "key": "datanode.key"},
     }
     settings = merged(generated, _own_settings(node))
-    # A device needs no size, but this machine cannot see that the path is one.
+    # Give a flash device a dummy size, because this machine cannot see that the path is a device.
     _check(
         merged({"flash": {"size_mib": 64}}, settings) if has_flash_device(settings) else settings,
         datanode.load_config,

@@ -22,15 +22,15 @@ _COMPARED_ENTRIES = 16
 
 class _Mount(NamedTuple):
     point: str
-    """Ends with "/"."""
+    """The mount point, ending with "/"."""
     volume: str
-    """Empty for another file system."""
+    """The volume's name, or empty if another file system is mounted."""
     path: str
-    """What the mount point shows of the volume."""
+    """The directory of the volume that is mounted."""
 
 
 class Aliases:
-    """Compares the locations of one command."""
+    """Determines whether locations refer to the same files, for the duration of one command."""
 
     def __init__(self) -> None:
         self._mounts = _mount_table()
@@ -42,7 +42,7 @@ class Aliases:
         return self._canonical(first, volume) == self._canonical(second, volume)
 
     def path_within(self, directory: Location, other: Location) -> str | None:
-        """Returns the path of the directory `other` from `directory`, if it lies at or below it."""
+        """Returns the path of `other` relative to `directory`, or None if it lies outside."""
         volume = directory.volume or other.volume
         outer, inner = (
             self._canonical(replace(it, path=it.prefix), volume) for it in (directory, other)
@@ -80,7 +80,7 @@ class Aliases:
 
 
 def resolved(link: Location) -> Location:
-    """Returns where a kernel would end up if it followed a path, in a mount of the whole volume."""
+    """Resolves the symbolic links in a path as the kernel would in a mount of the whole volume."""
     if link.bucket is not None:
         return link
     if link.volume is None:
@@ -104,7 +104,7 @@ def resolved(link: Location) -> Location:
 
 
 def _mount_table() -> list[_Mount]:
-    """Returns the mounts in the order in which they cover each other, the topmost first."""
+    """Returns the mounts, ordered so that the first match for a path is the one that serves it."""
     mounts: list[_Mount] = []
     with suppress(FileNotFoundError):
         for line in Path("/proc/self/mountinfo").read_bytes().splitlines():
@@ -123,7 +123,7 @@ def _unescaped(field: bytes) -> str:
 
 
 def _shows(mount: _Mount, volume: Volume) -> bool:
-    """Tells a volume from a namesake of another tenant or cluster. In doubt, it returns True."""
+    """Returns whether the mount is of `volume`, and not of a namesake. In doubt, returns True."""
     try:
         with os.scandir(mount.point) as entries:
             inodes = {it.name: it.inode() for it in islice(entries, _COMPARED_ENTRIES)}

@@ -31,7 +31,7 @@ _LISTINGS_AHEAD = 8
 _RESERVED = re.compile(
     r"(?i)content-?(type|disposition|encoding|language)|cache-?control|storage-?class"
 )
-"""obstore would send metadata of these names as the headers."""
+"""Reserved metadata names, which obstore would send as HTTP headers instead."""
 _In = TypeVar("_In")
 _Out = TypeVar("_Out")
 
@@ -109,7 +109,7 @@ class BucketStore:
         """Returns the current version of an object, with its metadata, and its verified content."""
         download = self._bucket.get(self._root + item.path)
         found, attributes = download.object, download.attributes
-        # A listing may have the more precise time.
+        # If the object is unchanged, keep the listing's time, which may be more precise.
         is_as_listed = found.etag.strip('"') == item.etag.strip('"')
         item = replace(
             item,
@@ -125,7 +125,7 @@ class BucketStore:
         return item, self._bucket.verified(download) if self._checksums else download.chunks
 
     def open_small(self, items: Sequence[Item]) -> list[tuple[Item, bytes] | FileError]:
-        """As `open` for each object."""
+        """Returns the current version and content of each object, or its error."""
 
         def fetch(item: Item) -> tuple[Item, bytes]:
             item, chunks = self.open(item)
@@ -163,10 +163,10 @@ class BucketStore:
         raise AssertionError("no mode differs in the bits that a bucket keeps")
 
     def begin_directory(self, item: Item) -> None:
-        """A directory exists only through its objects."""
+        """Does nothing, because a bucket's directories exist only through their objects."""
 
     def finish_directory(self, item: Item) -> None:
-        """A directory exists only through its objects."""
+        """Does nothing, because a bucket's directories exist only through their objects."""
 
     def remove(self, item: Item, *, recursive: bool = False) -> None:
         key = self._root + item.path
@@ -186,17 +186,17 @@ class BucketStore:
 
 
 def _marker_time_ns(listing: Listing | HoldfastError) -> int | None:
-    """Returns None for a directory that exists only because it has entries."""
+    """Returns the time of a directory's marker object, or None for an implicit directory."""
     if not isinstance(listing, Listing):
         return None
     if listing.marker:
         return listing.marker.mtime_ns
-    # obstore hides Azure's markers, and only a marker can keep an empty directory.
+    # obstore hides Azure's marker objects, but an empty directory must have one.
     return None if listing.objects or listing.directories else time.time_ns()
 
 
 def _each(call: Callable[[_In], _Out], inputs: Sequence[_In]) -> list[_Out | FileError]:
-    """Once the store cannot be reached, the remaining calls fail without waiting for it."""
+    """Calls `call` on the inputs in parallel. After a retryable error, the rest fail at once."""
     outages: list[HoldfastError] = []
 
     def attempt(value: _In) -> _Out | FileError:

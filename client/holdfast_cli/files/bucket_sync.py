@@ -1,4 +1,4 @@
-"""Tells what is still to be copied from or to a bucket, in which a time cannot be set."""
+"""Finds what is still to be copied from or to a bucket, whose objects' times cannot be set."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def has_bucket(*stores: Store) -> bool:
 def changed(
     source: Store, destination: Store, new_items: Iterator[Item], old_items: Iterator[Item]
 ) -> Iterator[tuple[Literal["copy"], Item]]:
-    """As `sync.changed`, if one end is a bucket."""
+    """Yields the source's entries that still have to be copied, when one end is a bucket."""
 
     def missing(group: list[tuple[Item, Item | None]]) -> list[Item]:
         return [new for new, old in group if not is_copied(source, destination, new, old)]
@@ -50,7 +50,7 @@ def is_copied(source: Store, destination: Store, new: Item, old: Item | None) ->
                 new.mtime_ns == destination.source_time_ns(old.path)
             )
         assert isinstance(source, BucketStore), "one end is a bucket"
-        # A program that rewrites an object may keep its metadata, so that is only a hint.
+        # The stored source time is only a hint, because a rewritten object may keep its metadata.
         return not has_other_content(new, old) or (
             old.mtime_ns == source.source_time_ns(new.path)
             and matches_etag(new.etag, destination.read(old))

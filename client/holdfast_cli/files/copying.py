@@ -39,18 +39,18 @@ class Destination:
         self._taken: set[str] = set()
 
     def target_of(self, source: Location) -> Location:
-        """Returns the place of a source's copy."""
+        """Returns the location to which `source` is copied."""
         is_inside = self.is_directory and source.name
         return self.location.child(source.name) if is_inside else self.location
 
     def take(self, target: Location) -> None:
-        """Raises InvalidArgument if an earlier source of the command goes to the same place."""
+        """Reserves `target`. Raises InvalidArgument if an earlier source has reserved it."""
         if target.path in self._taken:
             raise InvalidArgument(f"it would replace {target}, which an earlier source has become")
         self._taken.add(target.path)
 
     def holds(self, source: Location, item: Item) -> bool:
-        """Returns whether a source's data lies where another source could replace it."""
+        """Returns whether `source` is in the destination, where a later copy could replace it."""
         if not self._has_several_sources:
             return False
         if source.volume is None:
@@ -72,9 +72,10 @@ class Destination:
             )
 
     def file_copy(self, source: Location, item: Item, target: Location, *, move: bool) -> Copy:
-        """Returns the copy of one file or symbolic link."""
+        """Returns the `Copy` that transfers one file or symbolic link to `target`."""
         if target.volume is None and self.kind == "file" and item.kind == "file" and not move:
-            target = resolved(target)  # Like cp, write through a named link.
+            # Like cp, write to the file that a destination link points to.
+            target = resolved(target)
         if self.aliases.is_same(source, target) and not source.is_in_volume_of(target):
             raise InvalidArgument(f"it is the same file as {target}")
         parent = self._directory if self.is_directory else target.parent()
@@ -138,7 +139,7 @@ def move_source(transfer: Transfer, source: Location, destination: Destination) 
     if source.volume is not None:
         source = replace(source, path=path_to_remove(source.volume, source.path))
     if source.path.endswith("/"):
-        source.stat(follow=False)  # It must be a directory.
+        source.stat(follow=False)  # This raises unless the path is a directory.
     named = replace(source, path=source.path.removesuffix("/"))
     if not named.name:
         raise InvalidArgument("a root, '.' or '..' cannot be moved: name its entries instead")
@@ -171,7 +172,7 @@ def _copy_tree(
     name: str = "",
     follow: bool = False,
 ) -> None:
-    """`name` is the last component of the source as the user wrote it."""
+    """Adds a tree to `transfer`. `name` is the source's last component as the user wrote it."""
     _check_apart(destination.aliases, source, target)
     found = target.existing(follow=not (transfer.move and target.name))
     if found is not None and found.kind != "directory":
@@ -202,7 +203,7 @@ def _resumes(transfer: Transfer, source: Store, destination: Store) -> bool:
 
 
 def _visible(store: Store, exclusions: Exclusions) -> Iterator[Item]:
-    """Lists a destination as far as it can. A copy still replaces nothing that this leaves out."""
+    """Lists a destination, ignoring errors. The copy does not overwrite unlisted files either."""
     with suppress(PermissionDenied):
         yield from exclusions.walk(store, lambda _name, _error: None)
 
@@ -222,7 +223,7 @@ def _check_apart(aliases: Aliases, source: Location, target: Location) -> None:
 
 
 def _linked_file(store: Store, link: Item) -> Item:
-    """Links to directories are refused, because following them may never end."""
+    """Returns the file that a link points to. A directory is refused, as it could form a cycle."""
     try:
         item = store.stat(link.path, follow=True)
     except (NotFound, FileNotFoundError):

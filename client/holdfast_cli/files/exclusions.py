@@ -29,19 +29,19 @@ _NAMED_CLASSES = {
 
 @dataclass(frozen=True, slots=True)
 class Exclusions:
-    """Tells which entries of a tree a command leaves alone."""
+    """Decides which entries of a tree a command skips."""
 
     patterns: tuple[re.Pattern[str], ...] = ()
     top: str = ""
-    """What the patterns see in front of each path: the tree's name and "/", or nothing."""
+    """The prefix added to each path before matching: the tree's name and "/", or empty."""
 
     @classmethod
     def parse(cls, patterns: Iterable[str]) -> Exclusions:
-        """Raises InvalidArgument."""
+        """Compiles rsync-style patterns. Raises InvalidArgument for a malformed one."""
         return cls(tuple(map(_compiled, patterns)))
 
     def below(self, name: str) -> Exclusions:
-        """Returns the exclusions for a tree that is copied by its name, if it has one."""
+        """Returns these exclusions with the tree's name, if any, as the prefix of every path."""
         return replace(self, top=name and f"{name}/")
 
     def matches(self, path: str) -> bool:
@@ -55,7 +55,7 @@ class Exclusions:
 
 def _compiled(pattern: str) -> re.Pattern[str]:
     body, end = pattern.removeprefix("/"), "/?"
-    if body.endswith("/***"):  # A directory and its content, which is left out with it anyway.
+    if body.endswith("/***"):  # "dir/***" equals "dir/", which excludes the content too.
         body = body.removesuffix("***")
     if body.endswith("/"):
         body, end = body.removesuffix("/"), "/"
@@ -63,7 +63,7 @@ def _compiled(pattern: str) -> re.Pattern[str]:
         raise InvalidArgument(f"--exclude {pattern!r} names no file or directory")
     start = "^" if pattern.startswith("/") else "(?:^|/)"
     if pattern.startswith("**/"):
-        body = body.removeprefix("**/")  # It also matches at the top.
+        body = body.removeprefix("**/")  # "**/name" also matches at the top level.
     has_wildcard = any(character in pattern for character in "*?[")
     try:
         middle = (

@@ -7,24 +7,24 @@ from holdfast.errors import NotADirectory, NotFound
 
 
 def followed(volume: Volume, path: str, *, to_write: bool = False) -> str:
-    """Returns where all links in a path lead. Raises NotFound, PermissionDenied."""
+    """Returns `path` with all symbolic links resolved. Raises NotFound, PermissionDenied."""
     try:
         return path and str(volume.batch.resolve([path], to_write=to_write)[0])
     except NotFound:
         if path.endswith("/"):
             raise
-    # A link to a directory that contains it is followed only when it is named as a directory.
+    # A link to one of its own ancestors is resolved only if the path ends with "/".
     return followed(volume, f"{path}/", to_write=to_write)
 
 
 def in_real_directory(volume: Volume, path: str, *, to_write: bool = False) -> str:
-    """As `followed`, but a link at the end of the path stands for itself unless "/" follows it."""
+    """Resolves the links in a path, except for a final link that no "/" follows."""
     directory, slash, name = path.rpartition("/")
     return followed(volume, directory + slash, to_write=to_write) + name
 
 
 def path_to_remove(volume: Volume, path: str) -> str:
-    """Returns the entry that `rm` or `mv` takes away, which is never what a final link leads to."""
+    """Returns the path that `rm` or `mv` removes: a final link itself, never its target."""
     real = in_real_directory(volume, path.removesuffix("/"), to_write=True)
     if not path.endswith("/"):
         return real

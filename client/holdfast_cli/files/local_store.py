@@ -20,7 +20,7 @@ from holdfast_cli.files.store import CHUNK_BYTES, FILE_ERRORS, FileError, IsExcl
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 _PERMISSIONS = 0o777
-"""The set-user-ID and set-group-ID bits are dropped, because the owner is not kept."""
+"""The mode bits to keep. Set-user-ID and set-group-ID are dropped, as the owner is not kept."""
 _NO_HARD_LINKS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS)
 
 
@@ -144,7 +144,7 @@ class LocalStore:
             os.close(file)
 
     def begin_directory(self, item: Item) -> None:
-        # A private directory must be private before it has entries.
+        # Create the directory with its final restrictions, so that its entries are never exposed.
         mode = _PERMISSIONS if item.mode is None else item.mode & _PERMISSIONS | stat.S_IRWXU
         if not item.path:
             self._create_root(mode)
@@ -236,7 +236,7 @@ def _check_replaceable(directory: int, name: str, overwrite: bool) -> None:
 
 
 def _claim(directory: int, partial: str, name: str) -> None:
-    """Takes `name` atomically. Raises AlreadyExists if another program was faster."""
+    """Creates `name` atomically. Raises AlreadyExists if another program has created it first."""
     try:
         try:
             os.link(

@@ -33,14 +33,14 @@ class Location:
     durable: bool = False
     """Whether local writes are synced."""
     guard: NameGuard | None = None
-    """Of a volume. All locations that derive from one argument share it."""
+    """The guard of a location in a volume. All locations derived from one argument share it."""
     bucket: Bucket | None = None
     checksums: bool = True
     """Whether what is read from a bucket is checked against its ETag."""
 
     @classmethod
     def parse(cls, cluster: Callable[[], Cluster], text: str, *, durable: bool = False) -> Location:
-        """Opens the volume of a URL. Raises InvalidArgument, NotFound."""
+        """Parses a local path or a volume's URL. Raises InvalidArgument, NotFound."""
         if not text:
             raise InvalidArgument("a path is empty: write . for the current directory")
         if not is_url(text):
@@ -67,7 +67,7 @@ class Location:
 
     @property
     def prefix(self) -> str:
-        """The path as that of a directory."""
+        """The path with a final "/", unless it is empty."""
         return self.path if self.path[-1:] in ("", "/") else f"{self.path}/"
 
     def child(self, name: str) -> Location:
@@ -75,13 +75,13 @@ class Location:
         return replace(self, path=self.prefix + name)
 
     def followed(self, *, to_write: bool = False) -> Location:
-        """Returns where the path leads. Raises NotFound, PermissionDenied."""
+        """Returns the location with all links resolved. Raises NotFound, PermissionDenied."""
         if self.volume is None:
             return self
         return replace(self, path=links.followed(self.volume, self.path, to_write=to_write))
 
     def in_real_directory(self, *, to_write: bool = False) -> Location:
-        """As `followed`, but a link that has the location's `name` stands for itself."""
+        """Returns the location with the links in its parent directories resolved."""
         if self.volume is None:
             return self
         path = links.in_real_directory(self.volume, self.path, to_write=to_write)
@@ -94,7 +94,8 @@ class Location:
         """
         self.check_writable()
         if self.bucket is not None:
-            with suppress(PermissionDenied):  # A missing bucket must not pass for a new directory.
+            # Fail now if the bucket is missing, instead of treating it as a new directory.
+            with suppress(PermissionDenied):
                 self.bucket.first(self.path)
         if self.guard is None:
             return self
@@ -126,7 +127,7 @@ class Location:
         return VolumeStore(self.volume, root, self.guard)
 
     def stat(self, *, follow: bool) -> Item:
-        """Describes what is here. Raises NotFound, OSError."""
+        """Returns the entry at this location. Raises NotFound, OSError."""
         item = self.parent().stat(self.name, follow=follow)
         if not self.name and item.kind != "directory":
             raise InvalidArgument(f"{self} is not a directory")
@@ -165,7 +166,7 @@ class Locations:
         self._open_bucket = cache(open_bucket)
 
     def parse(self, text: str) -> Location:
-        """As `Location.parse`. A `file://` URL is a local path, so that links and modes count."""
+        """Parses a path or URL. `file://` becomes a local path, which keeps links and modes."""
         if not is_bucket_url(text):
             return Location.parse(self._cluster, text)
         root, path = split_bucket_url(text)
@@ -177,7 +178,7 @@ class Locations:
 def check_one_is_url(source: str, destination: str) -> None:
     """Raises InvalidArgument if both are local, which usually means that a scheme was forgotten."""
     for text in filter(is_bucket_url, (source, destination)):
-        split_bucket_url(text)  # It refuses credentials before a message can repeat them.
+        split_bucket_url(text)  # Refuse a URL with credentials before an error message prints it.
     if not is_url(source) and not is_url(destination):
         raise InvalidArgument(
             f"{source} and {destination} are both local: write one as holdfast://VOLUME/PATH"

@@ -37,9 +37,9 @@ class NameGuard:
         self._files = Counter[str]()
         """The files that are being written, which the volume may not show yet."""
         self._directories: set[str] = set()
-        """The directories that the command writes into. Here, none has its final "/"."""
+        """The directories that the command writes into, without their final "/"."""
         self._was_missing: dict[str, bool] = {}
-        """Those of them that no file is in the way of, and whether the command creates them."""
+        """For each directory that no file conflicts with, whether it was missing when checked."""
 
     def check(self, path: str) -> None:
         """Raises NotADirectory if a file is in the way of a directory's path."""
@@ -48,7 +48,7 @@ class NameGuard:
 
     @contextlib.contextmanager
     def writing(self, path: str) -> Iterator[None]:
-        """As `writing_all` for one path, but raises the error."""
+        """Reserves one path while the block writes it. Raises the error of a conflict."""
         with self.writing_all([path]) as (error,):
             if error is not None:
                 raise error
@@ -56,7 +56,7 @@ class NameGuard:
 
     @contextlib.contextmanager
     def writing_all(self, paths: Sequence[str]) -> Iterator[list[HoldfastError | None]]:
-        """Yields for each path why it must not be written. The block writes the others.
+        """Reserves the paths while the block writes them, and yields each one's conflict or None.
 
         The path of a directory ends with "/".
         """
@@ -85,7 +85,7 @@ class NameGuard:
         return None
 
     def _queries(self, path: str) -> list[str]:
-        """Returns what to stat. Without a final "/", a stat finds the file if there are both."""
+        """Returns the paths to stat. A final "/" finds a directory that a file would hide."""
         queries = [name for name in _parents(path) if name not in self._was_missing]
         directory, _, name = path.rpartition("/")
         if name and not self._was_missing.get(directory):

@@ -17,14 +17,14 @@ HEADERS = (
     *("Cache-Control", "Content-Disposition", "Content-Encoding", "Content-Language"),
     "Content-Type",
 )
-"""Those of an object that a copy from or to a bucket keeps."""
+"""The HTTP headers of an object that a copy from or to a bucket keeps."""
 FILE_ERRORS = (HoldfastError, OSError)
 """The errors that fail one file and leave the others alone."""
 FileError = HoldfastError | OSError
 OnError = Callable[[str, FileError], None]
-"""Receives the name of a file as the user knows it, and why it failed."""
+"""A callback that receives the display name of a file that failed, and its error."""
 IsExcluded = Callable[[str], bool]
-"""Receives the path of an `Item`."""
+"""A predicate that receives the path of an `Item`."""
 
 
 class Url(NamedTuple):
@@ -42,7 +42,7 @@ def is_url(text: str) -> bool:
 def parse_url(text: str) -> Url:
     """Raises InvalidArgument unless `text` is a valid URL."""
     if not text.startswith(SCHEME):
-        shown = re.sub(r"(?s)(?<=/).*[@?].*", "...", text)  # It may contain credentials.
+        shown = re.sub(r"(?s)(?<=/).*[@?].*", "...", text)  # Hide any credentials.
         raise InvalidArgument(f"{shortened(shown)} is not a URL of the form {SCHEME}VOLUME/PATH")
     volume, _, path = text.removeprefix(SCHEME).partition("/")
     split_volume_name(volume)
@@ -60,7 +60,7 @@ class Item:
     """A file, directory or symbolic link. "special" is a device, a pipe or a socket."""
 
     path: str
-    """Relative to the root of its store. That of a directory is empty or ends with "/"."""
+    """The path relative to the store's root. A directory's path is empty or ends with "/"."""
     kind: Literal["file", "directory", "symlink", "special"]
     size: int = 0
     mode: int | None = None
@@ -106,13 +106,13 @@ class Store(Protocol):
     def write_small(
         self, files: Sequence[tuple[Item, bytes]], *, overwrite: bool
     ) -> list[FileError | None]:
-        """As `write` for each file. Returns the errors."""
+        """Writes several small files, and returns the error of each, or None."""
 
     def set_mode(self, item: Item) -> None:
         """Gives a file that exists the mode of `item`."""
 
     def begin_directory(self, item: Item) -> None:
-        """Is called before a directory's entries are written."""
+        """Prepares a directory before its entries are written."""
 
     def finish_directory(self, item: Item) -> None:
         """Makes sure that a directory exists, and sets its attributes."""

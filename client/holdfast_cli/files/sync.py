@@ -13,7 +13,7 @@ _SECOND_NS = 10**9
 def changed(
     source: Iterator[Item], destination: Iterator[Item], mode_bits: int
 ) -> Iterator[tuple[Literal["copy", "chmod"], Item]]:
-    """Yields each entry of the source that the destination lacks or has otherwise, and what to do.
+    """Yields the action and the item for each source entry that is missing or different.
 
     `mode_bits` are the bits of a mode that the destination keeps.
     """
@@ -29,9 +29,9 @@ def changed(
 def extraneous(
     source: Iterator[Item], destination: Iterator[Item], is_excluded: IsExcluded
 ) -> list[Item]:
-    """Returns what to delete of the entries that only the destination has.
+    """Returns the entries to delete, which only the destination has.
 
-    A directory stands for its content too. One that holds an excluded entry stays.
+    A returned directory is deleted with its content. One that holds an excluded entry is kept.
     """
     unwanted: list[Item] = []
     entered: list[int] = []  # The indexes of the unwanted directories above the current entry.
@@ -85,5 +85,5 @@ def has_other_content(new: Item, old: Item) -> bool:
 
 
 def _is_same_time(new_ns: int, old_ns: int) -> bool:
-    """Some file systems store only microseconds or whole seconds."""
+    """Compares two times, allowing for file systems that store only microseconds or seconds."""
     return old_ns in (new_ns, new_ns - new_ns % 1000, new_ns - new_ns % _SECOND_NS)

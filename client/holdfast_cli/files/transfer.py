@@ -37,7 +37,7 @@ _BATCH_FILES = 128
 
 
 class Failures:
-    """Prints each file that fails at once, and remembers the exit status. Thread-safe."""
+    """Prints each file's error as it occurs, and remembers the exit status. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = Lock()
@@ -71,12 +71,12 @@ class Failures:
                 print_error("giving up on the remaining files")
 
     def note_success(self) -> None:
-        """Records that the cluster responds."""
+        """Resets the count of consecutive timeouts."""
         self._timeouts = 0
 
     @contextlib.contextmanager
     def catching(self, name: str) -> Iterator[None]:
-        """Reports an error of the block as that of the file `name`."""
+        """Catches a file error in the block, and reports it under `name`."""
         try:
             yield
         except BrokenPipeError:
@@ -98,7 +98,7 @@ class Copy(NamedTuple):
     destination: Store
     path: str
     is_in_moved_tree: bool = False
-    """It then replaces nothing: `mv` does not put a directory in place of one that has files."""
+    """If set, the copy never overwrites, because `mv` does not replace a non-empty directory."""
 
     @property
     def result(self) -> Item:
@@ -107,7 +107,7 @@ class Copy(NamedTuple):
 
     @property
     def name(self) -> str:
-        """Both ends, for an error message."""
+        """The source and the destination, formatted for an error message."""
         return f"{self.source.name(self.item.path)} -> {self.destination.name(self.path)}"
 
 
@@ -136,7 +136,7 @@ class Transfer:
         self.files = self.copied_bytes = self.changed_modes = 0
 
     def add(self, copy: Copy) -> None:
-        """Starts a copy, or waits until a worker is free. A directory is copied without entries."""
+        """Queues a copy, blocking while the queue is full. It adds no entries of a directory."""
         item = copy.item
         if self.failures.is_fatal:
             self.failures.exit_if_any()
@@ -178,7 +178,7 @@ class Transfer:
             self._advance(0, len(chunk))
 
     def _wait_until_at_most(self, count: int) -> None:
-        # Every call within a task has its own deadline.
+        # This wait needs no timeout, because every call within a task has its own deadline.
         while len(self._running) > count:
             done, self._running = wait(self._running, return_when=FIRST_COMPLETED)
             for future in done:
@@ -268,11 +268,12 @@ class Transfer:
                 copy.source.remove(copy.item)
             except (NotEmpty, OSError) as error:
                 is_occupied = isinstance(error, NotEmpty) or error.errno == errno.ENOTEMPTY
-                if not (is_occupied and self.failures.count):  # A file that failed stays in it.
+                # A directory stays if one of its files failed, which was already reported.
+                if not (is_occupied and self.failures.count):
                     raise
 
     def _finish_directories(self) -> None:
-        """The deepest come first, because a change of a directory changes its parent's time."""
+        """Finishes the directories deepest first, because a change updates the parent's time."""
 
         def depth(copy: Copy) -> int:
             return copy.item.path.count("/")
@@ -315,13 +316,13 @@ class Transfer:
 
     def _stop_workers(self) -> None:
         self._is_cancelled = True
-        self.failures.is_fatal = True  # What an interrupt makes fail is not worth reporting.
+        self.failures.is_fatal = True  # Do not report the errors that an interrupt causes.
         self._workers.shutdown(cancel_futures=True)
         self._removers.shutdown()
 
 
 def _open(copy: Copy) -> tuple[Item, Iterator[bytes]]:
-    """Returns an entry with all that its copy keeps, and its content."""
+    """Returns an entry with the metadata that its copy keeps, and its content."""
     source, item = copy.source, copy.item
     if isinstance(source, BucketStore):
         return source.open(item)
@@ -334,7 +335,7 @@ def _open(copy: Copy) -> tuple[Item, Iterator[bytes]]:
 def _read_small(
     source: Store, destination: Store, items: list[Item]
 ) -> list[tuple[Item, bytes] | FileError]:
-    """As `_open` for each file."""
+    """Returns each file's entry with its metadata, and its content, or else its error."""
     if isinstance(source, BucketStore):
         return source.open_small(items)
     both = zip(_described(source, destination, items), source.read_small(items), strict=True)

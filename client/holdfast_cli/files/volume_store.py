@@ -57,7 +57,7 @@ class VolumeStore:
         return _item(entry.path[len(self.root) :], entry)
 
     def checked_target(self, path: str) -> str:
-        """Returns a link's target, if a kernel may follow it in a copy of this directory."""
+        """Returns a link's target, after checking that it is safe in a copy of this directory."""
         return self.volume.posix.stat(FileRef(self.root + path)).checked_target(self.root)
 
     def walk(self, on_error: OnError, is_excluded: IsExcluded) -> Iterator[Item]:
@@ -189,7 +189,7 @@ class VolumeStore:
         return self.root + path
 
     def _path_error(self, path: str) -> InvalidArgument | None:
-        """One invalid path would fail a whole batch."""
+        """Returns the error of an invalid path, which would otherwise fail its whole batch."""
         try:
             self._checked(path)
         except InvalidArgument as error:

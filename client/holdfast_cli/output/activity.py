@@ -27,10 +27,10 @@ _Table = tuple[Sequence[str], list[Sequence[object]]]
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """What one refresh shows."""
+    """The data that one refresh of `holdfast top` shows."""
 
     tenant: str
-    """Whose activity it is; empty for the cluster's."""
+    """The tenant whose activity is shown, or empty for the whole cluster."""
     activity: pb.ActivityReply
     tenants: Sequence[meta.TenantInfo] = ()
     nodes: Sequence[meta.NodeInfo] = ()

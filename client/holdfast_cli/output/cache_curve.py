@@ -25,7 +25,7 @@ def curve_rows(report: pb.CacheReport, *, with_bars: bool) -> list[tuple[str, ..
 
 
 def curve_notes(report: pb.CacheReport) -> list[str]:
-    """Returns the sentences that say what the curve rests on, or why there is none."""
+    """Returns sentences that describe the data behind the curve, or why there is no curve."""
     traffic, size = report.traffic, human_bytes(report.size_bytes)
     basis = (
         "what its quota allows" if report.is_size_quota else "what it holds plus the free capacity"

@@ -74,8 +74,8 @@ class FittingTable:
         return line
 
     def _others(self, row: Sequence[Text], leading: int, width: int) -> Iterator[Text]:
-        """Named cells, as many a line as fit; one that fits on none is left to the terminal's own
-        wrapping, so that it can be copied as it is."""
+        """Yields the cells that did not fit, as "name: value", with as many on a line as fit. The
+        terminal wraps an overlong cell itself, so that it can be copied whole."""
         line = Text(_INDENT)
         for name, cell in zip(self._columns[leading:], row[leading:], strict=True):
             if not cell.plain:
@@ -183,7 +183,7 @@ def until_pipe_closes() -> Iterator[None]:
         yield
         sys.stdout.flush()
     except BrokenPipeError:
-        # Python flushes standard output once more when it exits.
+        # Redirect standard output, because Python flushes it again at exit, which would fail too.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 

@@ -34,7 +34,7 @@ class CapacityWarning:
 
 
 def durable_cells(node: pb.NodeInfo) -> tuple[object, ...]:
-    """Cells of `DURABLE_COLUMNS`; dashes for a node that reports no durable capacity."""
+    """Returns the cells of `DURABLE_COLUMNS`, or dashes if the node has no durable capacity."""
     used, capacity = node.load.durable_used_bytes, node.load.durable_capacity_bytes
     if not capacity:
         return ("-", "-", "-")
@@ -45,7 +45,7 @@ def durable_cells(node: pb.NodeInfo) -> tuple[object, ...]:
 
 
 def durable_summary(found: _Listing) -> str:
-    """Use and capacity of the whole cluster, counting every replica and parity chunk."""
+    """Describes the cluster's durable usage and capacity, including replicas and parity."""
     used, capacity = _totals(found)
     if not capacity:
         return "not reported by any data node"
@@ -55,7 +55,7 @@ def durable_summary(found: _Listing) -> str:
 
 
 def durable_warnings(found: _Listing) -> list[CapacityWarning]:
-    """Warnings in the order of the nodes; none without durable spaces."""
+    """Returns the capacity warnings of all nodes, or none if there are no durable spaces."""
     if not found.durable_spaces:
         return []
     chunk_bytes = found.durable_chunk_bytes_max
@@ -63,7 +63,7 @@ def durable_warnings(found: _Listing) -> list[CapacityWarning]:
 
 
 def durable_lines(found: _Listing) -> list[Text]:
-    """The summary and the warnings; nothing without durable spaces."""
+    """Returns the summary and warning lines, or none if there are no durable spaces."""
     if not found.durable_spaces:
         return []
     warnings = [warning.line for warning in durable_warnings(found)]
@@ -71,7 +71,7 @@ def durable_lines(found: _Listing) -> list[Text]:
 
 
 def durable_values(found: _Listing) -> dict[str, Any]:
-    """The same as plain values, for JSON."""
+    """Returns the durable capacity and its warnings as JSON values."""
     used, capacity = _totals(found)
     return {
         "spaces": found.durable_spaces,
@@ -98,7 +98,7 @@ def _warnings(node: pb.NodeInfo, chunk_bytes: int) -> Iterator[CapacityWarning]:
             _ADD_CAPACITY,
             refuses_puts=False,
         )
-    # Such a node joined, or was reconfigured, after the space had been created.
+    # This happens if the node joined or was reconfigured after the space was created.
     if 0 < load.durable_block_bytes_max < chunk_bytes:
         yield CapacityWarning(
             f"node {node.id} stores blocks of at most {load.durable_block_bytes_max} bytes, and a "
@@ -114,12 +114,12 @@ def _is_low(node: pb.NodeInfo) -> bool:
 
 
 def _present(found: _Listing) -> list[pb.NodeInfo]:
-    """The last report of a node that is out says nothing about the cluster."""
+    """Returns the nodes that are not marked out, because the reports of those are stale."""
     return [node for node in found.nodes if node.state != pb.NODE_STATE_OUT]
 
 
 def _totals(found: _Listing) -> tuple[int, int]:
-    """Bytes used, and the capacity of the nodes that placement gives groups to."""
+    """Returns the bytes used, and the capacity of the nodes that are eligible for placement."""
     nodes = _present(found)
     staying = [
         n for n in nodes if n.takes_durable and n.weight and n.state != pb.NODE_STATE_DRAINING

@@ -23,7 +23,7 @@ def fault_tolerance_lines(found: pb.StatusReply) -> list[str]:
 
 
 def is_short(survival: pb.Survival) -> bool:
-    """Whether blocks survive less than their redundancy promises, or cannot be read now."""
+    """Whether blocks tolerate fewer failures than their scheme promises, or are unreadable."""
     return (
         survival.hosts_now < survival.failures
         or survival.placed < survival.owners
@@ -65,6 +65,6 @@ def _counted(count: int, what: str) -> str:
 
 
 def fault_tolerance_values(survivals: Sequence[pb.Survival]) -> list[dict[str, object]]:
-    """The same as plain values, for JSON."""
+    """Returns the fault tolerance of each redundancy scheme as JSON values."""
     names = [field.name for field in pb.Survival.DESCRIPTOR.fields]
     return [{name: getattr(each, name) for name in names} for each in survivals]

@@ -29,7 +29,7 @@ Wait = Annotated[
 
 
 def redundancy_text(info: VolumeInfo | TopicInfo) -> str:
-    """Returns the redundancy, and how far a change to it has come."""
+    """Returns the redundancy scheme as text, with the progress of any re-encoding."""
     if (change := info.reencoding) is None:
         return info.redundancy
     if change.is_listing:
@@ -39,7 +39,7 @@ def redundancy_text(info: VolumeInfo | TopicInfo) -> str:
 
 
 def wait_for_reencoding(describe: Callable[[], _Info]) -> _Info:
-    """Returns the description once no change runs. Interrupting this does not stop the change."""
+    """Returns the description once re-encoding has ended. Ctrl-C ends only the wait."""
     problem = ""
     with progress_bars() as bars:
         task = bars.add_task("re-encoding", total=None)

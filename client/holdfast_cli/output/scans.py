@@ -17,7 +17,7 @@ def message_values(message: ScanSummary | LostFile) -> dict[str, object]:
 
 
 def data_lines(found: pb.StatusReply) -> list[str]:
-    """Returns the line on the real redundancy, if the cluster has durable spaces."""
+    """Returns a line with the data's health and the last scan, if there are durable spaces."""
     when = "not scanned yet"
     if found.HasField("scan"):
         when = f"last scanned at {human_time(found.scan.started_at_ms)}"

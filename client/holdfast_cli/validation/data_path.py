@@ -14,7 +14,7 @@ VOLUME = "validate"
 
 
 def mirrored(nodes: Sequence[pb.NodeInfo]) -> str:
-    """Returns a redundancy for the checks. A wider one would widen every group permanently."""
+    """Returns the redundancy for the checks. A wider scheme would permanently widen all groups."""
     return "mirror:2" if len({node.host for node in nodes}) > 1 else "single"
 
 

@@ -48,7 +48,7 @@ def is_ready(admin: AdminClient, inventory: Inventory, data_nodes: int) -> bool:
         and all(node.groups or node.state != pb.NODE_STATE_UP for node in status.nodes)
         and not any(node.groups_to_move for node in status.nodes)
         and all(_listens(one) for addresses in inventory.gateways.values() for one in addresses)
-        # A node that has just been restarted can still be listed as up.
+        # Connect to each node too, because one that is restarting can still be listed as up.
         and all(_listens(node.tcp_address) for node in status.nodes)
     )
 
@@ -56,7 +56,7 @@ def is_ready(admin: AdminClient, inventory: Inventory, data_nodes: int) -> bool:
 def check_health(
     connection: ConnectionOptions, admin: AdminClient, inventory: Inventory, data_nodes: int
 ) -> tuple[pb.StatusReply, list[Finding]]:
-    """Returns the cluster's status and what it shows. Raises the cluster's errors."""
+    """Returns the cluster's status and the findings about it. Raises the cluster's errors."""
     status = confirmed_status(admin, are_members_reachable)
     findings = list(_metanodes(status, inventory))
     if not status.leader_id:

@@ -17,7 +17,7 @@ from holdfast_cli.output.console import human_bytes
 
 _SMALL_BYTES, _LARGE_BYTES = 4096, 1 << 20
 _BATCH = 8
-"""Large blocks in one call."""
+"""The number of large blocks in one call."""
 _SEARCH_ROUNDS = 12
 _SEARCH_BATCH = 64
 _SMALL_GETS = 20
@@ -56,12 +56,9 @@ class NodeSamples:
 
 
 class NodeMeter:
-    """Measures nodes in turns, so that a passing disturbance affects all of them alike.
+    """Measures the `nodes` in turns, so that a passing disturbance affects all of them alike.
 
-    Args:
-        cluster: A client of the scratch tenant.
-        nodes: The ids of the nodes that own groups.
-        durable: Whether all of them have flash.
+    `cluster` is the scratch tenant's client. `durable` says whether all nodes have flash.
     """
 
     def __init__(self, cluster: Cluster, nodes: Sequence[int], durable: bool) -> None:
@@ -127,7 +124,7 @@ class _Probe:
             block_bytes=block_bytes,
             storage_class="durable" if is_durable else "cache",
             create=True,
-            force=is_durable,  # Only for the lack of redundancy.
+            force=is_durable,  # Accept a durable space without redundancy.
         )
         self._content = os.urandom(block_bytes)
         self._source = stack.enter_context(self._space.allocate(block_bytes))
@@ -175,7 +172,7 @@ class _Probe:
         result, seconds = _timed(lambda: self._space.get(keys, segments))
         if not result.all_hit:
             raise Unavailable(f"get from the space {self.name!r} returned {result}")
-        # The client has verified each block's checksum.
+        # Comparing the first block is enough, as the client has verified every block's checksum.
         if bytes(self._target.memory[: len(self._content)]) != self._content:
             raise Corrupt("a block differs from what was written")
         return seconds
@@ -201,7 +198,7 @@ def format_value(metric: str, value: float | None) -> str:
 def find_outliers(
     summaries: Mapping[int, Mapping[str, float | None]], factor: float
 ) -> dict[int, list[str]]:
-    """Returns, by node, each way in which it is `factor` times worse than the others' median."""
+    """Returns, by node, the metrics that are `factor` times worse than the others' median."""
     outliers: dict[int, list[str]] = {}
     for metric, label in _COMPARED.items():
         values = {node: it for node, found in summaries.items() if (it := found[metric])}

@@ -32,7 +32,7 @@ def exercise_mount(tenant: ScratchTenant, volume: Volume) -> Finding:
     volume.put("to-mount", content)
     with ExitStack() as stack:
         log = stack.enter_context(tempfile.TemporaryFile("w+", errors="replace"))
-        # Not TemporaryDirectory, which would descend into a mount that is still attached.
+        # TemporaryDirectory's cleanup would delete files in a mount that is still attached.
         folder = Path(tempfile.mkdtemp(prefix="holdfast-validate-"))
         stack.callback(folder.rmdir)
         process = _start(tenant, volume, folder, log.fileno())

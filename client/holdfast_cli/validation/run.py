@@ -1,4 +1,4 @@
-"""One validation: the checks in their order, and the report that they fill."""
+"""Runs the checks of one validation in order, and collects their report."""
 
 from __future__ import annotations
 
@@ -105,7 +105,8 @@ class Validation:
             except HoldfastError as error:
                 found = f"tenant {name} could not be deleted: {error.message}"
                 advice = "run `holdfast validate --clean-up`"
-                inform(f"{found}; {advice}")  # After a signal, no report is printed.
+                # Print this now, because a signal suppresses the report.
+                inform(f"{found}; {advice}")
                 self._add(problem("clean-up", found, advice))
 
     def _exercise(self, tenant: ScratchTenant, owners: list[pb.NodeInfo]) -> None:

@@ -18,7 +18,7 @@ _REMOVAL_ATTEMPTS = 3
 
 @dataclass(frozen=True, slots=True)
 class ScratchTenant:
-    """A tenant and the way to reach its cluster."""
+    """A temporary tenant with its API key and connection options."""
 
     connection: ConnectionOptions
     name: str
@@ -62,10 +62,10 @@ def scratch_tenants(admin: AdminClient) -> list[str]:
 
 
 def remove_tenant(connection: ConnectionOptions, admin: AdminClient, name: str, key: str) -> None:
-    """Deletes a scratch tenant with all its data, if it exists. An empty `key` is replaced."""
+    """Deletes a scratch tenant and its data, if it exists. Issues a key if `key` is empty."""
     with contextlib.suppress(NotFound):
         if not key:
-            admin.revoke_old_keys(name)  # A tenant has at most two keys.
+            admin.revoke_old_keys(name)  # Make room: a tenant has at most two keys.
             key = admin.rotate_key(name).api_key
     if not key:
         return

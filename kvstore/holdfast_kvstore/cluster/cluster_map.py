@@ -1,7 +1,7 @@
-"""The cluster map: which data nodes there are, and which of them own each placement group.
+"""The cluster map: the data nodes, and which of them own each placement group.
 
-Written through Raft, cached by everyone; a value that never changes, a newer one has a higher
-epoch. `holdfast_kvstore.cluster.map_codec` draws and reads its bytes.
+A map is immutable, written through Raft, and cached by every client and node. A newer map has a
+higher epoch. `holdfast_kvstore.cluster.map_codec` describes its serialized form.
 """
 
 from __future__ import annotations
@@ -20,50 +20,50 @@ from holdfast_kvstore.policies import LIMITS
 
 Int32Array = npt.NDArray[np.int32]
 HOLE = -1
-"""Stands in `owners` and `previous` where there is no node."""
+"""The value in `owners` and `previous` for a position without a node."""
 CLUSTER_ID_BYTES = 16
 _UINT64_MAX = 2**64 - 1
 _UINT32_MAX = 2**32 - 1
 
 
 class NodeState(IntEnum):
-    """What the cluster thinks of a data node."""
+    """The state of a data node in the cluster map."""
 
     UP = 1
-    """Heartbeats arrive; it is asked."""
+    """The node sends heartbeats and receives requests."""
     DOWN = 2
-    """Silent for some seconds: not asked, keeps its groups, so that a pause moves nothing."""
+    """No heartbeat for some seconds. The node gets no requests, but keeps its groups."""
     OUT = 3
-    """Silent for minutes: owns nothing, its groups were remapped."""
+    """No heartbeat for minutes. The node's groups have been reassigned."""
     DRAINING = 4
-    """Leaves: owns nothing, is asked as a previous owner until its blocks have moved."""
+    """The node owns no groups, but serves as a previous owner until its blocks have moved."""
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """One data node as everyone knows it. Raises InvalidArgument for a field outside its range."""
+    """A data node in the cluster map. Raises InvalidArgument for a field outside its range."""
 
     id: int
-    """Given at its first join, never used again. 1 to 2**64 - 1."""
+    """Assigned when the node first joins, and never reused. 1 to 2**64 - 1."""
     incarnation: int
-    """New whenever its memory started empty. 0 to 2**64 - 1."""
+    """Changes whenever the node starts with an empty store. 0 to 2**64 - 1."""
     tcp_address: str
     """`host:port` of the block protocol."""
     unix_path: str = ""
-    """Socket of the block protocol for processes of its host; empty: none."""
+    """The Unix socket of the block protocol for local processes, or empty if there is none."""
     boot_id: str = ""
-    """Names the boot of its host: equal ids share memory."""
+    """The boot id of the node's host. Processes with the same boot id can share memory."""
     host: str = ""
-    """Failure domain; nodes without label are hosts of their own."""
+    """The failure domain. A node without this label counts as a host of its own."""
     rack: str = ""
-    """Failure domain over hosts; hosts without label share one rack."""
+    """The failure domain above hosts. All hosts without this label share one rack."""
     weight: int = 1
-    """Share of the groups, relative to the other nodes' weights; 0 owns nothing."""
+    """The node's share of the groups, relative to the other nodes. With 0, it owns none."""
     capacity_bytes: int = 0
-    """Bytes of its arena."""
+    """The size of the node's arena."""
     state: NodeState = NodeState.UP
     takes_durable: bool = False
-    """Whether it has flash that takes blocks of durable spaces."""
+    """Whether the node has flash that accepts blocks of durable spaces."""
 
     def __post_init__(self) -> None:
         for what, value, least, most in (
@@ -90,28 +90,28 @@ class Node:
 
     @property
     def owns(self) -> bool:
-        """Whether placement gives it groups."""
+        """Whether the node is eligible to own placement groups."""
         return self.weight > 0 and self.state in (NodeState.UP, NodeState.DOWN)
 
     @property
     def may_hold(self) -> bool:
-        """Whether it can still hold blocks that others may fetch."""
+        """Whether the node may still have blocks that others can fetch."""
         return self.state is not NodeState.OUT
 
     @property
     def is_asked(self) -> bool:
-        """Whether clients and other nodes ask it."""
+        """Whether clients and other nodes send requests to this node."""
         return self.state in (NodeState.UP, NodeState.DRAINING)
 
     @property
     def failure_host(self) -> tuple[str, str | int]:
-        """Its host as a failure domain: equal for nodes that fail together with it."""
+        """The key of the node's host, which is equal for nodes that fail together."""
         return (self.rack, self.host or self.id)
 
 
 def absent(table: Int32Array, others: Int32Array) -> npt.NDArray[np.bool_]:
-    """bool[group_count, width]: which nodes of `table` stand nowhere in the same row of `others`,
-    a table of the same shape."""
+    """Returns a mask of the nodes in `table` that are missing from the same row of `others`. Both
+    tables and the mask have the shape [group_count, width]."""
     found: npt.NDArray[np.bool_] = table != HOLE
     for place in range(table.shape[1]):
         found &= table != others[:, place, None]
@@ -120,42 +120,42 @@ def absent(table: Int32Array, others: Int32Array) -> npt.NDArray[np.bool_]:
 
 @dataclass(frozen=True, slots=True)
 class Capacity:
-    """What the nodes of a map hold together."""
+    """The number of nodes in each state, and their total arena capacity."""
 
     nodes_by_state: dict[NodeState, int]
     capacity_bytes: int
-    """Of the nodes that own groups."""
+    """The arena bytes of the nodes that are eligible to own groups."""
     usable_bytes: int
-    """Of those that are up."""
+    """The arena bytes of the nodes that are up."""
 
 
 @dataclass(frozen=True, eq=False)
 class ClusterMap:
-    """One epoch of the cluster's layout. Raises InvalidArgument if its parts do not fit together.
+    """One epoch of the cluster's layout. Raises InvalidArgument if its fields are inconsistent.
 
-    Rows of `owners` and `previous` belong to groups; a group's first owner keeps the blocks of
-    `single` spaces, its first n owners those of `mirror:n`, and each of its first k + m owners one
-    chunk of those of `ec:k+m`. `previous` names nodes that may still hold blocks which their owners
-    lack; it is asked before a block counts as missing.
+    `owners` and `previous` have one row for each group. The first owner stores the blocks of
+    `single` spaces, the first n those of `mirror:n`, and the first k + m one chunk each of `ec:k+m`
+    blocks. `previous` names nodes that may still hold blocks which the owners lack. Readers ask
+    them before they report a block as missing.
     """
 
     cluster_id: bytes
-    """16 bytes, drawn when the cluster was created."""
+    """16 random bytes, generated when the cluster was created."""
     epoch: int
-    """Counts up with every change. 1 to 2**64 - 1."""
+    """Increases with every change of the map. 1 to 2**64 - 1."""
     nodes: tuple[Node, ...]
-    """Sorted by id."""
+    """The data nodes, sorted by id."""
     owners: Int32Array
     """int32[group_count, width]: indices into `nodes`, -1 where there are too few nodes."""
     previous: Int32Array
     """int32[group_count, width]: indices into `nodes`, -1 for none; all -1 when nothing moves."""
     level: int = 1
-    """Cluster level: the newest form of commands and stored data that every member understands."""
+    """The feature level: the newest format of commands and stored data that all members support."""
     ticket_keys: tuple[bytes, ...] = ()
     """Ed25519 public keys (32 bytes each) with which tickets of this cluster are signed."""
     durable: bool = False
-    """Whether there are durable spaces. Then only nodes that take their blocks are given groups,
-    and `previous` keeps nodes that are out: what they have on flash is waited for."""
+    """Whether there are durable spaces. If so, only nodes with `takes_durable` get groups, and
+    `previous` keeps nodes that are out, because their flash may still hold needed blocks."""
 
     def __post_init__(self) -> None:
         for name in ("owners", "previous"):
@@ -202,7 +202,7 @@ class ClusterMap:
 
     @property
     def width(self) -> int:
-        """Owners of a group at most."""
+        """The maximum number of owners of a group."""
         return int(self.owners.shape[1])
 
     @cached_property
@@ -215,20 +215,20 @@ class ClusterMap:
         return frozenset(np.flatnonzero(self.loads()[-1]).tolist())
 
     def slot_of(self, node_id: int) -> int:
-        """Index of a node in `nodes`; raises NotFound."""
+        """Returns the index of a node in `nodes`. Raises NotFound."""
         slot = self._slots.get(node_id)
         if slot is None:
             raise NotFound(f"node {node_id} is not in the cluster map of epoch {self.epoch}")
         return slot
 
     def node(self, node_id: int) -> Node:
-        """The node of this id; raises NotFound."""
+        """Returns the node with this id. Raises NotFound."""
         return self.nodes[self.slot_of(node_id)]
 
     def may_hold(self, slot: int) -> bool:
-        """Whether the node at this index can have blocks that others need, now or once it is back.
+        """Whether the node at this index may have blocks that others need, now or after it returns.
 
-        One that is out has lost what was in its memory, but not durable blocks on its flash.
+        A node that is out has lost the blocks in its memory, but not the durable ones on its flash.
         """
         node = self.nodes[slot]
         return node.may_hold or (self.durable and node.takes_durable)
@@ -239,20 +239,20 @@ class ClusterMap:
         return [self.nodes[slot] for slot in table[group].tolist() if slot != HOLE]
 
     def owners_of(self, group: int) -> list[Node]:
-        """A group's owners, first owner first; fewer than `width` in a small cluster."""
+        """Returns a group's owners in order. A small cluster may have fewer than `width`."""
         return self._row(self.owners, group)
 
     def previous_of(self, group: int) -> list[Node]:
-        """Nodes that may still hold blocks of a group, in the order to ask them."""
+        """Returns the nodes that may still hold blocks of a group, in the order to ask them."""
         return self._row(self.previous, group)
 
     def groups_of(self, node_id: int, copies: int | None = None) -> npt.NDArray[np.int64]:
-        """int64[n]: groups whose first `copies` owners (None: all) include the node; sorted."""
+        """Returns the sorted groups that have the node among their first `copies` owners."""
         mine = self.owners[:, :copies] == self.slot_of(node_id)
         return np.flatnonzero(mine.any(axis=1)).astype(np.int64)
 
     def groups_left_on(self, node_id: int) -> npt.NDArray[np.int64]:
-        """int64[n]: groups that name the node as previous owner; sorted."""
+        """Returns, sorted, the groups that list the node as a previous owner."""
         mine = self.previous == self.slot_of(node_id)
         return np.flatnonzero(mine.any(axis=1)).astype(np.int64)
 
@@ -262,11 +262,11 @@ class ClusterMap:
 
     @property
     def moving_groups(self) -> int:
-        """Groups that still name previous owners."""
+        """The number of groups that still have previous owners."""
         return int((self.previous != HOLE).any(axis=1).sum())
 
     def loads(self) -> npt.NDArray[np.int64]:
-        """int64[width, nodes]: entry [w, n] counts groups with node n among the first w + 1."""
+        """Returns a table whose entry [w, n] counts the groups with n in the first w + 1 owners."""
         columns = [
             np.bincount(column[column != HOLE], minlength=len(self.nodes))
             for column in self.owners.T
@@ -274,7 +274,7 @@ class ClusterMap:
         return np.cumsum(np.array(columns, dtype=np.int64), axis=0)
 
     def capacity(self) -> Capacity:
-        """What its nodes hold together."""
+        """Returns the node counts by state, and the total capacity."""
         return Capacity(
             nodes_by_state={
                 state: sum(node.state is state for node in self.nodes) for state in NodeState

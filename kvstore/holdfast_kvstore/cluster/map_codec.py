@@ -42,11 +42,11 @@ _NODE_NAMES = [field.name for field in dataclasses.fields(Node)]
 _NODE_TYPES = [int, int, str, str, str, str, str, int, int, int]
 _NODE_STATES = frozenset(NodeState)
 HEADER_BYTES_MAX = 16 << 20
-"""Bytes of a header at most; 4,096 nodes with the longest labels need less."""
+"""The size limit of a header. It is enough for 4,096 nodes with the longest labels."""
 
 
 def encode_map(value: ClusterMap) -> bytes:
-    """`value` as bytes of the newest version."""
+    """Serializes a cluster map in the newest format version."""
     fields: dict[str, Any] = {
         "cluster_id": value.cluster_id,
         "epoch": value.epoch,
@@ -60,7 +60,7 @@ def encode_map(value: ClusterMap) -> bytes:
     }
     taking = [node.id for node in value.nodes if node.takes_durable]
     if value.durable or taking:
-        fields["durable"] = [value.durable, taking]  # skipped by builds that do not know it
+        fields["durable"] = [value.durable, taking]  # Older releases ignore this field.
     return pack_map(fields, value.owners, value.previous)
 
 
@@ -81,10 +81,10 @@ def pack_map(fields: dict[str, Any], owners: Int32Array, previous: Int32Array) -
 
 
 def decode_map(data: bytes | bytearray | memoryview) -> ClusterMap:
-    """Reads bytes of any known version.
+    """Parses a cluster map of any known version.
 
-    Raises VersionSkew for a newer version and Corrupt for anything that `encode_map` did not
-    write; never allocates more than a small multiple of `data`'s length.
+    Raises VersionSkew for a newer version, and Corrupt for anything that `encode_map` did not
+    write. It never allocates more than a small multiple of the length of `data`.
     """
     header, owners, previous = unpack_map(bytes(data))
     durable, taking = _read_durable(header)
@@ -123,7 +123,7 @@ def unpack_map(data: bytes) -> tuple[dict[str, Any], Int32Array, Int32Array]:
 
 
 def _read_durable(header: dict[str, Any]) -> tuple[bool, frozenset[int]]:
-    """Whether durable spaces exist, and the nodes that take their blocks."""
+    """Returns whether durable spaces exist, and the ids of the nodes that accept their blocks."""
     match header.get("durable", [False, []]):
         case [bool(exist), [*ids]] if all(type(each) is int for each in ids):
             return exist, frozenset(ids)

@@ -26,6 +26,6 @@ def install_map(client: Client, cluster_map: ClusterMap) -> None:
 def install_node_ca(client: Client, pem: bytes) -> None:
     """Makes `client` verify the data nodes that require TLS with these certificates, if any."""
     if pem:
-        # A CA that only gRPC can use is no fault until a node requires TLS, and is reported then.
+        # Ignore a CA that only gRPC can parse. The error is reported once a node requires TLS.
         with contextlib.suppress(ValueError):
             client.set_node_ca(pem)

@@ -1,4 +1,4 @@
-"""How the blocks of a space survive the loss of nodes: whole copies, or shards with parity."""
+"""The redundancy schemes of a space: full replicas, or erasure coding with parity shards."""
 
 from __future__ import annotations
 
@@ -10,26 +10,26 @@ from holdfast_kvstore.policies import LIMITS
 
 _ERASURE_CODE = re.compile(r"ec:([1-9][0-9]{0,3})\+([1-9][0-9]{0,3})\Z")
 SHARD_ALIGNMENT_BYTES = 64
-"""A shard has a multiple of these bytes; what the block does not fill is zero."""
+"""An erasure code's shard is padded with zeros to a multiple of this size."""
 CHUNK_TAIL_BYTES = 32
-"""What stands behind a stored shard and says which one of which block it is."""
+"""The size of the trailer after a stored shard, which identifies the shard and its block."""
 
 
 @dataclass(frozen=True, slots=True)
 class Redundancy:
-    """How many nodes hold something of each block, and how many of them are needed.
+    """A redundancy scheme: how many nodes store each block, and how many are needed to read it.
 
-    Either `copies` whole copies lie on the first owners of each block's group ("single",
-    "mirror:2"), or each block is cut into `data` shards with `parity` more, any `data` of which
-    give it back ("ec:4+2"). Raises InvalidArgument for numbers that are not possible.
+    With replication ("single", "mirror:2"), the first `copies` owners of a group each store the
+    whole block. With erasure coding ("ec:4+2"), a block is split into `data` shards plus `parity`
+    shards, any `data` of which restore it. Raises InvalidArgument for unsupported numbers.
     """
 
     copies: int = 1
-    """Whole copies of a block; 1 for blocks that are cut."""
+    """The number of full replicas of a block; 1 with erasure coding."""
     data: int = 1
-    """Owners that are needed to read a block."""
+    """The number of owners that are needed to read a block."""
     parity: int = 0
-    """Shards beyond the needed ones; 0 for whole copies."""
+    """The number of parity shards; 0 with replication."""
 
     def __post_init__(self) -> None:
         if self.parity == 0 and (self.data != 1 or not 1 <= self.copies <= LIMITS.copies_max):
@@ -73,20 +73,20 @@ class Redundancy:
         return self.parity > 0
 
     is_cut = is_erasure_coded
-    """The name in earlier releases."""
+    """The name of `is_erasure_coded` in earlier releases."""
 
     @property
     def owners(self) -> int:
-        """Nodes that hold something of each block: the first ones of its group."""
+        """The number of nodes that store a replica or chunk of each block."""
         return self.data + self.parity if self.is_erasure_coded else self.copies
 
     @property
     def failures(self) -> int:
-        """Owners of a block that may be lost before the block is."""
+        """The number of owners that can fail without the loss of a block."""
         return self.owners - self.data
 
     def chunk_bytes(self, block_bytes: int) -> int:
-        """Bytes of what one owner stores of a block of `block_bytes`."""
+        """Returns how many bytes one owner stores of a block of `block_bytes`."""
         if not self.is_erasure_coded:
             return block_bytes
         shard_bytes = -(-block_bytes // self.data)
@@ -100,4 +100,4 @@ class Redundancy:
 
 
 SINGLE = Redundancy()
-"""One copy."""
+"""The scheme with one copy and no redundancy."""

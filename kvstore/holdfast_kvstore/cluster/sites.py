@@ -1,4 +1,4 @@
-"""What metadata nodes, site gateways and clients agree on about sites."""
+"""The constants, errors and credentials that are needed to share volumes between sites."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
 READ_LEASE_MS = 4_000
-"""The life of a read lease without a renewal; equal at all sites."""
+"""How long a read lease lasts without a renewal. All sites use the same value."""
 FENCE_MS_MIN, FENCE_MS_MAX = 5_000, 86_400_000
 ABSENCE_MS = 10_000
-"""A home that was down for longer must hear from its replicas. A promotion takes longer still."""
+"""After a longer downtime, a home must first hear from its replicas. A promotion takes longer."""
 TWO_HOMES = "it was restored from a backup, and serves an old state of the volume as its own"
 REPLICA_DAMAGED = "the replica has lost chunks, which it fetches from the home again"
 IMPORT_GRACE_MS = 600_000
 """For how long a slice that is copied from another site is kept without a renewal."""
 SHARED_MAX = 1024
-"""Shared volumes of one site."""
+"""The maximum number of shared volumes of one site."""
 MESSAGE_BYTES_MAX = 16 << 20
 PAGE_BYTES_MAX = 512 << 10
-"""A page of rows for a replica ends with the row that exceeds this."""
+"""A page of rows that is sent to a replica ends with the first row that exceeds this size."""
 LINK_TOKEN = TokenKind("site", "a site gateway's token", "holdfast gateway site", 3650)
-"""The site gateway makes it from the cluster secret. It also opens every tenant's chunks."""
+"""The site gateway's token, derived from the cluster secret. It grants access to all chunks."""
 LABEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/-]{0,62}")
 """The name or the value of a site's label."""
 _SERVER_NAME = "holdfast-site"
@@ -46,12 +46,12 @@ def moved(name: str, volume_id: int, home: str) -> HoldfastError:
 
 def not_now(message: str, **details: str) -> HoldfastError:
     """Returns the error for a call that may succeed in a moment. It is not `retryable`, because a
-    retry under the same sequence number would only recall this result."""
+    retry with the same sequence number would only get this cached result again."""
     return FailedPrecondition(message, reason=Reason.WAIT, **details)
 
 
 def is_deleted(snapshot: ns.VolumeRecord, existing: pb.SnapshotIds) -> bool:
-    """Returns whether a list lacks a snapshot that was taken before the list was made."""
+    """Returns whether a snapshot is missing from a list that was made after it was taken."""
     return snapshot.revision <= existing.revision and snapshot.id not in existing.ids
 
 
@@ -64,7 +64,7 @@ def checked_reply(reply: pb.SiteReply) -> pb.SiteReply:
 
 def new_identity() -> tuple[bytes, bytes]:
     """Returns a PEM private key and its self-signed certificate. Peers pin the certificate."""
-    # Every client imports this module, and none needs these large ones.
+    # These large modules are imported late, because every client imports this one.
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec
@@ -107,7 +107,7 @@ LINK_OPTIONS: tuple[tuple[str, int | str], ...] = (
     ("grpc.enable_retries", 0),
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", 10_000),  # also the time that a handshake may take
+    ("grpc.min_reconnect_backoff_ms", 10_000),  # This also limits a handshake's duration.
     ("grpc.max_reconnect_backoff_ms", 1000),
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.http2.max_pings_without_data", 0),

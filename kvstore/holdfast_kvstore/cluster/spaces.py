@@ -1,4 +1,4 @@
-"""Spaces: one KV namespace of one tenant, and what its blocks are."""
+"""The specification of a space, which is one KV namespace of one tenant."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from holdfast_kvstore.policies import LIMITS
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/-]*\Z")
 _UINT32_MAX = 2**32 - 1
 _CACHE_FORM, _DURABLE_FORM = 1, 2
-"""Versions of the stored form. The newer one has `write_quorum`, which cache spaces do without, so
-that builds which know version 1 alone go on reading them."""
+"""The versions of the stored format. Only durable spaces need version 2, which adds `write_quorum`.
+Cache spaces stay at version 1, so that older releases can still read them."""
 CACHE, DURABLE = "cache", "durable"
 STORAGE_CLASSES = (CACHE, DURABLE)
-"""Blocks of `cache` spaces may be evicted. Those of `durable` ones are acknowledged once enough
+"""Blocks of `cache` spaces may be evicted. Blocks of `durable` spaces are acknowledged once enough
 owners have them on stable storage, and stay until they are deleted."""
 
 
@@ -49,35 +49,35 @@ def _check_range(what: str, value: int, least: int, most: int, unit: str) -> Non
 
 @dataclass(frozen=True, slots=True)
 class SpaceSpec:
-    """Everything that a space is, as every node knows it. Immutable but for later generations.
+    """The settings of a space, which all nodes share. A change makes a new `generation`.
 
     Raises InvalidArgument for a field outside its range.
     """
 
     name: str
-    """Unique within its tenant."""
+    """The space's name, which is unique within its tenant."""
     tenant: str
     """Name of the tenant that owns it."""
     tenant_number: int
-    """The tenant's number, given by Raft, never used again. 1 to 2**32 - 1."""
+    """The tenant's number, which is assigned through Raft and never reused. 1 to 2**32 - 1."""
     number: int
-    """The space's number, given by Raft, never used again. 1 to 2**32 - 1."""
+    """The space's number, which is assigned through Raft and never reused. 1 to 2**32 - 1."""
     block_bytes: int
-    """Bytes of every block. 1 to 16 MiB; up to 256 MiB where each chunk of it has no more."""
+    """The size of each block: up to 16 MiB, or 256 MiB if its erasure-coded chunks fit 16 MiB."""
     redundancy: Redundancy = SINGLE
     ttl_s: int = 0
-    """Seconds after its write at which a block is dropped; 0: never. Up to 2**32 - 1."""
+    """The seconds after its write at which a block expires, up to 2**32 - 1. 0 means never."""
     priority: int = 0
     """Blocks of higher priority stay longer in a full arena. 0 to 255."""
     storage_class: str = CACHE
     """One of `STORAGE_CLASSES`."""
     fingerprint: str = ""
-    """Opaque text of the engine: model, layout, data type. Up to 1,024 bytes of UTF-8."""
+    """Opaque text that identifies the model, layout and data type. Up to 1,024 bytes of UTF-8."""
     generation: int = 1
-    """Counts changes of those fields that may change. At least 1."""
+    """Starts at 1, and increases with every change of the space's settings."""
     write_quorum: int = 0
-    """Durable spaces: owners that have a block on stable storage before its put counts as stored.
-    As many as are needed to read it, up to all of them. 0 for cache spaces."""
+    """The number of owners that must have a block on stable storage before its put succeeds. It
+    ranges from the number needed to read a block to all owners, and is 0 for cache spaces."""
 
     def __post_init__(self) -> None:
         check_name("space", self.name)
@@ -130,7 +130,7 @@ class SpaceSpec:
 
     @property
     def chunk_bytes(self) -> int:
-        """Bytes of what one owner stores of a block."""
+        """The number of bytes that one owner stores of a block."""
         return self.redundancy.chunk_bytes(self.block_bytes)
 
     def check_matches(
@@ -142,7 +142,7 @@ class SpaceSpec:
         storage_class: str | None = None,
         write_quorum: int | None = None,
     ) -> None:
-        """Raises SpaceMismatch if the caller expects another space than this; None: any value."""
+        """Raises SpaceMismatch if an argument that is not None differs from the space's value."""
         for field, stored, asked in (
             ("block_bytes", self.block_bytes, block_bytes),
             ("fingerprint", self.fingerprint, fingerprint),
@@ -155,7 +155,7 @@ class SpaceSpec:
                 raise SpaceMismatch(f"{self.tenant}/{self.name}", field, shown[0], shown[1])
 
     def encode(self) -> bytes:
-        """Its stored form: MessagePack of [version, {field: value}]."""
+        """Returns the stored form: MessagePack of [version, {field: value}]."""
         values = asdict(self) | {"redundancy": str(self.redundancy)}
         if not self.is_durable:
             del values["write_quorum"]
@@ -165,7 +165,7 @@ class SpaceSpec:
 
     @classmethod
     def decode(cls, data: bytes) -> SpaceSpec:
-        """Reads `encode`'s bytes; raises Corrupt for garbage, VersionSkew for a newer form."""
+        """Parses the result of `encode`. Raises Corrupt, or VersionSkew for a newer format."""
         try:
             form = msgpack.unpackb(data)
         except (ValueError, msgpack.UnpackException) as error:

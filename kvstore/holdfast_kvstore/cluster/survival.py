@@ -1,7 +1,6 @@
-"""How many failures the blocks of a space survive where the cluster map places them.
+"""Computes from the cluster map how many failures the blocks of a space can survive.
 
-The map knows where blocks are to lie and which nodes are up. It does not know whether a block
-was evicted.
+The map shows where blocks belong and which nodes are up, but not whether a block was evicted.
 """
 
 from __future__ import annotations
@@ -25,24 +24,24 @@ Health = Literal["healthy", "degraded", "lost"]
 
 @dataclass(frozen=True, slots=True)
 class Survival:
-    """The least over all groups. `now`: without the nodes that are down or lack chunks."""
+    """The fault tolerance of the worst group. `*_now` omits nodes that are down or lack chunks."""
 
     placed: int
-    """Owners of a block that there are, of those that its redundancy asks for."""
+    """How many of the owners that the redundancy scheme needs have been assigned."""
     hosts: int
-    """Hosts that may fail, whichever they are, before a block is lost."""
+    """The number of arbitrary hosts that can fail without the loss of a block."""
     hosts_now: int
-    """Further hosts that may fail now."""
+    """The number of further hosts that can fail, given the present failures."""
     racks: int
     racks_now: int
     groups_lost: int
-    """Groups with too few owners up to read their blocks now."""
+    """The number of groups whose blocks are unreadable now, because too few owners are up."""
 
 
 def survival_of(
     map_: ClusterMap, redundancy: Redundancy, lacking: Collection[int] = ()
 ) -> Survival:
-    """What the blocks of this redundancy survive. lacking: ids of nodes that rebuild chunks."""
+    """Returns the fault tolerance of a scheme. `lacking` lists the nodes that rebuild chunks."""
     owners = map_.owners[:, : redundancy.owners]
     placed = int((owners != HOLE).sum(axis=1).min())
     is_up = np.array([node.is_asked for node in map_.nodes] + [False])
@@ -73,14 +72,14 @@ def _racks(nodes: tuple[Node, ...]) -> _Int64Array:
 
 
 def _numbered(labels: list[object]) -> _Int64Array:
-    """int64[nodes + 1]: a number for each label; the last one, of a hole, is -1."""
+    """Returns a number for each label, equal for equal labels, followed by -1 for `HOLE`."""
     numbers: dict[object, int] = {}
     found = [numbers.setdefault(label, len(numbers)) for label in labels]
     return np.array([*found, -1], dtype=np.int64)
 
 
 def _tolerated(domain: _Int64Array, owners: Int32Array, data: int) -> int:
-    """How many hosts or racks may fail, whichever, so that `data` owners of each row are left."""
+    """Returns how many arbitrary hosts or racks can fail with `data` owners left in each row."""
     at_once = max(1, _CELLS_AT_ONCE // owners.shape[1] ** 2)
     pieces = range(0, len(owners), at_once)
     return min(_least(domain[owners[start : start + at_once]], data) for start in pieces)
@@ -89,7 +88,7 @@ def _tolerated(domain: _Int64Array, owners: Int32Array, data: int) -> int:
 def _least(domains: _Int64Array, data: int) -> int:
     present = domains >= 0
     same = (domains[:, :, None] == domains[:, None, :]) & present[:, None, :]
-    # Each domain counts once, where it stands first; those that take most with them fail first.
+    # Count each domain once per row. In the worst case, those with the most owners fail first.
     first = present & ~np.tril(same, -1).any(axis=2)
     losses = -np.sort(-np.where(first, same.sum(axis=2), 0), axis=1)
     spare = present.sum(axis=1) - data
@@ -98,7 +97,7 @@ def _least(domains: _Int64Array, data: int) -> int:
 
 
 def data_health(survivals: Iterable[meta_pb2.Survival], scan: ScanSummary) -> Health:
-    """The placement shows an absent node at once. Only a scan shows what is really stored."""
+    """Combines the placement, which shows a failed node at once, with what the last scan found."""
     if scan.lost_files:
         return "lost"
     is_short = any(

@@ -1,4 +1,4 @@
-"""What describes a call to the metadata cluster, whichever protocol carries it."""
+"""The types that describe a call to the metadata cluster, for gRPC and the framed protocol."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ class Method(Generic[Reply]):
     """One method of the metadata nodes."""
 
     path: str
-    """Full name, as gRPC writes it."""
+    """The method's full gRPC name."""
     reply: type[Reply]
     is_read: bool = False
-    """Whether followers take it from a busy leader. Its request then has the field `wait_ms`."""
+    """Whether a follower may serve it for a busy leader. If so, its request has `wait_ms`."""
 
 
 class Credential(Protocol):
-    """What goes with each call."""
+    """The source of the authentication headers of each call."""
 
     def headers(self, method: str, body: bytes) -> Headers:
         """Returns the headers for a call of `method` with the serialized `body`.
@@ -51,13 +51,13 @@ class Watch(Protocol[Reply_co]):
     def __iter__(self) -> Watch[Reply_co]: ...
 
     def __next__(self) -> Reply_co:
-        """Raises StopIteration, or a HoldfastError."""
+        """Returns the next response. Raises StopIteration, or a HoldfastError."""
 
     def cancel(self) -> None:
-        """Ends it from any thread. Its reader gets an error."""
+        """Cancels the stream from any thread. Its reader gets an error."""
 
     def close(self) -> None:
-        """Ends it and frees it."""
+        """Ends the stream, and frees its resources."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ class TlsPems:
     """Where `trusted` was read, for error messages."""
 
     def grpc_credentials(self) -> grpc.ChannelCredentials:
-        """Returns them in gRPC's form."""
+        """Returns the certificates and the key as gRPC channel credentials."""
         return grpc.ssl_channel_credentials(self.trusted, self.private_key, self.certificate)
 
     def context(self) -> ssl.SSLContext:
@@ -80,7 +80,7 @@ class TlsPems:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # An intermediate CA is trusted too.
         for certificate in each_certificate(self.trusted):
-            with suppress(ssl.SSLError):  # System bundles contain malformed ones.
+            with suppress(ssl.SSLError):  # System CA bundles contain malformed certificates.
                 context.load_verify_locations(cadata=certificate.decode("ascii", "ignore"))
         if self.private_key and self.certificate:
             load_key_pair(context, self.private_key, self.certificate)
@@ -88,9 +88,9 @@ class TlsPems:
 
 
 def may_grpc_accept(error: BaseException) -> bool:
-    """Returns whether a handshake has failed on a certificate that gRPC must judge for itself.
+    """Returns whether gRPC might accept a certificate that `ssl` refused in a handshake.
 
-    It accepts some that `ssl` does not, such as one with an IP address written as a DNS name.
+    An example is a certificate with an IP address that is written as a DNS name.
     """
     return (
         isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in _ONLY_SSL_REFUSES

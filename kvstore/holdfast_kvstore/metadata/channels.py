@@ -40,7 +40,7 @@ _OPTIONS = (
     ("grpc.min_reconnect_backoff_ms", 200),
     ("grpc.max_reconnect_backoff_ms", 1000),
     ("grpc.max_receive_message_length", 64 << 20),
-    # Streams are read by their reader's thread: gRPC's own would be inside it at every fork.
+    # Read streams on the caller's thread. A gRPC background thread would make every fork unsafe.
     ("SingleThreadedUnaryStream", 1),
 )
 _BY_STATUS: dict[grpc.StatusCode, type[HoldfastError]] = {
@@ -77,7 +77,7 @@ def drive_reconnect(channel: grpc.Channel, timeout_s: float) -> None:
 
 
 class Channels:
-    """Every method blocks its thread, and raises Closed after `close`. Thread-safe."""
+    """The channels by address. Thread-safe. Methods block, and raise Closed after `close`."""
 
     def __init__(self, credential: Credential, tls: TlsPems | None) -> None:
         self._credential = credential
@@ -98,7 +98,7 @@ class Channels:
             if error.code() is grpc.StatusCode.CANCELLED and not self._is_closed:
                 raise Unavailable(f"metadata node {address} stopped during the call") from None
             raise _public_error(error, address) from None
-        except ValueError:  # gRPC's word for a channel that was closed since
+        except ValueError:  # gRPC raises this if the channel has been closed.
             raise Closed(CLOSED_MEANWHILE) from None
         # gRPC can report success without a message if the channel is closed during the call.
         if reply is None:
@@ -152,7 +152,7 @@ class Channels:
 
 
 class _Stream(Protocol[Reply_co]):
-    """What gRPC answers for a streaming call."""
+    """The object that gRPC returns for a streaming call."""
 
     def __next__(self) -> Reply_co: ...
 
@@ -160,7 +160,7 @@ class _Stream(Protocol[Reply_co]):
 
 
 class GrpcWatch(Iterator[Reply]):
-    """See `Watch`."""
+    """A `Watch` over a gRPC stream."""
 
     def __init__(self, address: str, call: _Stream[Reply]) -> None:
         self.address = address
@@ -179,22 +179,22 @@ class GrpcWatch(Iterator[Reply]):
             raise self._failed(error) from None
 
     def _failed(self, error: grpc.RpcError) -> HoldfastError:
-        # gRPC raises the call itself: by its trace it would hold itself, and all that the reader's
-        # frames hold, until a collector comes.
+        # The exception is the call object itself. Its traceback would form a reference cycle, which
+        # keeps the reader's frames alive until the next garbage collection.
         error.__traceback__ = None
         return _public_error(error, self.address)
 
     def cancel(self) -> None:
-        """Ends it; whoever iterates meets Closed."""
+        """Cancels the stream. A thread that iterates over it gets Closed."""
         self.cancelled = True
         GATE.remove_stream(self)
         self._call.cancel()
 
     def close(self) -> None:
-        """Ends it and frees it; nobody iterates any more."""
+        """Cancels the stream and frees it. No thread may still iterate over it."""
         self.cancel()
-        # gRPC frees a stream without a thread of its own, and with it the connection, only once all
-        # its events were taken; after a cancel no public method takes them.
+        # gRPC frees a single-threaded stream, and its connection, only after all its events have
+        # been consumed. After a cancel, no public method consumes them.
         call: Any = self._call
         with contextlib.suppress(AttributeError), GATE.inside():
             while call._state.due:
@@ -202,7 +202,7 @@ class GrpcWatch(Iterator[Reply]):
 
 
 def _public_error(error: grpc.RpcError, address: str) -> HoldfastError:
-    """The error that the server at `address` raised, or what its gRPC status stands for."""
+    """Returns the error that the server raised, or else one that matches the gRPC status."""
     status = error.code()
     details = error.details() or ""
     trailers = _trailers(error)

@@ -46,16 +46,16 @@ RETRIED = (Unavailable, DeadlineExceeded, OutcomeUnknown)
 _BACKOFF = Backoff(0.02, 0.5, jitter=0.5)
 _CLIENT_ID_BYTES = 16
 _GRPC_S = 30.0
-"""For how long a member that lacks the framed protocol is not asked for it again."""
+"""How long to use gRPC for a member that lacks the framed protocol, before trying it again."""
 _GRPC_WAIT_MS_MAX = 1_000
-"""A fork must wait for every gRPC call to end."""
+"""The limit on a read's `wait_ms` over gRPC, because a fork waits for every gRPC call to end."""
 _SIGNS_OF_TLS = (NEEDS_TLS, "Socket closed")
-"""The second is what gRPC says, among others, of a server that uses TLS when asked without."""
+"""Error texts that suggest that the server needs TLS. gRPC uses the second for other faults too."""
 _clients: weakref.WeakSet[MetadataClient] = weakref.WeakSet()
 
 
 class _Numbered:
-    """Lends a request one of the `free` client ids."""
+    """Gives a request an unused client id and its next sequence number, for a `with` block."""
 
     __slots__ = ("_free", "_request")
 
@@ -74,11 +74,11 @@ class _Numbered:
 
 
 class MetadataClient:
-    """Makes calls as one caller. Thread-safe.
+    """A client of the metadata cluster for one credential. Thread-safe.
 
     `call` blocks a thread, and is asynchronous under `waiting.on_loop`. Either way, the caller does
-    its own I/O. A call asks the member that answered last. If that one fails or follows, it asks
-    the next one or the leader, until the deadline.
+    its own I/O. A call goes to the member that responded last. If that member fails or is not the
+    leader, the call tries the next member or the leader, until the deadline.
 
     Args:
         addresses: The members. Raises InvalidArgument unless each is `host:port`.
@@ -115,17 +115,17 @@ class MetadataClient:
     def numbered(self, request: Any) -> AbstractContextManager[None]:
         """Sets `client_id` and `sequence`, so that a command applies once however often it is sent.
 
-        Members keep only the last few results of a client id, so the command has its id to itself
-        in this context. It may raise its sequence to become a new command.
+        Members keep only the last few results of a client id, so no other command uses the id
+        during the block. The caller may increase `sequence` to send a new command.
         """
         return _Numbered(self._numberings, request)
 
     def numbered_read(self, request: Any) -> AbstractContextManager[None]:
-        """As `numbered`, so that a read leaves its audit records once. `call` does this itself."""
+        """Numbers a read, so that a retry adds no second audit record. `call` does this itself."""
         return _Numbered(self._read_numberings, request)
 
     def change(self, method: Method[Reply], request: Message, deadline_s: float) -> Reply:
-        """As `call`, for a command that must be numbered."""
+        """Sends a command with a client id and sequence number, so that it applies only once."""
         with self.numbered(request):
             return self.call(method, request, deadline_s)
 
@@ -155,8 +155,8 @@ class MetadataClient:
             if self._is_closed or (cancelled is not None and cancelled.is_set()):
                 raise Closed("the cluster object is closed: connect again")
             address = self.members.reader(now_s) if method.is_read else self.members.current()
-            # Attempts are short at first, so that a member that hangs does not use up the deadline.
-            # Each starts the work over, so with a fixed limit a slow call would never succeed.
+            # The first attempts are short, so that a hung member does not use up the deadline. The
+            # limit then doubles, because a retry starts over and a slow call must finish.
             limit_s = self._attempt_s * 2 ** max(0, timeouts.get(address, 0) - 1)
             if wait_s:
                 request.wait_ms = round(1000 * max(0.0, wait_end_s - now_s))
@@ -169,13 +169,13 @@ class MetadataClient:
                 raise Closed(CLOSED_MEANWHILE)
             is_timeout = isinstance(failure, DeadlineExceeded)
             timeouts[address] = timeouts.get(address, 0) + is_timeout
-            if last is None or not is_timeout:  # A later attempt that ran out of time says less.
+            if last is None or not is_timeout:  # A timeout explains less than an earlier error.
                 last = failure
             if is_unknown_issuer(failure.message):
                 untrusted.add(address)
                 if untrusted.issuperset(self.members.all()):
                     break
-            # Never twice in a row without a pause, because two members may name each other.
+            # Pause before a second redirect in a row, because two members may name each other.
             redirected = self.turn_from(address, failure) and not redirected
             if not redirected:
                 resume_s = min(monotonic() + _BACKOFF.pause_s(retries), end_s)
@@ -185,9 +185,9 @@ class MetadataClient:
         raise self._gave_up(method, deadline_s, last) from last
 
     def stream(self, method: Method[Reply], request: Message, life_s: float) -> Watch[Reply]:
-        """Starts a streaming call at the present member, for a thread. It is not repeated.
+        """Starts a streaming call at the current member, without retries. It blocks the thread.
 
-        Raises Closed. If the member is not reached, it turns to the next and raises why.
+        Raises Closed. If the member is unreachable, it selects the next one, and raises the error.
         """
         address, body = self.members.current(), request.SerializeToString()
         if not self._uses_grpc(address):
@@ -213,10 +213,9 @@ class MetadataClient:
         return was_reader
 
     def reconnect(self, address: str, failure: HoldfastError, timeout_s: float) -> None:
-        """Spends up to `timeout_s` on a gRPC channel that `failure` says is not connected.
-        Raises Closed."""
+        """Reconnects a gRPC channel that `failure` reports as down. Raises Closed."""
         if failure.reason is Reason.UNREACHED and self._uses_grpc(address):
-            self._grpc_until_s.pop(address, None)  # It may come back with a later release.
+            self._grpc_until_s.pop(address, None)  # The member may restart with a newer release.
             off_loop(partial(self._channels.reconnect, address, timeout_s))
 
     def close(self) -> None:

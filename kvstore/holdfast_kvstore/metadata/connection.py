@@ -32,7 +32,7 @@ _MAY_END_CONNECTION = {
 }
 """The errors after which a member may take no further call on the connection."""
 _RECEIVE_BYTES = 64 << 10
-"""More than a TLS record, so that no received bytes wait where `poll` does not see them."""
+"""More than a TLS record, so that no data stays in the TLS buffer, where `poll` cannot see it."""
 
 
 class OnlyGrpcError(Exception):
@@ -40,9 +40,9 @@ class OnlyGrpcError(Exception):
 
 
 class Connection:
-    """Has one user at a time, and any thread may `abort` it. `end_s` is a monotonic deadline.
+    """A connection for one call at a time. Any thread may `abort` it.
 
-    Methods raise Unavailable if the connection fails, and DeadlineExceeded.
+    `end_s` is a monotonic deadline. Methods raise DeadlineExceeded, and Unavailable on a failure.
     """
 
     def __init__(self, address: str) -> None:
@@ -77,7 +77,7 @@ class Connection:
         data = frames.call_frame(method, request, end_s - monotonic())
         if (headers := credential.headers(frames.SIGNED_NAME, b"")) != self._headers:
             self._headers, named = headers, dict(headers)
-            if SIGNATURE_HEADER in named:  # The member verifies only a connection's first one.
+            if SIGNATURE_HEADER in named:  # The member verifies only the first signature.
                 named[SIGNATURE_HEADER] = self._signature = (
                     self._signature or named[SIGNATURE_HEADER]
                 )
@@ -85,7 +85,7 @@ class Connection:
         try:
             self._send(data, end_s)
         except ConnectionError:
-            pass  # The member may have said why it closed the connection, and `receive` finds out.
+            pass  # The member may have sent an error before it closed, which `receive` reads.
         except OSError as error:
             raise self._lost(error) from None
 
@@ -110,7 +110,7 @@ class Connection:
         try:
             raise refusal
         finally:
-            del refusal  # Its traceback holds this frame.
+            del refusal  # Break the cycle: the error's traceback references this frame.
 
     def has_hung_up(self) -> bool:
         """Returns whether the member has closed this idle connection."""
@@ -124,17 +124,17 @@ class Connection:
             self._is_aborted = True
             if self._is_open:
                 with suppress(OSError):
-                    # The method of a TLS socket would also take the TLS layer from its user.
+                    # SSLSocket.shutdown would remove the TLS layer while another thread uses it.
                     socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """Frees the socket. The member notices even if a forked process has a copy of it."""
+        """Shuts the socket down, so that the member notices even if a forked child has a copy."""
         with self._lock:
             self.abort()
             self.drop()
 
     def drop(self) -> None:
-        """Frees this process's copy of the socket. It takes no lock, so a forked child may."""
+        """Closes this process's copy of the socket. It takes no lock, so it is safe after fork."""
         if self._is_open:
             self._is_open = False
             self._socket.close()

@@ -1,4 +1,4 @@
-"""The framed protocol of the metadata nodes. docs/reference/formats.md draws it.
+"""The framed protocol of the metadata nodes, which docs/reference/formats.md specifies.
 
 It shares its port with gRPC. The client sends a preface, and the server responds with its own. If
 both ask for TLS, the handshake follows; if they differ, the server closes the connection. A
@@ -19,9 +19,9 @@ from holdfast_kvstore.text import shortened
 PLAIN_PREFACE = b"HOLDFAST FRAMES/1 RAW\r\n\r\n"
 TLS_PREFACE = b"HOLDFAST FRAMES/1 TLS\r\n\r\n"
 PREFACE_BYTES = 25
-"""More than HTTP/2's, so that a proxy refuses it at once and does not wait for more."""
+"""Longer than the HTTP/2 preface, so that a proxy refuses it at once instead of waiting."""
 SIGNED_NAME = "/holdfast.v1.Frames/Connect"
-"""What the signature of a connection names in place of a method. Its digest is empty."""
+"""The method name under which a whole connection is signed, with an empty body."""
 FRAME_BYTES_MAX = 64 << 20
 HEADERS_BYTES_MAX = 16 << 10
 IDLE_S_MAX = 300.0
@@ -39,7 +39,7 @@ class Kind(IntEnum):
     """The type of a frame."""
 
     HEADERS = 1
-    """From the client: what gRPC sends as metadata. It holds until the next such frame."""
+    """From the client: the equivalent of gRPC metadata, valid until the next HEADERS frame."""
     CALL = 2
     """From the client: a timeout, the name of a gRPC method, and its request."""
     REPLY = 3
@@ -74,7 +74,6 @@ class FrameParser:
         return len(self._buffer)
 
     def feed(self, data: bytes) -> None:
-        """Adds received bytes."""
         self._buffer += data
 
     def take(self) -> tuple[Kind, bytes] | None:
@@ -100,7 +99,7 @@ def may_be_preface(first: bytes) -> bool:
 
 
 def frame(kind: Kind, body: bytes) -> bytes:
-    """Returns one frame."""
+    """Returns a frame of this kind with `body`."""
     return _HEAD.pack(len(body), kind) + body
 
 
@@ -136,7 +135,7 @@ def error_frame(error: HoldfastError) -> bytes:
 
 
 def to_short_wire(error: HoldfastError) -> tuple[str, str, dict[str, str]]:
-    """As `to_wire`, without the middle of long texts."""
+    """Returns the result of `to_wire`, with long texts shortened in the middle."""
     code, message, details = to_wire(error)
     details = {name: shortened(value, _DETAIL_BYTES_MAX) for name, value in details.items()}
     return code, shortened(message, _MESSAGE_BYTES_MAX), details

@@ -10,16 +10,16 @@ from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.runtime.randomness import RANDOM
 
 MEMBERS_MAX = 64
-"""Addresses that are kept; a cluster has 5 members at most, the rest is history."""
+"""The number of addresses to keep. A cluster has at most 5 members, so the rest are former ones."""
 REDRAW_S = 3.0
-"""The least time between two draws of the member that serves reads."""
+"""The minimum time between two random choices of the member that serves reads."""
 QUIET_S = 30.0
-"""Reads return to the leader when no member has been busy for this long. A member at which they
-have failed is not drawn for as long."""
+"""Reads return to the leader when no member has been busy for this long. A member at which a read
+has failed is not chosen for the same time."""
 
 
 class Members:
-    """A rotating list: a member that fails makes place for the next. Safe between threads."""
+    """The members' addresses, which are tried in rotation as they fail. Thread-safe."""
 
     def __init__(self, addresses: Iterable[str]) -> None:
         """Raises InvalidArgument if an address is not `host:port` or there is none."""
@@ -46,7 +46,7 @@ class Members:
         return reader if reader and now_s - self._busy_at_s < QUIET_S else self.current()
 
     def spread_reads(self, now_s: float) -> None:
-        """Notes that the member which serves reads is busy, and may draw another."""
+        """Records that the member serving reads is busy, and may choose another at random."""
         with self._lock:
             self._busy_at_s = now_s
             if now_s - self._drawn_at_s >= REDRAW_S:
@@ -55,7 +55,7 @@ class Members:
                 self._reader, self._drawn_at_s = RANDOM.choice(healthy) if healthy else None, now_s
 
     def stop_reading_at(self, address: str, now_s: float, *, has_failed: bool) -> bool:
-        """Returns whether reads had been moved to `address`, and moves them back."""
+        """Stops sending reads to `address`, and returns whether they were being sent there."""
         with self._lock:
             if has_failed:
                 self._failed_at_s[address] = now_s
@@ -64,7 +64,7 @@ class Members:
             return was_reader
 
     def all(self) -> tuple[str, ...]:
-        """Every address, in the order of first mention."""
+        """Returns every address, in the order in which they were learned."""
         with self._lock:
             return tuple(self._addresses)
 
@@ -75,7 +75,7 @@ class Members:
                 self._next = (self._next + 1) % len(self._addresses)
 
     def prefer(self, address: str) -> None:
-        """Asks `address` from now on, or the next member if nobody can be asked there."""
+        """Makes `address` the current member, or advances to the next if it cannot be added."""
         self.learn([address])
         with self._lock:
             if address in self._addresses:
@@ -84,9 +84,9 @@ class Members:
                 self._next = (self._next + 1) % len(self._addresses)
 
     def learn(self, addresses: Iterable[str]) -> None:
-        """Adds addresses that the cluster told and that are new, up to `MEMBERS_MAX` in all.
+        """Adds the new ones of the addresses that the cluster reported, up to `MEMBERS_MAX` in all.
 
-        One that is not `host:port` is left out: a member that advertises a wrong address must not
+        An address that is not `host:port` is ignored, so that one misconfigured member does not
         keep callers from the others.
         """
         with self._lock:

@@ -17,11 +17,11 @@ _IDLE_MAX = 16
 """The idle connections that are kept for each member."""
 _IDLE_S_MAX = 60.0
 _STREAM_GRACE_S = 0.25
-"""A member ends a stream at its deadline. Waiting for that keeps the connection usable."""
+"""The wait past a stream's deadline for the member to end it, which keeps the connection usable."""
 
 
 class Pool:
-    """Each call has a connection to itself, and does its own I/O. Thread-safe.
+    """A thread-safe connection pool. Each call has a connection to itself, and does its own I/O.
 
     Methods raise OnlyGrpcError, Closed, and the errors of `Connection`.
     """
@@ -47,7 +47,7 @@ class Pool:
             except HoldfastError:
                 if is_new or not connection.is_lost:
                     raise
-                self._close_idle(address)  # The member has closed it, and probably the others.
+                self._close_idle(address)  # The member has probably closed them all.
             finally:
                 self.give_back(connection)
 
@@ -65,7 +65,7 @@ class Pool:
         return FramedWatch(self, connection, method, end_s)
 
     def give_back(self, connection: Connection) -> None:
-        """Ends the use of a connection. It is closed unless its call has ended."""
+        """Returns a connection to the pool, or closes it if it is not reusable."""
         connection.idle_since_s = now_s = monotonic()
         with self._lock:
             self._busy.discard(connection)
@@ -87,7 +87,7 @@ class Pool:
                 self._close_idle(address)
 
     def after_fork_in_child(self) -> None:
-        """Leaves the connections to the parent."""
+        """Drops the child's copies of the connections, without disturbing the parent's use."""
         for connections in (self._busy, *self._idle.values()):
             for connection in connections:
                 connection.drop()
@@ -121,7 +121,7 @@ class Pool:
 
 
 class FramedWatch(Iterator[Reply]):
-    """See `Watch`."""
+    """A `Watch` over a connection of the framed protocol."""
 
     def __init__(
         self, pool: Pool, connection: Connection, method: Method[Reply], end_s: float
@@ -150,14 +150,12 @@ class FramedWatch(Iterator[Reply]):
         return self._method.reply.FromString(body)
 
     def cancel(self) -> None:
-        """See `Watch.cancel`."""
         with self._lock:
             self.cancelled = True
-            if not self._is_closed:  # Otherwise the connection may carry another call.
+            if not self._is_closed:  # After `close`, the connection may carry another call.
                 self._connection.abort()
 
     def close(self) -> None:
-        """See `Watch.close`."""
         with self._lock:
             was_closed, self._is_closed = self._is_closed, True
         if not was_closed:

@@ -14,10 +14,10 @@ from holdfast_kvstore.namespace.tree import DIRECTORY, FILE, Node, Tree, inode_k
 from holdfast_proto import namespace_pb2 as ns
 
 MOVES_LEVEL = 9
-"""The feature level from which inodes have the times of their moves, and the limits of links."""
+"""The feature level from which inodes record when they moved, and how far their links may lead."""
 INODES_LEVEL = 10
-"""The feature level from which an operation can find an inode that has moved, and has its mount's
-times."""
+"""The feature level from which a moved inode can be found by number, and mounts supply
+timestamps."""
 _LINK_LOCATIONS_MAX = 15
 _parse_inode = ns.Inode.FromString
 
@@ -29,7 +29,7 @@ def new_inode(kind: ns.InodeKind.ValueType, now_ms: int) -> ns.Inode:
 
 @lru_cache(maxsize=4)
 def _empty_inode(kind: ns.InodeKind.ValueType, now_ms: int) -> bytes:
-    """Parsing an inode costs less than setting its fields."""
+    """Returns a serialized empty inode, because parsing one is cheaper than setting its fields."""
     inode = ns.Inode()
     inode.kind, inode.links = kind, 1
     inode.mode = 0o644 if kind == FILE else 0o755 if kind == DIRECTORY else 0o777
@@ -56,11 +56,11 @@ class Editor:
         self.now_ms = now_ms
         self.level = level
         self.confines_links = False
-        """Whether it stores the limits of symbolic links, which needs the whole tree."""
+        """Whether to store how far symbolic links may lead, which needs the whole tree."""
         self.changed_at_ns = 0
-        """During a deferred change: the time at which its mount made it."""
+        """During a change that a mount deferred: the time at which the mount made it."""
         self.named_at_ns = 0
-        """During a deferred change: the time for the directory, if that is an earlier one."""
+        """During a deferred change: the parent directory's new time, if it is earlier than that."""
         self.granted_inode = 0
         """During a deferred change: the number that its mount gave the new inode."""
         self.chosen_etag = ""
@@ -68,7 +68,7 @@ class Editor:
 
     @property
     def keeps_trees(self) -> bool:
-        """Whether a deleted tree stays as versions, with its directories and links."""
+        """Whether a deleted tree is kept as old versions, with its directories and links."""
         return bool(self.volume.versioning) and self.level >= MOVES_LEVEL
 
     def next_number(self) -> int:
@@ -77,7 +77,7 @@ class Editor:
         return number
 
     def save(self) -> None:
-        """Writes the directories that were held back."""
+        """Writes the changed directory inodes that are buffered in `tree.unsaved`."""
         for number, inode in self.tree.unsaved.items():
             if inode.extents:
                 self.rows.put_inode(inode_key(number), inode)
@@ -109,12 +109,12 @@ class Editor:
         return 0
 
     def add_orphan(self, number: int) -> None:
-        """Has the entries of a deleted directory removed."""
+        """Schedules the removal of a deleted directory's entries."""
 
     # ------------------------------------------------------------------------ inodes
 
     def create(self, path: bytes, inode: ns.Inode, replaced: Node | None = None) -> Node:
-        """Gives a new inode its first name. `replaced` is what has that name now."""
+        """Creates an inode at `path`. `replaced` is the node that has that path now, if any."""
         number, self.granted_inode = self.granted_inode or self.next_number(), 0
         if self.changed_at_ns:
             inode.ctime_ns = self.changed_at_ns
@@ -130,7 +130,7 @@ class Editor:
         self.rows.put_inode(inode_key(number), inode)
 
     def unlink(self, number: int, inode: ns.Inode) -> None:
-        """Counts one name less for an inode, and removes it with the last one.
+        """Decrements an inode's link count, and removes the inode when no link is left.
 
         A directory that still has entries becomes an orphan, which is emptied later.
         """
@@ -183,7 +183,7 @@ class Editor:
             path = parent_path
 
     def note_location(self, node: Node) -> None:
-        """Notes where an inode has just been put, so that it can be found by its number.
+        """Records an inode's parent and name, so that its path can be found from its number.
 
         Each directory above it gets its location too. The caller stores `node.inode`.
         """
@@ -198,9 +198,9 @@ class Editor:
             self.tree.unsaved[parent] = inode
 
     def note_arrival(self, node: Node, source: tuple[int, bytes]) -> None:
-        """As `note_location`, after a rename or hard link from the parent and name `source`.
+        """Records an inode's location after a rename or hard link from `source`, (parent, name).
 
-        The first location stays known, so that a comparison with an older state finds the rename.
+        The first location is kept, so that a comparison with an older state finds the rename.
         """
         location = node.inode.location
         first = next(((it.parent, it.name) for it in location.others), source)
@@ -216,12 +216,12 @@ class Editor:
         self.note_location(node)
 
     def note_departure(self, path: bytes) -> tuple[int, bytes]:
-        """Makes sure that the directories of a path have their locations. Returns its own."""
+        """Records the locations of a path's directories. Returns the path's (parent, name)."""
         self.note_location(Node(path, 0, inode := ns.Inode()))
         return inode.location.parent, inode.location.name
 
     def create_directory(self, path: bytes, inode: ns.Inode) -> Node:
-        """As `create`, in a directory that exists."""
+        """Creates a directory in one that exists, and records its location."""
         if self.level >= INODES_LEVEL:
             self.note_location(Node(path, 0, inode))
         return self.create(path, inode)
@@ -238,7 +238,7 @@ class Editor:
         return number
 
     def _count_entries(self, directory: int, name: bytes, change: int) -> ns.Inode:
-        """Returns the directory's inode. `save` writes it."""
+        """Updates a directory's entry counts and times, and returns its inode for `save`."""
         inode = self.tree.unsaved[directory] = self.tree.inode(directory)
         time_ns = self.named_at_ns or self.changed_at_ns or self.now_ms * 1_000_000
         inode.mtime_ns = inode.ctime_ns = time_ns

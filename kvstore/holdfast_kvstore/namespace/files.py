@@ -13,7 +13,7 @@ from holdfast_kvstore.objects.limits import RANGES_MAX
 from holdfast_proto import namespace_pb2 as ns
 
 _S3_XATTR = "s3.content-type"
-"""Every object that the S3 gateway stores has it."""
+"""An extended attribute that every object stored by the S3 gateway has."""
 _CONTENT_METADATA = ("mtime", "md5chksum", "s3cmd-attrs", "md5", "sha1", "sha256", "checksum")
 """The names under which sync tools and most programs keep the time or a hash of the content."""
 _CONTENT_XATTRS = ("s3.content", "s3.content-encoding")
@@ -24,7 +24,7 @@ class Content(Protocol):
     """A draft of one file's bytes: its layout in the cluster, or the bytes in a mount."""
 
     def cut(self, size: int) -> None:
-        """Drops what lies beyond an offset."""
+        """Truncates the content to `size` bytes."""
 
     def write_inline(self, offset: int, data: bytes) -> None:
         """Writes bytes that the operation carries itself."""
@@ -33,7 +33,7 @@ class Content(Protocol):
         """Returns the length of the data that the operation's ranges refer to."""
 
     def write(self, start: int, end: int, data_offset: int) -> None:
-        """Fills a range from that data."""
+        """Fills a range of the file with the operation's data from `data_offset` on."""
 
     def punch(self, start: int, end: int) -> None:
         """Makes a range a hole."""
@@ -43,7 +43,7 @@ class Content(Protocol):
 
 
 def set_attributes(editor: Editor, operation: ops.SetAttributes, node: Node) -> None:
-    """The ETag stays, because it identifies the content."""
+    """Changes a file's attributes. The ETag stays, because it identifies the content."""
     inode = node.inode
     rules.set_attributes(inode, operation.attributes)
     inode.ctime_ns = _ctime_ns(editor, operation.ctime_ns)
@@ -54,7 +54,7 @@ def set_attributes(editor: Editor, operation: ops.SetAttributes, node: Node) -> 
 
 
 def update(editor: Editor, operation: ops.Update, node: Node, content: Content) -> None:
-    """Cuts the file, writes ranges in order, and sets its size and attributes, all at once."""
+    """Truncates the file, writes ranges in order, and sets its size and attributes, atomically."""
     if len(operation.ranges) > RANGES_MAX:
         raise InvalidArgument(f"an update can write at most {RANGES_MAX} ranges")
     size = node.inode.size
@@ -74,7 +74,7 @@ def update(editor: Editor, operation: ops.Update, node: Node, content: Content) 
 
 
 def _write_ranges(operation: ops.Update, content: Content, size: int) -> int:
-    """Returns the new size. A hole does not extend the file."""
+    """Writes the ranges, and returns the new size. A hole does not extend the file."""
     data_bytes = content.open_data(operation)
     for written in operation.ranges:
         start = size if written.at_end else written.offset
@@ -100,7 +100,7 @@ def store_content(
 ) -> None:
     """Stores a file that was changed in place.
 
-    With versioning, the old content stays if it was put as a whole, or if none of it is left.
+    With versioning, the old content is kept if it came from a put, or is now wholly overwritten.
     """
     inode, stored_bytes = node.inode, content.finish(size)
     inode.mtime_ns = inode.ctime_ns = editor.now_ms * 1_000_000
@@ -124,15 +124,15 @@ def store_content(
 
 
 def _ctime_ns(editor: Editor, given_ns: int) -> int:
-    """A program may have seen the time that its mount gave a change, before that was committed."""
+    """Returns a change's ctime. The mount's time wins, as a program may have seen it already."""
     return given_ns if given_ns and editor.level >= INODES_LEVEL else editor.now_ms * 1_000_000
 
 
 def _drop_description(inode: ns.Inode, is_replaced: bool) -> None:
-    """Removes what described the old content.
+    """Removes the metadata that described the old content.
 
-    In S3, metadata belongs to one content, and clients keep checksums in it under any name. The
-    labels that other programs have given a file stay, unless none of its content does.
+    All user metadata goes if the content was replaced or came from S3, whose clients keep checksums
+    in it under any name. Otherwise only the known names of times and checksums go.
     """
     if is_replaced or _S3_XATTR in inode.xattrs:
         inode.metadata.clear()

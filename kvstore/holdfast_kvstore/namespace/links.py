@@ -1,7 +1,7 @@
-"""Keeps a symbolic link from leading its reader where its maker could not go.
+"""Keeps a symbolic link from giving its reader access to paths that its creator could not use.
 
-A key with prefixes leaves them as a limit on each link that it makes, moves or copies, and on each
-directory that it moves. Readers get the limit with the link, and check it when they follow it.
+An access key's prefixes are stored as a limit on each link that it creates, moves or copies, and on
+each directory that it moves. Readers get the limit with the link, and check it when they follow it.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _FIELDS = ("readable", "writable")
 
 
 def limit_of(tree: Tree, node: Node) -> Limit:
-    """Returns what binds a link or directory: its own limit, and those of its directories."""
+    """Returns the intersection of a node's own link limit and those of its parent directories."""
     paths = dict(_directories(tree, node.path))
     limit = None
     for inode in (*map(tree.inode, paths), node.inode):
@@ -30,7 +30,7 @@ def limit_of(tree: Tree, node: Node) -> Limit:
 
 
 def describe_limit(tree: Tree, node: Node, reach: Limit, described: ns.Inode) -> None:
-    """Adds a link's limit to a response, unless the reader's own `reach` lies within it."""
+    """Adds a link's limit to a response, unless it includes `reach`, the reader's own prefixes."""
     described.ClearField("link_limit")
     limit = limit_of(tree, node)
     if limit is None:
@@ -44,7 +44,7 @@ def describe_limit(tree: Tree, node: Node, reach: Limit, described: ns.Inode) ->
 
 
 def confine(editor: Editor, node: Node, *limits: Limit) -> None:
-    """Stores what `limits` have in common on a link or directory that has just got its path."""
+    """Stores the intersection of `limits` on a link or directory that was just created or moved."""
     limit = narrowed(*limits)
     if limit is None:
         return
@@ -78,7 +78,7 @@ def _common(first: Sequence[str], second: Sequence[str]) -> list[str]:
 
 
 def _renamed(limit: ns.LinkLimit, path: str | None) -> ns.LinkLimit:
-    """Links within a key's directory go on working when a wider key has renamed that."""
+    """Replaces the limit's directory with its new `path`, so that links in it survive a rename."""
     if path is None:
         return limit
     old = {limit.directory_path}

@@ -7,19 +7,19 @@ from holdfast_kvstore.reasons import Reason
 from holdfast_proto import namespace_pb2 as ns
 
 _LOCKS_MAX = 1024
-"""Locked ranges of one file."""
+"""The maximum number of locked ranges of one file."""
 _FILES_MAX = 4096
-"""Files on which one session holds locks."""
+"""The maximum number of files on which one session holds locks."""
 
 
 def check_lock(lock: ns.FileLock) -> None:
-    """Raises InvalidArgument."""
+    """Raises InvalidArgument if a lock has an unknown mode or an empty range."""
     if lock.start >= lock.end or lock.mode not in ns.FileLock.Mode.values():
         raise InvalidArgument("a lock needs a known mode, and a range of at least one byte")
 
 
 def check_counts(locks: int, files: int) -> None:
-    """Raises QuotaExceeded unless these are within the limits of a file and of a session."""
+    """Raises QuotaExceeded if a file has too many `locks`, or a session too many locked `files`."""
     if locks > _LOCKS_MAX or files > _FILES_MAX:
         raise QuotaExceeded(
             f"a file can have {_LOCKS_MAX} locks, and a client can lock {_FILES_MAX} files",
@@ -43,7 +43,7 @@ def conflicts(held: ns.FileLock, wanted: ns.FileLock) -> bool:
 
 
 def replaced(locks: list[ns.FileLock], wanted: ns.FileLock) -> list[ns.FileLock]:
-    """Splits the owner's locks of another mode, and joins those of the same mode."""
+    """Returns the locks with `wanted` applied, splitting or merging its owner's other locks."""
     kept, start, end = [], wanted.start, wanted.end
     for held in locks:
         if not _same_owner(held, wanted) or held.end < wanted.start or wanted.end < held.start:

@@ -1,7 +1,7 @@
 """The handlers that add, move and remove names. Each raises before it changes anything.
 
-`creator` is the mark of a key that may only fill what it has made. `reach` is the limit that the
-caller's key leaves on the links that it moves.
+`creator` identifies an access key that may write only the files that it has created. `reach` holds
+the prefixes of the caller's key, which limit the symbolic links that it moves.
 """
 
 from __future__ import annotations
@@ -140,7 +140,7 @@ def rename(editor: Editor, operation: ops.Rename, reach: links.Limit = None) -> 
     path, replaced = find(editor.tree, operation.target.path)
     rules.check_conditions(operation.target, replaced)
     is_posix = operation.target.parent != 0
-    # POSIX leaves two links to one file as they are.
+    # POSIX makes a rename between two hard links of one file a no-op.
     if path == source.path or (is_posix and replaced and replaced.number == source.number):
         return source._replace(path=path)
     if is_directory and path.startswith(source.path):
@@ -189,7 +189,7 @@ def _directory_target(tree: Tree, text: str) -> tuple[bytes, Node | None]:
 
 
 def find_deleted(editor: Editor, operation: ops.Delete) -> Node:
-    """Returns the file or directory that a delete removes, if it may."""
+    """Returns the file or directory that a delete targets, after checking the conditions."""
     path = encode_literal(operation.target.path)
     node = editor.tree.find_guarded(path, operation.target.inode)
     rules.check_conditions(operation.target, node)
@@ -201,7 +201,7 @@ def find_deleted(editor: Editor, operation: ops.Delete) -> Node:
 
 
 def delete(editor: Editor, operation: ops.Delete, node: Node, entry: ns.NamedInode) -> None:
-    """Removes what `find_deleted` has found, and describes it with its remaining links."""
+    """Removes a node from `find_deleted`, and fills `entry` with it and its new link count."""
     inode, is_posix = node.inode, operation.target.parent != 0
     editor.count(-bytes_freed(inode), -(not inode.implicit))
     editor.detach(node.path, keep_parent=is_posix)

@@ -40,18 +40,18 @@ def as_file(inode: ns.Inode) -> ns.Inode:
 
 
 class ObjectTimes:
-    """Tells since when keys have had their content. The tree must not change meanwhile.
+    """Computes S3's Last-Modified time of keys. The tree must not change while this is in use.
 
-    That is S3's Last-Modified. No caller can set it, so it never goes back for a key.
+    That is when a key got its content. No caller can set it, so it never decreases for a key.
     """
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
         self._moved_at_ms: dict[bytes, int] = {}
-        """By a directory's path: when it, or one above it, was last moved."""
+        """By directory path, the last time at which the directory or an ancestor was moved."""
 
     def modified_ns(self, node: Node) -> int:
-        """Returns the time for a version of an object, or for a symbolic link."""
+        """Returns the Last-Modified time of an object's version, or of a symbolic link."""
         inode = node.inode
         time_ms = max(inode.stored_at_ms or inode.ctime_ns // 1_000_000, inode.moved_at_ms)
         if not inode.archived_at_ms:
@@ -77,7 +77,7 @@ class ObjectTimes:
 
 
 def note_move(editor: Editor, inode: ns.Inode) -> bool:
-    """Notes that `inode` has just got a path. Returns whether that has changed it."""
+    """Sets an inode's `moved_at_ms` if the feature level allows it. Returns whether it did."""
     if editor.level >= MOVES_LEVEL:
         inode.moved_at_ms = editor.now_ms
         return True

@@ -14,18 +14,18 @@ from holdfast_proto import namespace_pb2 as ns
 
 @dataclass(slots=True)
 class Target:
-    """Where an operation applies, and what it must find there. A guard of 0 always holds."""
+    """The path of an operation, and its preconditions. A guard of 0 is not checked."""
 
     volume: int
     path: str
-    """Of a topic: its name. The permission check may complete a directory's path."""
+    """A file's path or a topic's name. The permission check may add a directory's final "/"."""
     as_object: bool
-    """Whether `path` is a key: "a" is then never "a/", and "a/" can have content."""
+    """Whether `path` is an object key: then "a" never matches "a/", and "a/" can have content."""
     version: int | None
     inode: int
-    """A guard: the inode that has `path`."""
+    """A guard: the inode number that `path` must have."""
     parent: int
-    """A guard: the inode of the directory of `path`."""
+    """A guard: the inode number that the parent directory of `path` must have."""
     by_number: bool
     """Whether the file is found by `inode` alone."""
     if_absent: bool
@@ -47,14 +47,14 @@ class Source:
 
 @dataclass(slots=True)
 class Context:
-    """What takes effect on every kind of operation."""
+    """The fields that apply to every kind of operation."""
 
     session: bytes
     """If set, the operation fails once this lock session has ended."""
     origin: int
-    """Is copied into the change log."""
+    """An opaque id of the writer, which is copied into the change log."""
     hops: int
-    """Is copied into the change log."""
+    """The number of function calls that led to this change. It is copied into the change log."""
     other_volume: int
     """A further volume that must be served at this site, or 0."""
     lease: int
@@ -89,7 +89,7 @@ class FromSource(Operation):
 
 @dataclass(slots=True)
 class Allocate(Operation):
-    """Leases slices, and checks a put of `size` bytes."""
+    """Leases slices for a put, and checks in advance that a put of `size` bytes is allowed."""
 
     shapes: Sequence[ns.SliceShape]
     size: int
@@ -98,14 +98,14 @@ class Allocate(Operation):
 
 @dataclass(slots=True)
 class Renew(Operation):
-    """Keeps slices for another grace period."""
+    """Renews the slice leases for another grace period."""
 
     slices: Sequence[bytes]
 
 
 @dataclass(slots=True)
 class AcquireLease(Operation):
-    """Asks for the context's lease on the subtree at the target's path."""
+    """Acquires the subtree lease `context.lease` on the target's path."""
 
     is_delegation: bool
     is_upgrade: bool
@@ -114,17 +114,17 @@ class AcquireLease(Operation):
 
 @dataclass(slots=True)
 class ExtendLease(Operation):
-    """Keeps the context's delegation although it is recalled."""
+    """Extends the delegation `context.lease`, although it has been recalled."""
 
 
 @dataclass(slots=True)
 class ResumeLease(Operation):
-    """Makes the context's lapsed delegation hold again."""
+    """Reinstates the delegation `context.lease` after it has lapsed."""
 
 
 @dataclass(slots=True)
 class ReleaseLease(Operation):
-    """Ends the context's lease."""
+    """Releases the subtree lease `context.lease`."""
 
 
 # ---------------------------------------------------------------------------- names
@@ -227,7 +227,7 @@ class Truncate(Operation):
 
 @dataclass(slots=True)
 class Update(Operation):
-    """Cuts a file to `kept_bytes`, writes inline data or ranges, and sets size and attributes."""
+    """Truncates to `kept_bytes`, writes inline data or ranges, and sets size and attributes."""
 
     data: Data
     inline_offset: int
@@ -325,7 +325,7 @@ class OpenSession(Operation):
 
 @dataclass(slots=True)
 class RenewSession(Operation):
-    """Renews the context's session, or with a lease of 0 ends it."""
+    """Renews the lock session `context.session`, or ends it if `lease_ms` is 0."""
 
     lease_ms: int
 

@@ -1,4 +1,4 @@
-"""The rows that hold a tree, as the file rules need them."""
+"""The interface through which the file operations read and write a tree's rows."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from holdfast_proto import namespace_pb2 as ns
 ENTRY = b"d"
 LONG_ENTRY = b"D"
 INODE = b"i"
-"""The only kind of row that refers to slices. The parts of uploads are inodes too."""
+"""The key prefix of inodes, the only rows that refer to slices. Upload parts are inodes too."""
 
 
 class Rows(Protocol):
@@ -33,7 +33,7 @@ class WritableRows(Rows, Protocol):
     """The rows of one volume."""
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Sets a row that refers to no slices, before or after."""
+        """Sets a row. Neither its old nor its new value may refer to slices."""
 
     def put_inode(self, key: bytes, inode: ns.Inode, *, is_new: bool = False) -> None:
         """Sets an inode. `is_new` promises that the key has no row."""

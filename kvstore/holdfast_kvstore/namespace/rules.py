@@ -70,7 +70,7 @@ def find_replaced(editor: Editor, target: Target) -> tuple[bytes, Node | None]:
 
 
 def _check_not_below_link(editor: Editor, key: bytes) -> None:
-    """A new directory with the name of a symbolic link would hide all that the link leads to."""
+    """Refuses a key below a symbolic link, as its new directory would hide the link's target."""
     found, _ = editor.tree.deepest_directory(key[: key.rfind(b"/") + 1])
     name, slash, _ = key[len(found) :].partition(b"/")
     link = editor.tree.exact(found + name) if name and slash else None
@@ -154,7 +154,7 @@ def _set_xattrs(inode: ns.Inode, update: ns.AttributeUpdate) -> None:
             reason=Reason.XATTRS_FULL,
         )
     stored.clear()
-    for name, value in xattrs.items():  # The methods of a mapping are slow in protobuf.
+    for name, value in xattrs.items():  # A loop is faster than protobuf's `update`.
         stored[name] = value
 
 
@@ -208,7 +208,7 @@ def store_file(
 ) -> Node:
     """Creates or replaces the file at the target's path. Raises before it changes anything.
 
-    `counted_bytes` are part of the usage now, and the caller is about to release them.
+    `counted_bytes` already count toward the quota, and the caller is about to release them.
     """
     path, etag = target.path.encode(), etag and checked_etag(etag)
     check_growth(editor, inode.size - counted_bytes, replaced)

@@ -1,7 +1,7 @@
 """Translates `WriteOperation`, the form on the wire and in the log, into typed operations.
 
-Members of earlier releases apply the same log. So each kind gets every field that takes effect on
-it there, whether or not namespace.proto lists the field for that kind.
+Members of earlier releases apply the same log, and must get the same result. Each kind therefore
+gets every field that those releases use for it, even if namespace.proto does not list the field.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def translate(message: _Message, read: Read[ops.Operation]) -> ops.Operation:
 
 
 def copy_paths_back(operation: ops.Operation, message: _Message) -> None:
-    """Gives `message` the paths as the permission check has completed them."""
+    """Copies the paths, which the permission check may have completed, back to `message`."""
     message.path = operation.target.path
     if isinstance(operation, ops.FromSource):
         message.source = operation.source.path
@@ -70,34 +70,34 @@ def copied_source(message: _Message, target: Target) -> Source:
 
 
 def read_create(message: _Message, target: Target, context: Context) -> ops.Create:
-    """Is the `Read` of CREATE."""
+    """Builds the operation of a CREATE message."""
     attributes, etag = message.attributes, message.etag
     return ops.Create(target, context, attributes, etag, message.special, message.device)
 
 
 def read_mkdir(message: _Message, target: Target, context: Context) -> ops.Mkdir:
-    """Is the `Read` of MKDIR."""
+    """Builds the operation of a MKDIR message."""
     return ops.Mkdir(target, context, message.attributes)
 
 
 def read_symlink(message: _Message, target: Target, context: Context) -> ops.Symlink:
-    """Is the `Read` of SYMLINK."""
+    """Builds the operation of a SYMLINK message."""
     limit = message.link_limit if message.HasField("link_limit") else None
     return ops.Symlink(target, context, message.source, message.attributes, message.etag, limit)
 
 
 def read_link(message: _Message, target: Target, context: Context) -> ops.Link:
-    """Is the `Read` of LINK."""
+    """Builds the operation of a LINK message."""
     return ops.Link(target, context, moved_source(message))
 
 
 def read_rename(message: _Message, target: Target, context: Context) -> ops.Rename:
-    """Is the `Read` of RENAME."""
+    """Builds the operation of a RENAME message."""
     return ops.Rename(target, context, moved_source(message))
 
 
 def read_delete(message: _Message, target: Target, context: Context) -> ops.Delete:
-    """Is the `Read` of DELETE."""
+    """Builds the operation of a DELETE message."""
     return ops.Delete(
         target,
         context,
@@ -110,12 +110,12 @@ def read_delete(message: _Message, target: Target, context: Context) -> ops.Dele
 
 
 def read_set_attributes(message: _Message, target: Target, context: Context) -> ops.SetAttributes:
-    """Is the `Read` of SET_ATTRIBUTES."""
+    """Builds the operation of a SET_ATTRIBUTES message."""
     return ops.SetAttributes(target, context, message.attributes, message.ctime_ns)
 
 
 def read_update(message: _Message, target: Target, context: Context) -> ops.Update:
-    """Is the `Read` of UPDATE."""
+    """Builds the operation of an UPDATE message."""
     return ops.Update(
         target,
         context,

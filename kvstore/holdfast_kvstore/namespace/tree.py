@@ -26,16 +26,16 @@ class Node(NamedTuple):
 
     @property
     def quoted(self) -> str:
-        """Its path for an error message."""
+        """The path, quoted for an error message."""
         return shortened(self.path.decode())
 
     def describe(self, entry: ns.NamedInode, *, with_content: bool = False) -> None:
-        """Fills in `entry` for a response. With the content, the caller must flatten its pages."""
+        """Fills in `entry` for a response. With content, the caller must expand paged extents."""
         entry.path = self.path.decode()
         entry.number = self.number
         inode = entry.inode
         inode.CopyFrom(self.inode)
-        inode.ClearField("location")  # It may be that of a hard link which the key cannot see.
+        inode.ClearField("location")  # It may name a hard link that the caller may not see.
         if not with_content:
             inode.inline = inode.extents = b""
 
@@ -62,9 +62,9 @@ def is_directory_path(path: bytes) -> bool:
 
 
 class Tree:
-    """Lookups within one transaction.
+    """Looks up paths within one transaction.
 
-    `top` is the path and number of the directory at which they start. All paths must lie in it.
+    `top` is the path and inode number of the directory where lookups start. It contains all paths.
     """
 
     def __init__(
@@ -74,13 +74,13 @@ class Tree:
         self.volume = volume
         self._top_path, self._top = top
         self.known_directories = {self._top_path: self._top}
-        """Inode numbers by path. Whoever removes or moves a directory must reset it."""
+        """Directories' inode numbers by path. Reset it after moving or removing a directory."""
         self.unsaved: dict[int, ns.Inode] = {}
         """Changed directory inodes, which are written once at the end of a command."""
         self.lookups = 0
         """Rows read so far, as a measure of work."""
         self.followed: set[bytes] = set()
-        """Where symbolic links have led the present read."""
+        """The paths to which the current read has followed symbolic links."""
 
     def reset_directories(self) -> None:
         """Forgets the paths of all directories."""
@@ -137,9 +137,9 @@ class Tree:
         return node
 
     def find_guarded(self, path: bytes, number: int, by_number: bool = False) -> Node:
-        """As `find`, if the path has the inode `number` or that is 0. Raises NotFound, "stale".
+        """Finds the node at `path`. Raises NotFound (STALE) unless its inode is `number`.
 
-        With `by_number`, the path is not looked at: the file may have other names by now.
+        A `number` of 0 is not checked. `by_number` ignores the path, as the file may have moved.
         """
         if not number:
             return self.find(path)
@@ -157,7 +157,7 @@ class Tree:
         )
 
     def check_parent(self, path: bytes, number: int) -> None:
-        """Raises NotFound, "stale", unless `path` lies directly in the directory `number`."""
+        """Raises NotFound (STALE) unless the parent of `path` has the inode `number`, if given."""
         if number and self.directory(split(path)[0]) != number:
             raise NotFound(
                 f"the directory of {shortened(path.decode())} was moved or deleted",

@@ -12,7 +12,7 @@ KEY_ID_CHARACTERS = 20
 KEY_ID = re.compile(r"HF[A-Z2-7]{18}")
 KEY_IDS_PER_CALL_MAX = 256
 NO_SESSION_TOKEN = "holdfast"
-"""The S3 session token of a derived key, for clients that renew only keys which have one."""
+"""A placeholder S3 session token for derived keys. Some clients renew only keys that have one."""
 ANY_TENANT = "*"
 """In place of a tenant's name: the tenant that the key belongs to."""
 
@@ -40,10 +40,10 @@ class Action(StrEnum):
 
 DEFAULT_ACTIONS = (Action.READ, Action.LIST, Action.WRITE, Action.DELETE)
 PART_OF = {Action.CREATE: Action.WRITE, Action.DELETE_CURRENT: Action.DELETE}
-"""The actions that a wider one includes."""
+"""Maps each narrow action to the wider action that includes it."""
 RULES_MARKER = "rules"
-"""The only action beside a request's rules. An earlier release, which would overlook the rules and
-permit everything, refuses it."""
+"""A placeholder action that is sent with a key's rules. An earlier release refuses it as unknown,
+instead of ignoring the rules and permitting everything."""
 
 
 def matches(name: str, patterns: Iterable[str]) -> bool:
@@ -55,7 +55,7 @@ def matches(name: str, patterns: Iterable[str]) -> bool:
 
 
 def token_of(key_id: str, secret: str) -> str:
-    """Returns the one string that stands for an access key wherever an API key is taken."""
+    """Returns an access key as one token, which is accepted wherever an API key is."""
     return f"{TOKEN_PREFIX}{key_id}_{secret}"
 
 

@@ -6,7 +6,7 @@ import re
 from typing import NamedTuple
 
 EXPORT_PREFIX = "holdfast.export."
-"""It is followed by a hash of the export's URL."""
+"""The start of an export's property name, which continues with a hash of the export's URL."""
 UNFINISHED_IMPORT = "holdfast.import"
 LINK_LIMITS_LEVEL = 10
 """The feature level from which a symbolic link can be created with a given limit."""
@@ -14,10 +14,10 @@ _MARK = re.compile(r"time_ms=([0-9]{1,18}) max_age_s=([0-9]{1,18})")
 
 
 class ExportMark(NamedTuple):
-    """The age of an export, and the age from which it is reported."""
+    """The time of an export, and the age at which the cluster reports it as overdue."""
 
     time_ms: int
-    """Of the newest exported snapshot. Before the first, of the first attempt."""
+    """The time of the newest exported snapshot, or of the first attempt if none has succeeded."""
     max_age_s: int
 
     def encode(self) -> str:
@@ -26,6 +26,6 @@ class ExportMark(NamedTuple):
 
     @staticmethod
     def parse(text: str) -> ExportMark | None:
-        """Returns None for any other text, which a tenant is free to store."""
+        """Parses a property's value. Returns None if it is malformed, as tenants can write it."""
         found = _MARK.fullmatch(text)
         return ExportMark(int(found[1]), int(found[2])) if found else None

@@ -1,4 +1,4 @@
-"""Extents: the ranges of a file that lie in slices, sorted by offset and without overlap."""
+"""File extents: the ranges of a file that lie in slices, sorted by offset and without overlap."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class FileExtent(NamedTuple):
 
     @property
     def end(self) -> int:
-        """The offset behind its last byte."""
+        """The file offset just past the extent's last byte."""
         return self.offset + self.length
 
     @property
@@ -43,27 +43,27 @@ class FileExtent(NamedTuple):
 
 
 def pack(extents: Iterable[FileExtent]) -> bytes:
-    """Returns the stored form."""
+    """Serializes file extents into the form in which an inode stores them."""
     return b"".join([_RECORD.pack(*extent) for extent in extents])
 
 
 def unpack(data: bytes) -> list[FileExtent]:
-    """Reads the stored form."""
+    """Parses the file extents that `pack` has serialized."""
     return list(map(FileExtent._make, _RECORD.iter_unpack(data)))
 
 
 def slice_ids(data: bytes) -> set[bytes]:
-    """Returns the slices that the stored form refers to."""
+    """Returns the ids of the slices that packed file extents refer to."""
     return {data[at : at + 16] for at in range(16, len(data), _RECORD.size)}
 
 
 def has_fitted(data: bytes) -> bool:
-    """Returns whether the stored form refers to a slice of a fitted size class."""
+    """Returns whether packed file extents refer to a slice in one of `FITTED_CHUNK_BYTES`."""
     return max(data[32 :: _RECORD.size], default=0) >= STANDARD_CLASSES
 
 
 def refuse_fitted(data: bytes) -> None:
-    """Raises FailedPrecondition if a client of 0.2.0 could not read the stored form's slices."""
+    """Raises FailedPrecondition if a client of 0.2.0 could not read these packed file extents."""
     if has_fitted(data):
         raise FailedPrecondition(
             "a newer client has written this data in chunks that this one cannot read: upgrade it"
@@ -112,8 +112,8 @@ def dead_bytes(extents: Sequence[FileExtent]) -> int:
 
 
 def layout_digest(inline: bytes, extents: Sequence[FileExtent], start: int, end: int) -> bytes:
-    """Identifies the content from `start` to `end`: slices never change, so equal digests mean
-    equal bytes."""
+    """Returns a digest of the layout from `start` to `end`. Slices never change, so equal digests
+    mean equal bytes."""
     inline = inline[start:end]
     parts = struct.pack("<QQI", start, end, len(inline)) + inline + pack(clip(extents, start, end))
     return hashlib.blake2b(parts, digest_size=16).digest()

@@ -15,7 +15,7 @@ from holdfast_kvstore.objects.limits import (
 from holdfast_kvstore.reasons import Reason
 
 VOLUME_HEADER = "x-holdfast-volume"
-"""In the S3 gateway's response to HeadBucket, it has the bucket's `Volume.global_id`."""
+"""The header in the S3 gateway's HeadBucket response that holds the `Volume.global_id`."""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}\Z")
 _DOTS = re.compile(rb"(?:\A|/)\.\.?(?:/|\Z)")
 
@@ -42,7 +42,7 @@ def split_volume_name(name: str) -> tuple[str, str]:
 def encode_literal(path: str, bytes_max: int = STORED_PATH_BYTES_MAX) -> bytes:
     """Returns the UTF-8 bytes of any path that a volume can hold. Raises InvalidArgument.
 
-    No name has a meaning there: S3 keys may start with "/", and have "." or ".." as components.
+    The path is taken literally, because S3 keys may start with "/", or have "." or ".." components.
     """
     try:
         data = path.encode()
@@ -89,7 +89,7 @@ def is_valid_path(path: str) -> bool:
 
 
 def encode_file_path(path: str) -> bytes:
-    """As `encode_literal`, for a path that cannot be a directory's."""
+    """Encodes a file's path like `encode_literal`, but refuses one that names a directory."""
     data = encode_literal(path)
     if not data or data[-1:] == b"/":
         raise InvalidArgument(

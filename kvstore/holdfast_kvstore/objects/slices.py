@@ -9,14 +9,14 @@ from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.policies import LIMITS
 
 STANDARD_CHUNK_BYTES = (4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20)
-"""The size classes that a volume or topic lists. On very small flash it lacks the last one."""
+"""The standard chunk sizes. On very small flash, a volume or topic lacks the largest one."""
 STANDARD_CLASSES = len(STANDARD_CHUNK_BYTES)
 _PAGE_BYTES = 4096
 FITTED_CHUNK_BYTES = tuple(4 * pages * _PAGE_BYTES - 512 for pages in (3, 5, 7, 8, 11))
-"""The size classes whose shards end just short of a page of flash, which leaves room for a shard's
-tail and for encryption. A shard of a standard chunk spills into one more page."""
+"""Chunk sizes whose erasure-coded shards end just short of a flash page, which leaves room for the
+trailer and for encryption. A shard of a standard chunk spills into one more page."""
 FITTED_LEVEL = 9
-"""From this feature level on, whatever has all standard classes has the fitted ones too."""
+"""From this feature level on, a volume or topic with all standard sizes has the fitted ones too."""
 CHUNK_BYTES = STANDARD_CHUNK_BYTES + FITTED_CHUNK_BYTES
 """The chunk size of each size class."""
 _FITTED_BYTES_MIN = 32 << 10
@@ -26,7 +26,7 @@ _REPLICATED_BYTES_MAX = 16 << 10
 SLICE_CHUNKS_MAX = 256
 SLICE_ID_BYTES = 16
 WRITE_SECRET_BYTES = 15
-"""With the index of a chunk, a write key has the size of a block id."""
+"""Chosen so that the secret plus a one-byte chunk index has the size of a block id."""
 
 
 def slice_id_of(write_secret: bytes) -> bytes:
@@ -35,7 +35,7 @@ def slice_id_of(write_secret: bytes) -> bytes:
 
 
 def write_key(write_secret: bytes, index: int) -> bytes:
-    """Returns what a put of one chunk takes instead of its key."""
+    """Returns the secret key with which a chunk is put, in place of the key that readers use."""
     return write_secret + bytes([index])
 
 
@@ -58,7 +58,7 @@ def chunk_redundancy(redundancy: Redundancy, chunk_bytes: int) -> Redundancy:
 
 
 def classes_with_fitted(listed: int) -> int:
-    """Returns the number of size classes, from `FITTED_LEVEL` on, of what lists `listed` spaces."""
+    """Returns how many size classes a volume or topic with `listed` spaces can use, with fitted."""
     return len(CHUNK_BYTES) if listed >= STANDARD_CLASSES else listed
 
 
@@ -67,8 +67,8 @@ def size_class_for(nbytes: int, classes: int, redundancy: str = "", readers: int
 
     Small erasure-coded slices get the class that takes the least flash, if `classes` includes the
     fitted ones. All others get the largest standard class that pads them by at most a quarter.
-    Chunks are read whole, so if `readers` divide the slice, none is larger than one's share, except
-    for a fitted chunk with a single reader.
+    Chunks are read whole, so if several `readers` each read a part, no chunk exceeds a part. With a
+    single reader, a fitted chunk may be larger than the slice.
     """
     chunk_bytes_max = nbytes // readers if readers else STANDARD_CHUNK_BYTES[-1]
     if classes > STANDARD_CLASSES and _FITTED_BYTES_MIN <= nbytes < STANDARD_CHUNK_BYTES[-1]:

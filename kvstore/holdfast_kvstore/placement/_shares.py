@@ -108,7 +108,7 @@ def whole_goals(domains: Domains, shares: FloatArray, loads: Int64Array) -> Int6
         for mine in _tight_parts(domains, share, group_count):
             goals[width, mine] = _round(share[mine], load[mine], limit[mine], lean[mine])
         limit = goals[width]
-        # A node that loses a group in the longer prefix loses it here too, in the same move.
+        # If a node loses a group in this prefix, one move should take it from shorter ones too.
         lean = limit - load
     return goals
 

@@ -15,14 +15,14 @@ from holdfast_proto import meta_pb2 as pb
 _RESERVE = 0.01
 """The part of a limit that is always divided evenly, so that an idle node can start serving."""
 _GROWTH = 3
-"""A throttled node asks for this many times its demand in addition. Callers that wait for their
-responses send no faster than they are served, so the limit hides their real demand."""
+"""A throttled node requests this multiple of its demand in addition. Throttling hides the real
+demand, because callers that wait for responses send no faster than they are served."""
 _DEBT_S = 1.0
-"""Waiting requests count as the rate that serves them within this time."""
+"""A backlog of requests counts as the rate that would clear it within this time."""
 
 
 def demand_of(limit: int, rate: float, debt: float, *, was_throttled: bool) -> pb.Demand:
-    """Returns a node's demand, from the rate of requests and the cost that is not paid for yet."""
+    """Returns a node's demand, from its request `rate` and its backlog, `debt`."""
     wanted = min(limit, round(rate + debt / _DEBT_S))
     growth = _GROWTH * max(wanted, 1) if was_throttled else 0
     return pb.Demand(rate=wanted, growth=min(limit, growth))

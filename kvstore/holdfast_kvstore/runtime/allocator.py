@@ -15,6 +15,6 @@ def keep_freed_memory() -> None:
     """
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:
-        mallopt(_M_ARENA_MAX, 1)  # Under the interpreter's lock, threads hardly compete for it.
+        mallopt(_M_ARENA_MAX, 1)  # One arena suffices: the GIL keeps threads from contending.
         mallopt(_M_MMAP_THRESHOLD, 32 << 20)
         mallopt(_M_TRIM_THRESHOLD, 256 << 20)

@@ -8,8 +8,8 @@ _SMALL_BYTES = 64 << 10
 
 
 def uncleared(nbytes: int) -> memoryview:
-    """Returns a buffer that may hold earlier data of this process, because clearing it costs about
-    as much as filling it. The caller must hand on only the parts that it has overwritten."""
+    """Returns an uninitialized buffer, because clearing it costs about as much as filling it. It
+    may hold old data, so the caller must pass on only the parts that it has overwritten."""
     return (
         memoryview(bytearray(nbytes)) if nbytes < _SMALL_BYTES else np.empty(nbytes, np.uint8).data
     )

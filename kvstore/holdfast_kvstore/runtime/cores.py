@@ -19,14 +19,14 @@ def usable_cores(mounted: Path = CONTROL_GROUPS, own: Path = OWN_CONTROL_GROUPS)
 
 
 def default_reactors(cores: int) -> int:
-    """Returns the reactors of a data node. They leave half of its cores to flash and the kernel."""
+    """Returns a data node's reactor count, which leaves half its cores to flash and the kernel."""
     return max(1, min(cores // 2, _REACTORS_MAX))
 
 
 def _quotas(mounted: Path, own: Path) -> Iterator[int]:
     for folder, version in group_folders("cpu", mounted, own):
         files = ("cpu.max",) if version == 2 else ("cpu.cfs_quota_us", "cpu.cfs_period_us")
-        with contextlib.suppress(OSError, ValueError):  # There is no such group, or it says "max".
+        with contextlib.suppress(OSError, ValueError):  # No such cgroup, or no quota ("max").
             text = " ".join((folder / name).read_text() for name in files)
             quota_us, period_us = map(int, text.split())
             if quota_us > 0:

@@ -10,16 +10,15 @@ from contextlib import contextmanager
 from threading import Condition
 
 FORK_S_MAX = 3.0
-"""The default of the longest time that a fork waits: a little more than one attempt of a call."""
+"""The default limit on a fork's wait, which is a little longer than one attempt of a call."""
 _ENTRY_FACTOR = 5
-"""A thread waits so much longer for a fork. It must not enter just when the process forks."""
+"""A thread waits this many times longer than a fork, so that it never enters during the fork."""
 
 
 class ForkGate:
-    """Holds back a fork while other threads are inside, and new entries during a fork. Thread-safe.
+    """Delays a fork while other threads are inside, and new entries during a fork. Thread-safe.
 
-    Args:
-        fork_s_max: The longest time that a fork waits.
+    A fork waits for at most `fork_s_max` seconds.
     """
 
     def __init__(self, fork_s_max: float = FORK_S_MAX) -> None:
@@ -39,7 +38,7 @@ class ForkGate:
 
     @contextmanager
     def inside(self) -> Iterator[None]:
-        """Waits while another thread forks, unless this thread is inside already."""
+        """Marks the block as unsafe for a fork. A first entry waits while another thread forks."""
         me = threading.get_ident()
         with self._changed:
             self._changed.wait_for(
@@ -57,17 +56,17 @@ class ForkGate:
                 self._changed.notify_all()
 
     def add_stream(self, stream: object, end: Callable[[], object]) -> None:
-        """A stream that stays inside for long; `end` ends it from any thread."""
+        """Registers a long-lived stream. The thread that forks calls `end` to cancel it."""
         with self._changed:
             self._streams[stream] = end
 
     def remove_stream(self, stream: object) -> None:
-        """It has ended."""
+        """Unregisters a stream that has ended."""
         with self._changed:
             self._streams.pop(stream, None)
 
     def before_fork(self) -> None:
-        """Closes the gate and waits, within bounds, until nobody else is inside."""
+        """Blocks new entries, cancels streams, and waits a limited time for threads to leave."""
         me = threading.get_ident()
         until_s = time.monotonic() + self._fork_s_max
         with self._changed:
@@ -82,7 +81,7 @@ class ForkGate:
             )
 
     def after_fork_in_parent(self) -> None:
-        """Opens the gate."""
+        """Lets threads enter again."""
         with self._changed:
             self._forker = None
             self._changed.notify_all()

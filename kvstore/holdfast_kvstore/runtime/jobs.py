@@ -29,7 +29,7 @@ from holdfast_proto.jobs_pb2 import JobReport
 _LOG = structlog.get_logger("jobs")
 _BACKOFF = Backoff(0.2, 30.0)
 _ERROR_BYTES_MAX = 200
-"""Of an error in a report, which travels with every heartbeat. The log has the whole text."""
+"""The size limit of an error's text in a heartbeat's job report. The log has the whole text."""
 
 
 class FatalJobError(Exception):
@@ -49,7 +49,7 @@ class JobState(StrEnum):
     """Its last step raised an error, and will be tried again."""
     STOPPED = "stopped"
     STANDBY = "standby"
-    """It may not work at present, as a job of the leader on a follower."""
+    """The job may not run at present, such as a leader's job on a follower."""
 
 
 @dataclass(slots=True)
@@ -103,9 +103,9 @@ class Job(ABC):
     """A job for a thread, which calls `work` and `wait`. Any thread may call the other methods."""
 
     name: str
-    """As metrics, logs and `holdfast status` show it."""
+    """The name that metrics, logs and `holdfast status` show."""
     retry_s: float | None = None
-    """The pause after an error, if it must not grow."""
+    """A fixed pause after an error, or None for exponential backoff."""
 
     def __init__(self) -> None:
         self.is_stopping = False
@@ -123,7 +123,7 @@ class Job(ABC):
         """Runs on the job's thread after the last step."""
 
     def status(self) -> dict[str, int]:
-        """Returns its progress counters by name."""
+        """Returns the job's progress counters by name."""
         return {}
 
     def wait(self, timeout_s: float | None) -> None:
@@ -215,7 +215,7 @@ class Jobs:
         return thread
 
     def every(self, name: str, step: Callable[[], float | None], interval_s: float) -> JobThread:
-        """As `start`, for a job that is only a function. Its first step begins at once."""
+        """Runs a function periodically on a thread of its own. The first step begins at once."""
         return self.start(_Periodic(name, step, interval_s))
 
     async def repeat(

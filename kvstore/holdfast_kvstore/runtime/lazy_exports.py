@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-# Once the main thread has ended, Python refuses to import it, and a first use may come that late.
+# Import this now: Python refuses to after the main thread has ended, when a first use may come.
 import concurrent.futures.thread  # noqa: F401
 import sys
 from collections.abc import Callable, Mapping
@@ -12,7 +12,7 @@ from importlib.util import find_spec, resolve_name
 from holdfast_kvstore.runtime.fork_gate import ForkGate
 
 _IMPORTS = ForkGate(fork_s_max=30.0)
-"""A child that is forked during another thread's import would wait for that import for ever."""
+"""Delays forks during an import, because the child would wait forever for the import's lock."""
 _IMPORTS.register()
 
 

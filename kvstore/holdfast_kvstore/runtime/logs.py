@@ -39,9 +39,9 @@ def configure_logging(level: str = "info", *, is_final: bool = True, **fields: o
 
 
 class RefusalLineLimit:
-    """Bounds the lines about refused calls, which anyone who reaches a port can cause.
+    """A structlog processor that rate-limits lines about refused calls, which anyone can cause.
 
-    It is a structlog processor. The first line after a gap has the gap's size in `omitted`.
+    The first line after a gap has the number of dropped lines in its field `omitted`.
     """
 
     def __init__(self, monotonic_s: Callable[[], float] = time.monotonic) -> None:

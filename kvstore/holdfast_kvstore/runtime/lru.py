@@ -15,7 +15,7 @@ class LruCache(Generic[Key, Value]):
 
     def __init__(self, capacity: int) -> None:
         self.capacity = capacity
-        """A lower value takes effect at the next `put`."""
+        """The limit on the total size. Lowering it takes effect at the next `put`."""
         self._entries: OrderedDict[Key, tuple[Value, int]] = OrderedDict()
         self._size = 0
         self._lock = Lock()
@@ -66,7 +66,6 @@ class LruCache(Generic[Key, Value]):
             return list(self._entries)
 
     def clear(self) -> None:
-        """Removes all entries."""
         with self._lock:
             self._entries.clear()
             self._size = 0

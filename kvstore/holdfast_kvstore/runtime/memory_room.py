@@ -1,4 +1,4 @@
-"""How much memory a program can still have: what the machine has free and control groups allow."""
+"""Finds how much more memory a process can use, given the free memory and its cgroups' limits."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ MEMINFO = Path("/proc/meminfo")
 CONTROL_GROUPS = Path("/sys/fs/cgroup")
 """Where control groups are mounted."""
 OWN_CONTROL_GROUPS = Path("/proc/self/cgroup")
-"""Names those that this process is in."""
+"""The file that lists this process's control groups."""
 
 
 def room_for_memory() -> int | None:
-    """Bytes; None where the kernel says nothing of it. Swap does not count."""
+    """Returns the bytes that this process can still allocate without swap, or None if unknown."""
     free_bytes = meminfo().get("MemAvailable")
     known = [] if free_bytes is None else [free_bytes]
     return min([*known, *group_rooms(CONTROL_GROUPS, OWN_CONTROL_GROUPS)], default=None)
 
 
 def meminfo(file: Path = MEMINFO) -> dict[str, int]:
-    """/proc/meminfo: bytes by name; empty where there is none."""
+    """Returns the values of /proc/meminfo in bytes, or an empty dict if it cannot be read."""
     found = {}
     with contextlib.suppress(OSError):
         for line in file.read_text().splitlines():
@@ -32,9 +32,9 @@ def meminfo(file: Path = MEMINFO) -> dict[str, int]:
 
 
 def group_rooms(mounted: Path, own: Path) -> Iterator[int]:
-    """What each control group that this process is in lets it have yet, both versions of them.
+    """Yields the bytes that remain below the limit of each cgroup (v1 or v2) of this process.
 
-    Cached files count as free: the kernel drops them first.
+    The page cache counts as free, because the kernel reclaims it first.
     """
     for folder, version in group_folders("memory", mounted, own):
         limit, usage, prefix = (
@@ -42,7 +42,7 @@ def group_rooms(mounted: Path, own: Path) -> Iterator[int]:
             if version == 2
             else ("memory.limit_in_bytes", "memory.usage_in_bytes", "total_")
         )
-        with contextlib.suppress(OSError, ValueError):  # no such group, or "max"
+        with contextlib.suppress(OSError, ValueError):  # No such cgroup, or no limit ("max").
             limit_bytes = int((folder / limit).read_text())
             cached = (f"{prefix}active_file", f"{prefix}inactive_file")
             pairs = map(str.split, (folder / "memory.stat").read_text().splitlines())
@@ -61,7 +61,7 @@ def group_folders(controller: str, mounted: Path, own: Path) -> Iterator[tuple[P
         if controllers and controller not in controllers.split(","):
             continue
         top, version = (mounted / controller, 1) if controllers else (mounted, 2)
-        # In a container the name may be the host's: then only the top exists here.
+        # In a container, the path may be the host's, of which only the top folder exists here.
         group = top / name.strip("/")
         for folder in (group, *group.parents):
             yield folder, version

@@ -19,7 +19,7 @@ class Metric:
     """One metric of a daemon."""
 
     name: str
-    """Without the daemon's prefix. A counter is served with the suffix `_total`."""
+    """The name without the daemon's prefix. A counter is served with the suffix `_total`."""
     type: Literal["counter", "gauge", "histogram"]
     help: str
     labels: tuple[str, ...] = ()

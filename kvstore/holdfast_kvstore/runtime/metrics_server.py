@@ -59,14 +59,14 @@ class MetricsServer:
             is_dual = family == socket.AF_INET6 and socket.has_dualstack_ipv6()
             listening = socket.create_server(address, family=family, dualstack_ipv6=is_dual)
         except OSError as error:
-            # Not ConfigInvalid: when a machine starts, the address may not be up yet.
+            # This is not ConfigInvalid, because during boot the address may not be up yet.
             raise FailedPrecondition(f"metrics.listen {listen}: {error.strerror}") from error
         limits = HttpLimits(_CONNECTIONS_MAX, stall_s=silence_s, grace_s=0)
         self._server = HttpServer(PlainEndpoint(listen), self._handle, limits)
         self.address = self._server.start(listening)
 
     def close(self) -> None:
-        """Ends within a second."""
+        """Stops the server, and waits up to a second for it."""
         self._server.stop(1.0)
 
     async def _handle(self, exchange: Exchange) -> None:
@@ -81,7 +81,7 @@ class MetricsServer:
             await exchange.respond(Response(401, headers, hint))
 
     def _scrape(self, exchange: Exchange) -> Response:
-        """Blocks the server's loop, which serves only scrapes."""
+        """Renders the metrics. Blocking the event loop is fine, because it serves only scrapes."""
         response = Response()
 
         def start_response(status: str, headers: list[tuple[str, str]]) -> None:

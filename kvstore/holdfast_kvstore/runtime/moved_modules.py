@@ -250,5 +250,5 @@ class _Aliases(MetaPathFinder, InspectLoader):
         return f"import runpy; runpy.run_module({current_name(name)!r}, run_name='__main__')"
 
 
-# It comes first, or the path finder would load a moved package's modules a second time.
+# This finder must be first, or the path finder would load a moved package's modules a second time.
 sys.meta_path.insert(0, _Aliases())

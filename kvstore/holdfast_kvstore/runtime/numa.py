@@ -1,4 +1,4 @@
-"""Asks the kernel for memory of one NUMA node. Unlike a binding, that lets a full node overflow."""
+"""Sets a preferred NUMA node for memory. Unlike a binding, it falls back to other nodes."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ _SYSTEM_CALLS = {
     "x86_64": {"mbind": 237, "set_mempolicy": 238},
     "aarch64": {"mbind": 235, "set_mempolicy": 237},
 }
-"""Their numbers. glibc has no functions for them."""
+"""The system call numbers by architecture, because glibc has no wrappers for these calls."""
 _MPOL_PREFERRED = 1
 
 
 def prefer_for_thread(numa_node: int) -> None:
-    """Applies to this thread and to those that it starts later. Raises OSError."""
+    """Sets the preferred NUMA node of this thread and its future threads. Raises OSError."""
     _call("set_mempolicy", (), numa_node)
 
 
 def prefer_for_range(address: int, nbytes: int, numa_node: int) -> None:
-    """Applies to the pages of a mapping that were not touched yet. Raises OSError."""
+    """Sets the preferred NUMA node of a mapping's untouched pages. Raises OSError."""
     _call("mbind", (address, nbytes), numa_node)
 
 

@@ -1,4 +1,4 @@
-"""Tells a slow start from a stuck one, so that a busy machine fails no healthy process."""
+"""Distinguishes a slow start from a stuck one, so that a busy machine causes no false timeout."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class StartProgress:
         self._seen: object = None
 
     def failure(self, pids: Iterable[int], state: object = None) -> str:
-        """Returns why the wait must end, or nothing. A change of `state` is progress as well."""
+        """Returns why to give up waiting, or "". A change of `state` also counts as progress."""
         now_s = self._monotonic_s()
         seen = ([_work_bytes(pid) // _STEP_BYTES for pid in pids], state)
         if seen != self._seen:

@@ -34,7 +34,7 @@ class RequestMetrics:
         self._seconds: dict[str, float] = {}
 
     def observe(self, operation: str, code: str, seconds: float | None) -> None:
-        """Records a request. `seconds` is None for one that lasts as long as its caller likes."""
+        """Records a request. `seconds` is None if the caller decides how long it lasts."""
         with self._lock:
             if (operation, code) not in self._requests and len(self._requests) >= _SERIES_MAX:
                 operation, code = OTHER, OK if code == OK else OTHER

@@ -21,10 +21,10 @@ _LEFT_OPEN = "the program ended without closing it"
 
 
 class SaveState:
-    """What the layers of one file object, such as text over gzip, know about how its save ended.
+    """How a save ended. All layers of one file object, such as text over gzip, share this state.
 
-    Warnings go to the log. `warnings.warn` would show a repeated one only once, and under
-    `-W error` it would take the place of the exception that the program is handling.
+    Warnings go to the log. `warnings.warn` would show a repeated one only once, and under `-W
+    error` it would take the place of the exception that the program is handling.
     """
 
     def __init__(self, name: str) -> None:
@@ -52,7 +52,7 @@ class SaveState:
             _LOG.warning("%s %s", self._name, outcome)
 
     def warn_of_discard(self, reason: str) -> None:
-        """Logs that the file, or in a mode that writes in place its unflushed end, is dropped."""
+        """Logs that the file's new data was dropped: all of it, or the unflushed part in place."""
         self.warn(f"was closed without storing its new data, because {reason}")
 
 
@@ -80,7 +80,7 @@ class Save:
         self.discard()
 
     def _warn_if_left_open(self) -> None:
-        """Python does not call `__del__` for every object that is alive when the program ends."""
+        """Arranges a warning at exit, because Python may not call `__del__` for a live object."""
         weakref.finalize(self, _warn_at_exit, weakref.ref(self), os.getpid())
 
     def __exit__(self: Any, kind: type[BaseException] | None, *_: object) -> None:
@@ -91,7 +91,7 @@ class Save:
         self.close()
 
     def __del__(self: Any) -> None:
-        """`open(...).write(data)` stores the data. If computing it fails, nothing is replaced."""
+        """Stores an unclosed file, as after `open(...).write(data)`, unless it is still blank."""
         if self.closed:
             return
         if sys.is_finalizing():  # The threads that would store it have stopped.
@@ -129,5 +129,5 @@ class TextSave(Save, io.TextIOWrapper):
         return bool(self.buffer._is_blank() and self.buffer._has_pending_change())
 
     def __del__(self) -> None:
-        if hasattr(self, "save_state"):  # It has none after a failed constructor.
+        if hasattr(self, "save_state"):  # A failed constructor leaves no `save_state`.
             super().__del__()

@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class ConnectionLimits:
-    """What clients can hold, and for how long."""
+    """The limits on a server's connections, and their timeouts."""
 
     connections_max: int = 1024
     """At the limit, a new connection replaces the one that was idle longest, or waits for one."""
@@ -57,7 +57,7 @@ class PlainEndpoint:
     address: str
 
     def follow_key_pair(self, convert: Callable[[bytes, bytes], T]) -> None:
-        """Returns None."""
+        """Returns None, because the endpoint has no certificate."""
 
 
 class Connection(Protocol):
@@ -69,7 +69,7 @@ class Connection(Protocol):
 
     @property
     def deadline_s(self) -> float:
-        """Of the idle connections, the one with the earliest deadline is closed first."""
+        """The connection's deadline. The idle one with the earliest is closed to make room."""
 
     async def serve(self) -> None:
         """Handles requests until the connection ends."""
@@ -85,12 +85,12 @@ class Connection(Protocol):
 
 
 class SocketServer:
-    """Raises ConfigInvalid for the listener's TLS files.
+    """A TCP server with optional TLS. Raises ConfigInvalid for the listener's TLS files.
 
     Args:
         listener: Where to listen.
         connect: Returns the connection for a peer's `host:port`.
-        limits: What clients can hold.
+        limits: The connection limit and the timeouts.
         alpn: The protocols that TLS negotiates, if any.
     """
 
@@ -106,7 +106,7 @@ class SocketServer:
         self._limits = limits
         self._tls = listener.follow_key_pair(partial(server_context, alpn))
         self._tasks: set[asyncio.Task[None]] = set()
-        """One for each socket, including those in a TLS handshake."""
+        """One task for each socket, including those in a TLS handshake."""
         self._connections: set[Connection] = set()
         self._stopping = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop
@@ -146,7 +146,7 @@ class SocketServer:
         return f"{address.rpartition(':')[0]}:{listening.getsockname()[1]}"
 
     def responds(self, timeout_s: float) -> bool:
-        """Returns whether the event loop gets to a new task within that time."""
+        """Returns whether the event loop runs a new callback within `timeout_s`."""
         has_run = Event()
         with contextlib.suppress(RuntimeError):  # The loop has ended.
             self._loop.call_soon_threadsafe(has_run.set)
@@ -198,7 +198,7 @@ class SocketServer:
             task.add_done_callback(self._tasks.discard)
 
     async def _wait_for_client(self, listening: socket.socket) -> None:
-        """A cancelled `sock_accept` can drop a socket that it has accepted, without closing it."""
+        """Waits for a connection. `sock_accept` is avoided, as cancelling it can leak a socket."""
         readable = asyncio.Event()
         self._loop.add_reader(listening.fileno(), readable.set)
         try:

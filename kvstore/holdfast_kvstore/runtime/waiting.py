@@ -67,7 +67,7 @@ class _Running(threading.local):
 
     def __init__(self) -> None:
         self.runners: list[Any] = []
-        """Idle greenlets. A new one has to map memory for its frames, which is slow."""
+        """Idle greenlets for reuse. A new one must map memory for its frames, which is slow."""
 
 
 class _Ended(NamedTuple):
@@ -80,14 +80,14 @@ _stalls: weakref.WeakKeyDictionary[Loop, _Stalls] = weakref.WeakKeyDictionary()
 
 
 def monotonic() -> float:
-    """The clock for the deadlines of one call. It stands still while the call's loop is blocked."""
+    """Returns the time for a call's deadlines. This clock stops while its event loop is blocked."""
     if (task := _running.task) is None:
         return time.monotonic()
     return time.monotonic() - (task.stalls.total_s - task.stalled_before_s)
 
 
 def current_loop() -> Loop | None:
-    """Returns the loop to which waits give way, or None if they block this thread."""
+    """Returns the event loop on which this call runs, or None if its waits block the thread."""
     return None if (task := _running.task) is None else task.loop
 
 
@@ -133,7 +133,7 @@ async def on_loop(call: Callable[[], Result]) -> Result:
 
 
 def _run_calls(calls: list[Any]) -> None:
-    """Replaces the call in the list by how it has ended, and waits for the next list.
+    """Runs the call in the list, replaces it with its outcome, and waits for the next list.
 
     The caller empties the list, so an idle greenlet keeps nothing alive.
     """
@@ -156,12 +156,12 @@ def _result_of(ended: list[_Ended]) -> Any:
     try:
         raise error
     finally:
-        del error  # Its traceback holds this frame.
+        del error  # Break the cycle: the error's traceback references this frame.
 
 
 @contextmanager
 def interruptible() -> Iterator[None]:
-    """Lets the cancellation of a call on a loop end the waits in this context."""
+    """Lets a cancellation of the asyncio task interrupt the waits in the block."""
     if (task := _running.task) is None:
         yield
         return
@@ -184,7 +184,6 @@ class Signal:
         self._unset.acquire()
 
     def set(self) -> None:
-        """Ends the wait."""
         with suppress(RuntimeError):  # It was set before, or the loop is closed.
             if self._task is None:
                 self.is_set = True
@@ -238,7 +237,7 @@ def wait_for_descriptor(descriptor: int, timeout_s: float, *, to_write: bool = F
 
 
 def in_thread(call: Callable[[], Result], timeout_s: float | None = None) -> Result:
-    """Runs what can only block on a new thread. Raises its error, or TimeoutError.
+    """Runs a blocking function on a new thread. Raises its error, or TimeoutError.
 
     The loop's executor is not used, because its threads may all be waiting for the caller.
     """
@@ -258,20 +257,20 @@ def in_thread(call: Callable[[], Result], timeout_s: float | None = None) -> Res
 
 
 def off_loop(call: Callable[[], Result]) -> Result:
-    """Runs what can only block: on a new thread if the caller is on a loop, and otherwise here."""
+    """Runs a blocking function: on a new thread if the caller is on a loop, and otherwise here."""
     return call() if _running.task is None else in_thread(call)
 
 
 class Slots:
-    """Limits how many calls of each loop do something at once. Threads pass freely.
+    """A semaphore for the calls on each event loop. It does not limit ordinary threads.
 
-    Loops share nothing, because a loop that is blocked or stopped would never give its slots back.
+    Each loop has its own slots, because a blocked or stopped loop would never release shared ones.
     """
 
     def __init__(self, count: int) -> None:
         self._count = count
         self._queues: dict[Loop, tuple[set[Signal], deque[Signal]]] = {}
-        """By loop: the holders, and those who wait."""
+        """For each event loop, the calls that hold a slot, and those that wait for one."""
 
     @contextmanager
     def taken(self) -> Iterator[None]:
@@ -286,7 +285,7 @@ class Slots:
                 holders.add(turn)
             else:
                 waiters.append(turn)
-                turn.wait(None)  # The holders have deadlines.
+                turn.wait(None)  # The wait is bounded by the holders' deadlines.
             yield
         finally:
             (holders if turn in holders else waiters).remove(turn)

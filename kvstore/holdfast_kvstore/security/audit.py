@@ -11,19 +11,19 @@ from holdfast_kvstore.errors import InvalidArgument
 PROTOCOL_HEADER = "holdfast-protocol"
 CLIENT_ADDRESS_HEADER = "holdfast-client-address"
 GATEWAY_HEADER = "holdfast-gateway"
-"""A gateway token beside a tenant's key. It vouches for the two headers above."""
+"""Carries a gateway token, which vouches for the protocol and client address headers."""
 PROTOCOL_PATTERN = r"[a-z0-9-]{1,16}"
 ADDRESS_PATTERN = r"[0-9a-fA-F:.]{2,45}"
 AUDIT_LEVELS = ("off", "writes", "all")
-"""Of a volume or topic, in ascending order."""
+"""The audit levels of a volume or topic, from the least to the most recorded."""
 OUTCOMES = ("done", "failed", "denied")
 STATEMENT_ACTIONS = ("Query", "Update", "Ingest", "Plan")
-"""The last is for a statement that failed before it ran."""
+"""The actions of SQL statements. "Plan" is for a statement that failed before it ran."""
 STATEMENT_CHARACTERS_SENT = 16 << 10
-"""More than a record keeps, so that secrets are masked before the text is cut."""
+"""How much of a statement is sent: more than a record keeps, so that masking sees whole secrets."""
 PAGE_RECORDS_MAX = 1000
 REPORTED_MAX = 256
-"""Refusals in one report of a gateway or a data node."""
+"""The maximum number of refusals in one report of a gateway or a data node."""
 
 
 class Category(StrEnum):
@@ -43,7 +43,7 @@ class Category(StrEnum):
     REFUSAL = "refusal"
     """Denied requests and failed administrative acts of authenticated callers."""
     AUTHENTICATION = "authentication"
-    """Refused credentials, and gateways' lookups of keys. Strangers can cause them."""
+    """Refused credentials, and gateways' key lookups. Unauthenticated callers can cause these."""
     QUERY = "query"
     """The text of SQL statements."""
 
@@ -65,5 +65,5 @@ def host_of_peer(peer: str) -> str:
 
 
 def strictness(level: str) -> int:
-    """Orders audit levels. A stored level is empty for "off"."""
+    """Returns the rank of an audit level. A stored level is empty for "off"."""
     return AUDIT_LEVELS.index(level or "off")

@@ -28,11 +28,11 @@ def bearer_token(header: object) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class TokenKind:
-    """The tokens that open one service of the metadata nodes."""
+    """A kind of bearer token, which grants access to one service of the metadata nodes."""
 
     name: str
     described: str
-    """Such as "an admin token"."""
+    """How messages name the token, such as "an admin token"."""
     command: str
     """The command that prints a token."""
     life_days_max: int

@@ -43,7 +43,7 @@ def _origin(url: str) -> tuple[str, str | None, int]:
 
 @dataclass(frozen=True, slots=True)
 class IssuerClient:
-    """Its requests block, or wait under `on_loop`. They raise Unavailable and ConfigInvalid."""
+    """An HTTP client of one issuer, also for `on_loop`. Raises Unavailable and ConfigInvalid."""
 
     url: str
     ca_file: Path | None = None
@@ -66,7 +66,7 @@ class IssuerClient:
         return document
 
     def own_endpoint(self, document: Mapping[str, Any], name: str, setting: str) -> str:
-        """Returns a discovered URL on the issuer's own host. `setting` can name any other."""
+        """Returns a discovered URL if it is on the issuer's host. Other hosts need `setting`."""
         url = str(document.get(name, ""))
         with suppress(ValueError):
             if _origin(checked_url(url)) == _origin(self.url):

@@ -65,7 +65,7 @@ def _file_version(path: Path) -> tuple[int, int, int] | None:
         found = path.stat()
     except OSError:
         return None
-    # A pipe can be read only once.
+    # A pipe gets no version and is never reloaded, because it can be read only once.
     is_file = stat.S_ISREG(found.st_mode)
     return (found.st_ino, found.st_size, found.st_ctime_ns) if is_file else None
 

@@ -9,11 +9,11 @@ from holdfast_kvstore.errors import ConfigInvalid, InvalidArgument
 from holdfast_kvstore.security.secret import value_lines
 
 ROLES_MAX = 1_000
-"""Roles of one tenant."""
+"""The maximum number of roles of one tenant."""
 ROLE_KEYS_MAX = 20_000
-"""New keys of one role within the lifetime of one. Renewals do not count."""
+"""The limit on a role's new keys within one key lifetime. Renewals do not count."""
 TOKEN_BYTES_MAX = 20_000
-"""The same as in AWS STS."""
+"""The size limit of an OIDC token, which is the same as in AWS STS."""
 SESSION_BYTES = 16
 _FILE_BYTES_MAX = 1 << 16
 _NAME = "[A-Za-z0-9][A-Za-z0-9._-]{0,63}"
@@ -24,7 +24,7 @@ _TOKEN_START = re.compile(r"eyJ[A-Za-z0-9_=-]{10,}\.")
 
 
 def check_role_name(name: str) -> None:
-    """Raises InvalidArgument. No message quotes a name, because it may be a misplaced token."""
+    """Raises InvalidArgument for an invalid name, without quoting it, as it may be a token."""
     if not re.fullmatch(_NAME, name):
         raise InvalidArgument(
             "the name of a role has 1 to 64 letters, digits, '.', '_' or '-', and starts with a "

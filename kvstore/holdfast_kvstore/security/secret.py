@@ -1,8 +1,8 @@
-"""The cluster's secret, and the credentials by which its members know each other's requests.
+"""The cluster secret, and the credentials with which its holders authenticate their requests.
 
-A credential is text for one request: "v1:<unix seconds>:<nonce, hex>:<HMAC-SHA256, hex>". The
-HMAC covers method, digest of the body, time and nonce, with a key derived from the secret, so
-that a credential opens nothing but the request that it was made for, once.
+A credential is text for one request: "v1:<unix seconds>:<nonce, hex>:<HMAC-SHA256, hex>". The HMAC
+covers the method, the body's digest, the time and the nonce, with a key derived from the secret. A
+credential is therefore valid only for its own request, and only once.
 """
 
 from __future__ import annotations
@@ -30,15 +30,13 @@ from holdfast_kvstore.settings.config_file import expand_home, resolve_path
 from holdfast_kvstore.text import as_utf8
 
 SECRET_BYTES_MIN = 16
-"""Shortest secret that is accepted."""
 SECRET_BYTES_MAX = 4_096
-"""Longest secret that is accepted."""
 NONCE_BYTES = 16
-"""Bytes of a nonce; drawn at random for each request."""
+"""The size of the random nonce of each request."""
 SIGNATURE_HEADER = "holdfast-signature"
-"""The metadata that carries a credential."""
+"""The header that carries a request's credential."""
 CLOCK_HEADER = "holdfast-clock"
-"""The metadata in which a data node tells its time of day, in Unix milliseconds."""
+"""The header in which a data node reports its clock, in Unix milliseconds."""
 UPGRADE_GUIDE = 'see "Secret files with comments" in docs/operations/upgrading.md'
 _FILE_BYTES_MAX = 1 << 16
 _COMMENT = re.compile(r"([\s\0\ufeff\u200b]|\x1b\[[0-9;]*m)*(#|(;+|//+)(\s|$))")
@@ -54,20 +52,20 @@ class Secret:
     __slots__ = ("_value", "accepted", "differs_from_first_line", "origin")
 
     def __init__(self, value: bytes, origin: str = "", others: Sequence[Secret] = ()) -> None:
-        """others: what is accepted besides, while a cluster changes from one to the next."""
+        """Wraps `value`. The secrets in `others` are accepted too, during a rotation."""
         if not SECRET_BYTES_MIN <= len(value) <= SECRET_BYTES_MAX:
             raise ConfigInvalid(_wrong_size(value, "secret"))
         self._value = bytes(value)
         self.accepted: tuple[Secret, ...] = (self, *others)
-        """Those with which others may have signed; this one signs."""
+        """The secrets whose signatures are accepted. Only this one is used to sign."""
         self.origin = origin
-        """Where it was read: "file:PATH" or "env:NAME"; empty where that is not known."""
+        """Where the secret was read: "file:PATH" or "env:NAME", or empty if that is unknown."""
         self.differs_from_first_line = False
         """Whether earlier releases, which took the first line as it was, signed with a comment or a
         byte order mark instead of this secret."""
 
     def reveal(self) -> bytes:
-        """The bytes. Name them nowhere."""
+        """Returns the secret's bytes, which must never be logged or printed."""
         return self._value
 
     def __repr__(self) -> str:
@@ -91,13 +89,12 @@ def load_secret(
     """Reads the secret or API key that `reference` names: "file:PATH" or "env:NAME".
 
     Each line is one secret: the first signs, and all are accepted. Comment lines, blank lines, byte
-    order marks and surrounding white space are ignored. what: what errors call the secret.
-
-    Raises ConfigInvalid if there is no secret, or one is too short or too long.
+    order marks and surrounding white space are ignored. Raises ConfigInvalid if there is no secret,
+    or one is too short or too long. Error messages call the secret `what`.
     """
     scheme, _, where = reference.partition(":")
     if scheme not in ("file", "env") or not where:
-        # The reference may be the secret itself, put there by mistake: it is not repeated.
+        # The message omits the reference, because it may be the secret itself.
         raise ConfigInvalid(
             f'the {what} must be given as "file:PATH" or "env:NAME", not as literal text'
         )
@@ -119,8 +116,7 @@ def load_secret(
 
 
 def reference_beside(configuration: Path, reference: str) -> str:
-    """`reference` as the configuration file means it: a relative "file:PATH" starts at its folder,
-    wherever the daemon was started."""
+    """Resolves a relative "file:PATH" reference against the configuration file's folder."""
     scheme, _, where = reference.partition(":")
     if scheme != "file" or not where:
         return reference
@@ -158,30 +154,29 @@ def _wrong_size(value: bytes, what: str) -> str:
 
 
 class ReplayCache:
-    """Nonces seen within the window in which a credential holds. Bounded; safe between threads."""
+    """A bounded, thread-safe set of the nonces whose credentials are still valid."""
 
     def __init__(
         self, entries_max: int = 1 << 21, monotonic_s: Callable[[], int] | None = None
     ) -> None:
-        """entries_max: more than the heartbeats of a large cluster within the window.
-        monotonic_s: ends nonces in place of the time that `add` is given, which may jump."""
+        """`entries_max` must exceed the heartbeats that a large cluster sends in a nonce's life.
+        With `monotonic_s`, nonces expire by that clock, as the time given to `add` may jump."""
         if entries_max < 1:
             raise InvalidArgument(f"entries_max is {entries_max}, it must be at least 1")
         self._entries_max = entries_max
         self._monotonic_s = monotonic_s
         self._noted: set[bytes] = set()
         self._ends: list[tuple[int, bytes]] = []
-        """A heap, by the second at which each ends: after a step of the clock that is not the order
-        in which they came."""
+        """A heap of (expiry, nonce). A queue would not do, because the clock may step back."""
         self._lock = threading.Lock()
 
     def __len__(self) -> int:
         return len(self._noted)
 
     def add(self, nonce: bytes, now_s: int, life_s: int) -> bool:
-        """Notes a nonce for `life_s` seconds; False if it was noted before.
+        """Records a nonce for `life_s` seconds. Returns False if it is already recorded.
 
-        Raises Busy when full: forgetting a nonce early would let it be used twice.
+        Raises Busy when full, because forgetting a nonce early would let it be used twice.
         """
         if self._monotonic_s is not None:
             now_s = self._monotonic_s()
@@ -214,10 +209,10 @@ def _code(secret: Secret, method: str, digest: bytes, now_s: int, nonce: bytes) 
 
 
 def sign(secret: Secret, method: str, digest: bytes, now_s: int, nonce: bytes) -> str:
-    """The credential of one request.
+    """Returns the credential of one request. Raises InvalidArgument.
 
-    `method`: full gRPC method name; `digest`: `body_digest` of its body, or empty for a stream;
-    `now_s`: Unix seconds; `nonce`: 16 fresh random bytes. Raises InvalidArgument.
+    `method` is the full gRPC method name, and `digest` is the `body_digest`, or empty for a stream.
+    `now_s` is in Unix seconds, and `nonce` is 16 fresh random bytes.
     """
     if len(nonce) != NONCE_BYTES or now_s < 0:
         raise InvalidArgument(f"a credential needs {NONCE_BYTES} bytes of nonce and a time >= 0")
@@ -225,7 +220,7 @@ def sign(secret: Secret, method: str, digest: bytes, now_s: int, nonce: bytes) -
 
 
 def naming_origin(error: HoldfastError, secret: Secret) -> HoldfastError:
-    """`error` as the caller is to read it: a refused secret is named by where it was read."""
+    """Returns `error`, or for a refused secret an error that says where the secret was read."""
     if error.reason is not Reason.SECRET or not secret.origin:
         return error
     message = (
@@ -246,11 +241,10 @@ def verify(
     replays: ReplayCache,
     skew_s: int = TIMES.credential_skew_s,
 ) -> None:
-    """Raises Unauthenticated, saying why, unless `credential` was signed for this request with
-    `secret`, or with one that is accepted besides.
+    """Raises Unauthenticated unless one of `secret.accepted` signed this request's credential.
 
-    Refuses what is more than `skew_s` away from `now_s` and what `replays` has seen. Raises Busy
-    when `replays` is full.
+    It also refuses a credential whose time is more than `skew_s` from `now_s`, or whose nonce is in
+    `replays`. Raises Busy when `replays` is full.
     """
     found = _FORM.match(credential)
     if found is None:
@@ -289,5 +283,5 @@ def verifier_time_s(error: HoldfastError) -> int | None:
 
 def load_api_key(reference: str) -> str:
     """The API key at "file:PATH" or "env:NAME". Raises ConfigInvalid, InvalidArgument."""
-    # Bytes that are no ASCII become characters that the check of the key names.
+    # Latin-1 never fails, so the later validation of the key can report any non-ASCII byte.
     return load_secret(reference, what="tenant's key").reveal().decode("latin-1")

@@ -1,10 +1,10 @@
-"""Tickets: short-lived rights that the metadata leader signs and a data node checks by itself.
+"""Tickets: short-lived capabilities that the metadata leader signs and data nodes verify.
 
 Layout, little endian, 140 bytes: magic "HFT1"; u8 kind; u8 version; u16 zero; u64 key id; 16 bytes
 of cluster id; u32 tenant; u32 space; u32 block_bytes; u32 ttl_s; u8 priority; u8 copies; u8
 durable; u8 rights; u64 node; u64 issued_at_s; u64 expires_at_s; then the 64-byte Ed25519 signature
-(RFC 8032) of all before it. The native crate `wire` is the data node's verifier; golden vectors in
-tests/golden/tickets.json hold both to the same bytes.
+(RFC 8032) of all before it. The native crate `wire` is the data node's verifier. Both
+implementations are tested against tests/golden/tickets.json.
 """
 
 from __future__ import annotations
@@ -31,9 +31,8 @@ _NEEDS_WRITE_KEYS = 0x80
 """The bit of `needs_write_keys` in the byte of the rights."""
 _SIGNATURE_BYTES = 64
 PUBLIC_KEY_BYTES = 32
-"""Bytes of an Ed25519 public key."""
+"""The size of an Ed25519 public key."""
 TICKET_BYTES = _CONTENT.size + _SIGNATURE_BYTES
-"""Bytes of every ticket."""
 assert TICKET_BYTES == 140, "the native verifier expects 140 bytes"
 
 
@@ -43,7 +42,7 @@ class TicketKind(IntEnum):
     TENANT = 1
     """Opens connections in the name of a tenant."""
     SPACE = 2
-    """Binds one space of a tenant."""
+    """Grants access to one space of a tenant."""
     NODE = 3
     """Lets one data node list and read what another holds."""
 
@@ -67,28 +66,28 @@ class Ticket:
 
     kind: TicketKind
     cluster_id: bytes
-    """16 bytes."""
+    """The cluster's 16-byte id."""
     issued_at_s: int
-    """Unix seconds."""
+    """The time of issue, in Unix seconds."""
     expires_at_s: int
-    """Unix seconds; the ticket holds before this second."""
+    """The Unix second from which the ticket is no longer valid."""
     tenant: int = 0
     space: int = 0
     block_bytes: int = 0
-    """Of a space ticket: bytes of what a node stores of one block."""
+    """In a space ticket, the number of bytes that a node stores of one block."""
     ttl_s: int = 0
     priority: int = 0
     copies: int = 0
-    """Of a space ticket: owners of each block."""
+    """In a space ticket, the number of owners of each block."""
     node: int = 0
-    """Of a node ticket: its holder's id."""
+    """In a node ticket, the id of the data node that holds it."""
     durable: bool = False
-    """Of a space ticket: blocks are acknowledged from stable storage only, and never evicted."""
+    """In a space ticket, whether blocks are synced before a put succeeds, and never evicted."""
     rights: Rights = Rights.ALL
-    """Of a space ticket: the operations that it allows. Of a tenant ticket: anything less than
-    `ALL` keeps the connection from mapping the node's memory, which holds the whole tenant."""
+    """In a space ticket, the operations that are allowed. In a tenant ticket, anything less than
+    `ALL` forbids mapping the node's shared memory, which would expose all the tenant's blocks."""
     needs_write_keys: bool = False
-    """Of a space ticket: puts name their blocks by write key. Excludes the right to delete."""
+    """In a space ticket, whether puts must use secret write keys. This excludes `DELETE`."""
 
 
 def public_key_bytes(private_key: Ed25519PrivateKey) -> bytes:
@@ -97,12 +96,12 @@ def public_key_bytes(private_key: Ed25519PrivateKey) -> bytes:
 
 
 def key_id(public_key: bytes) -> int:
-    """The u64 by which tickets name their signer: BLAKE2b's first 8 bytes, little endian."""
+    """Returns the id by which tickets name their signer: BLAKE2b's first 8 bytes, little endian."""
     return int.from_bytes(hashlib.blake2b(public_key).digest()[:8], "little")
 
 
 def mint(private_key: Ed25519PrivateKey, ticket: Ticket) -> bytes:
-    """Signs `ticket`: its 140 bytes. Raises InvalidArgument for a number outside its field."""
+    """Returns the 140 bytes of a signed ticket. Raises InvalidArgument if a field does not fit."""
     if len(ticket.cluster_id) != 16:
         raise InvalidArgument(f"cluster id has {len(ticket.cluster_id)} bytes, it must have 16")
     if ticket.expires_at_s <= ticket.issued_at_s:
@@ -141,10 +140,10 @@ def mint(private_key: Ed25519PrivateKey, ticket: Ticket) -> bytes:
 
 
 def verify(public_keys: Mapping[int, bytes], data: bytes, now_s: int, cluster_id: bytes) -> Ticket:
-    """The content of `data`, checked: form, signer, signature, cluster and end, in that order.
+    """Returns the ticket in `data`, after checking form, signer, signature, cluster and expiry.
 
-    `public_keys` maps `key_id` to 32-byte public keys. Raises Unauthenticated that says which
-    check failed, and VersionSkew for a ticket of a version that this build does not know.
+    `public_keys` maps `key_id` to 32-byte public keys. Raises Unauthenticated that says which check
+    failed, and VersionSkew for a ticket of a version that this build does not know.
     """
     if len(data) != TICKET_BYTES or data[:4] != _MAGIC:
         raise Unauthenticated(

@@ -14,7 +14,7 @@ from holdfast_kvstore.errors import ConfigInvalid
 from holdfast_kvstore.settings.config_file import expand_home
 from holdfast_kvstore.text import as_utf8
 
-if TYPE_CHECKING:  # It takes long to import, and a client without TLS never needs it.
+if TYPE_CHECKING:  # cryptography is slow to import, and only TLS needs it.
     from cryptography import x509
 
 _FILE_BYTES_MAX = 4 << 20
@@ -23,10 +23,7 @@ _UNKNOWN_ISSUER = re.compile(r"unable to get local issuer|self.signed certificat
 
 
 def read_certificates(path: Path, what: str) -> bytes:
-    """Returns the PEM text of a file with one or more certificates.
-
-    what: what errors call the file. Raises ConfigInvalid.
-    """
+    """Returns the PEM text of a file of certificates. Raises ConfigInvalid, naming it `what`."""
     pem = _read(path, what)
     if next(_parse(pem), None) is None:
         hint = (
@@ -105,7 +102,7 @@ def _issued(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
 
 
 def _parse(pem: bytes) -> Iterator[x509.Certificate]:
-    """Skips malformed certificates: system bundles contain old ones that TLS libraries accept."""
+    """Yields the certificates. It skips malformed ones, which old system CA bundles contain."""
     from cryptography import x509
 
     for block in _CERTIFICATE.findall(pem):

@@ -1,4 +1,4 @@
-"""`host:port` as daemons are told it."""
+"""Parses and classifies network addresses of the form `host:port`."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from collections.abc import Sequence
 
 _PORT_MAX = 65_535
 TLS_SCHEME = "tls://"
-"""Precedes, in the cluster map, the `host:port` of a data node that accepts only TLS."""
+"""In the cluster map, the prefix of the address of a data node that accepts only TLS."""
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """`host:port` as its two parts; an IPv6 host stands in brackets. Raises ValueError."""
+    """Splits `host:port`, and removes the brackets of an IPv6 host. Raises ValueError."""
     host, colon, port = address.rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
     if not colon or not host or not port.isdigit() or int(port) > _PORT_MAX:
@@ -20,7 +20,7 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only processes of this machine reach the host (a name other than localhost: no)."""
+    """Returns whether `host` is "localhost" or a loopback address. Names are not resolved."""
     if host == "localhost":
         return True
     try:
@@ -30,6 +30,6 @@ def is_loopback(host: str) -> bool:
 
 
 def split_addresses(address: str | Sequence[str]) -> tuple[str, ...]:
-    """Member addresses as a caller states them: a sequence, or text separated by commas."""
+    """Returns the addresses in a sequence or a comma-separated string, without empty ones."""
     parts = address.split(",") if isinstance(address, str) else address
     return tuple(part.strip() for part in parts if part.strip())

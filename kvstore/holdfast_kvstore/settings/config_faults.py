@@ -1,4 +1,4 @@
-"""What does not hold in a daemon's configuration, in words of its file."""
+"""Turns pydantic's validation errors into messages that use the configuration file's terms."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pydantic import ValidationError
 
 _VALUE_CHARACTERS_MAX = 80
 _SECRET = frozenset({"secret", "key"})
-"""Fields whose value is not told."""
+"""The fields whose values are never shown in a message."""
 _MUST: Mapping[str, Callable[[Mapping[str, Any]], str]] = {
     "greater_than_equal": lambda context: f"at least {context['ge']}",
     "less_than_equal": lambda context: f"at most {context['le']}",
@@ -28,11 +28,11 @@ _MUST: Mapping[str, Callable[[Mapping[str, Any]], str]] = {
     "too_short": lambda context: f"a list of at least {context['min_length']}",
     "too_long": lambda context: f"a list of at most {context['max_length']}",
 }
-"""By pydantic's name of a fault: what the field must be."""
+"""For each type of pydantic error, the description of what the field must be."""
 
 
 def config_faults(error: ValidationError) -> str:
-    """Each fault by field, value and what it must be, joined by semicolons."""
+    """Describes each error by its field, value and requirement, joined by semicolons."""
     return "; ".join(_fault(found) for found in error.errors(include_url=False))
 
 
@@ -45,7 +45,7 @@ def _fault(found: Mapping[str, Any]) -> str:
         return f"{field} is not a known setting"
     if kind == "value_error":
         text = str(found["msg"]).removeprefix("Value error, ")
-        # What several fields must hold together names them itself.
+        # A validator of a whole section names the fields in its own message.
         together = isinstance(found["input"], Mapping)
         return text if together or not field else f"{field}: {text}"
     value = "set" if _SECRET & set(found["loc"]) else _shown(found["input"])

@@ -31,7 +31,7 @@ def check_config_size(path: Path) -> None:
 def read_toml(path: Path, what: str = "configuration") -> dict[str, Any]:
     """Reads a TOML file in any locale, with or without a byte order mark.
 
-    what: what errors call the file. Raises ConfigInvalid.
+    Raises ConfigInvalid, whose message calls the file `what`.
     """
     try:
         check_config_size(path)
@@ -72,11 +72,11 @@ def resolve_path(config_path: Path, text: str) -> Path:
 def resolve_moved_path(
     config_path: Path, field: str, text: str, former_base: Path, marker: str = ""
 ) -> Path:
-    """Like `resolve_path`, but never abandons what exists where earlier releases looked.
+    """Resolves a path like `resolve_path`, but keeps using a file where earlier releases looked.
 
-    They did not expand `~`, and started a relative path at `former_base`. If only that location is
-    in use, it is returned with a warning. marker: for a data directory, the file that shows that
-    it is in use. Raises ConfigInvalid if there are two such directories.
+    Those releases did not expand `~`, and started a relative path at `former_base`. If only that
+    location is in use, it is returned with a warning. For a data directory, `marker` is the file
+    that shows that it is in use. Raises ConfigInvalid if both directories are in use.
     """
     path = resolve_path(config_path, text)
     former = (former_base / _file_name(text)).absolute()
@@ -100,7 +100,7 @@ def resolve_moved_path(
 
 
 def _file_name(text: str) -> str:
-    """File names are UTF-8 on disk even where the locale cannot encode them."""
+    """Returns a file name that is UTF-8 on disk, even if the locale cannot encode it."""
     try:
         os.fsencode(text)
     except UnicodeEncodeError:

@@ -73,4 +73,4 @@ def _well_formed(text: str) -> str:
 
 
 PortChoice = Annotated[str, AfterValidator(_well_formed)]
-"""`DEVICE[:PORT[:GID_INDEX]]`, several joined by commas; "": whichever a route leads to."""
+"""RDMA ports as a comma-separated list of `DEVICE[:PORT[:GID_INDEX]]`. Empty: chosen by route."""

@@ -27,7 +27,7 @@ def size_option(
 def time_option(
     text: str, least_s: float | None = None, names: Sequence[str] = (), **more: Any
 ) -> Any:
-    """As `size_option`, for a `duration`. Without `least_s`, it is a whole number of seconds."""
+    """Returns a `typer.Option` for a duration. Without `least_s`, it takes whole seconds only."""
     parser = _bounded(parse_whole_duration, "s", 0, None) if least_s is None else duration(least_s)
     return typer.Option(*names, help=text, parser=parser, metavar="TIME", **more)
 

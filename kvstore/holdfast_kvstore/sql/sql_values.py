@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
 _FORMULA = re.compile(r"(^|[;\t\r\n])(?=[^\S\t\r\n]*\"*[-=+@\uff0d\uff1d\uff0b\uff20])")
-"""Where a formula could begin. With another delimiter set, a spreadsheet also splits cells."""
+"""Matches where a formula could begin, also after characters that a spreadsheet may split at."""
 
 
 def rows_of(table: pa.Table) -> Iterator[tuple[Any, ...]]:
@@ -58,7 +58,7 @@ def _values(column: pa.Array) -> list[Any]:
     import pyarrow as pa
 
     types = pa.types
-    # Python has neither nanoseconds nor years beyond 9999.
+    # Convert times to text, as Python's types have no nanoseconds and no years beyond 9999.
     if types.is_timestamp(column.type) or types.is_date(column.type) or types.is_time(column.type):
         column = column.cast(pa.string())
     if "[ns" in str(column.type):

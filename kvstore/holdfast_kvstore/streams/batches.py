@@ -15,14 +15,14 @@ from holdfast_proto import streams_pb2 as pb
 Data = bytes | bytearray | memoryview
 HEADER = struct.Struct(">qiibIhiqqqhii")
 SUMMARY = struct.Struct("<IIIqqhi")
-"""The form in which a `Summary` travels."""
+"""The wire format of a `Summary`."""
 CONTENTS = struct.Struct("<q?")
-"""The form in which `Contents` travel."""
+"""The wire format of `Contents`."""
 MAGIC = 2
 LENGTH_END = 12
-"""The length of a batch counts the bytes from here on."""
+"""The offset from which a batch's length field counts."""
 CRC_END = 21
-"""The checksum covers the bytes from here on, so the offset can be set without changing it."""
+"""The checksum covers the bytes from here on, so setting the base offset does not change it."""
 PRODUCER = struct.Struct(">43xqhi")
 """The producer id, epoch and first sequence number in the header of a batch."""
 CODEC_MASK = 0x07
@@ -31,12 +31,12 @@ LOG_APPEND_TIME, _TRANSACTIONAL = 0x08, 0x30
 _TIMESTAMP_MAX_START = 35
 _INSPECTED_BYTES_MAX = 16 << 20
 _INSPECTED_EXPANSION_MAX = 256
-"""With these two, the work of checking a batch is bounded by the bytes that its producer sends."""
+"""These two limits bound the work of checking a batch by the bytes that its producer sends."""
 _FRAME = struct.Struct(">8xi45xi")
 
 
 class Header(NamedTuple):
-    """The first 61 bytes of a batch."""
+    """The header of a record batch, which is its first 61 bytes."""
 
     offset: int
     length: int
@@ -61,13 +61,13 @@ class Summary(NamedTuple):
     records: int
     timestamp_max: int
     producer_id: int
-    """Negative unless the producer is idempotent."""
+    """The producer's id, which is negative unless the producer is idempotent."""
     epoch: int
     sequence: int
 
 
 class Contents(NamedTuple):
-    """What a topic's settings may refuse in the records of a batch."""
+    """The properties of a batch's records that are checked against the topic's settings."""
 
     timestamp_min: int
     lacks_key: bool
@@ -113,13 +113,13 @@ def is_compressed(batch: object) -> bool:
 
 
 def inspect(partition: int, batch: Data) -> tuple[Data, Summary, Contents]:
-    """As `summarize`, and validates the records too, unless they expand too far.
+    """Validates a batch and, unless they expand too far, its records.
 
-    Returns the batch to store. It is a corrected copy if its largest timestamp was wrong or unset,
-    or if it claims to have the time of an append, which only a topic's setting can give it.
+    The returned batch is the one to store. It is a corrected copy if its largest timestamp was
+    wrong or unset, or if it claimed LogAppendTime, which only a topic's setting can give it.
     """
     if len(batch) >= HEADER.size and batch[CRC_END + 1] & LOG_APPEND_TIME:
-        header_of(batch)  # A damaged batch must not get a new checksum.
+        header_of(batch)  # Verify the old checksum before it is replaced.
         batch = bytearray(batch)
         batch[CRC_END + 1] ^= LOG_APPEND_TIME
         seal(batch)
@@ -131,7 +131,7 @@ def inspect(partition: int, batch: Data) -> tuple[Data, Summary, Contents]:
     except RecordsTooLargeError:
         timestamp_min, timestamp_max, lacks_key = 2**63 - 1, summary.timestamp_max, False
         first_ms = Header._make(HEADER.unpack_from(batch)).first_timestamp
-        if timestamp_max < first_ms:  # A time that is too low would hide it from searches.
+        if timestamp_max < first_ms:  # Too low a maximum would hide it from time searches.
             timestamp_max = max(first_ms, time.time_ns() // 1_000_000)
     except RecordsError as error:
         raise _invalid(f"is malformed: {error}") from None
@@ -148,9 +148,9 @@ def seal(batch: bytearray) -> None:
 
 
 def place(data: bytearray | memoryview, segment: pb.Segment) -> list[tuple[int, int]]:
-    """Gives the stored batches of a segment their offsets, and the time of their append if it
-    counts. Returns the position and the offset at which each ends, or nothing if they are not the
-    segment's: a modified client can misstate what it stores."""
+    """Writes the offsets, and any LogAppendTime, into the stored batches of a topic segment.
+    Returns each batch's end position and end offset, or [] if the batches do not match the segment,
+    which a modified client can cause."""
     time_ms = segment.appended_at_ms if segment.is_log_append_time else None
     try:
         return place_batches(

@@ -9,23 +9,23 @@ from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.reasons import Reason
 
 TOPICS_MAX = 10_000
-"""Topics of one tenant."""
+"""The maximum number of topics of one tenant."""
 PARTITIONS_MAX = 1024
 GROUPS_MAX = 10_000
-"""Groups with committed offsets in one topic, below feature level 10."""
+"""The limit on the groups with committed offsets in one topic, below feature level 10."""
 OFFSET_BYTES_MAX = 16 << 20
-"""The committed offsets of one topic, below feature level 10."""
+"""The size limit of the committed offsets of one topic, below feature level 10."""
 OFFSET_END = 1 << 63
-"""Offsets are below this. A committed offset from here on is negative, in two's complement."""
+"""All offsets are below this. A larger committed value is a negative one in two's complement."""
 MEMBERSHIP_BYTES_MAX = 512 << 10
 TENANT_MEMBERSHIP_BYTES_MAX = 16 << 20
 MEMBERSHIP_MS = 300_000
 """How long the membership of a group is kept unless it is stored again."""
 PRODUCERS_MAX = 1_000_000
-"""Idempotent producers of one topic, each counted once for every partition that it writes to."""
+"""The limit on a topic's idempotent producers, each counted once for every partition it writes."""
 GROUP_BYTES_MAX = 255
 METADATA_BYTES_MAX = 4096
-"""The metadata of a committed offset, and the properties of a topic."""
+"""The size limit of a committed offset's metadata, and of a topic's properties."""
 RETENTION_MS_DEFAULT = 7 * 86_400_000
 BATCH_BYTES_DEFAULT = (1 << 20) + 12
 BATCH_BYTES_MAX = 8 << 20
@@ -33,16 +33,16 @@ EXPANDED_BYTES_MAX = 128 << 20
 """A batch whose records expand to more is neither decoded nor compacted."""
 BATCHES_PER_OPERATION_MAX = 1024
 INLINE_BYTES_MAX = 16 << 10
-"""The batches of one append to a topic travel in the Raft command up to this size."""
+"""Up to this size, the batches of one append are stored inline in the Raft command."""
 SEGMENT_BYTES = 1 << 20
-"""A segment is no larger, unless it is a single batch."""
+"""The size limit of a topic segment. Only a segment with a single batch may exceed it."""
 FETCH_ITEMS_MAX = 2048
 FETCH_WAIT_MS_MAX = 5000
-"""Of one call. A longer wait takes several, so that a metadata node that hangs is noticed."""
+"""The longest wait of one fetch call. Longer waits take several, so that a hung node is noticed."""
 
 _TOPIC_NAME = re.compile(r"[A-Za-z0-9._-]{1,249}")
 _GROUP_NAME = re.compile(r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
-"""Not `str.isprintable`, whose result depends on the version of Python."""
+"""This replaces `str.isprintable`, whose result depends on the version of Python."""
 
 
 def check_topic_name(name: object) -> None:

@@ -20,7 +20,7 @@ _HEADERS_MAX = 65_536
 _SEARCHED_RECORDS_MAX = 65_536
 _SEARCHED_BYTES_MAX = 16 << 20
 CODECS = (None, "gzip", "snappy", "lz4", "zstd")
-"""By their number in the attributes of a batch."""
+"""The compression codecs, indexed by their number in the attributes of a batch."""
 
 
 class Record(NamedTuple):
@@ -30,11 +30,11 @@ class Record(NamedTuple):
     key: bytes | None = None
     headers: Sequence[tuple[str, bytes | None]] = ()
     timestamp_ms: int | None = None
-    """Unix time. By default, that at which it is produced."""
+    """The record's Unix time in milliseconds. By default, the time at which it is produced."""
     partition: int | None = None
-    """By default chosen by the key."""
+    """The record's partition. By default, it is chosen by the key."""
     offset: int | None = None
-    """Set in records that were read."""
+    """The record's offset, which is set only in records that were read."""
 
 
 def encode_batch(
@@ -116,7 +116,7 @@ def first_since(data: Data, offset_min: int, timestamp_ms: int) -> tuple[int, in
                 for offset, time_ms in _times(view[start:end], header):
                     if offset >= offset_min and timestamp_ms <= time_ms <= header.timestamp_max:
                         return offset, time_ms
-                if header.offset < offset_min:  # Its newest record is among the deleted ones.
+                if header.offset < offset_min:  # The match was a record before `offset_min`.
                     continue
         return max(header.offset, offset_min), header.timestamp_max
     return None
@@ -247,7 +247,7 @@ def _read_varint(body: bytes, at: int) -> tuple[int, int]:
 
 
 def codec_number(codec: str | None) -> int:
-    """Raises InvalidArgument for an unknown codec."""
+    """Returns the number of a compression codec. Raises InvalidArgument for an unknown one."""
     if codec not in CODECS:
         raise InvalidArgument(f"compression {codec!r} is not known: use gzip, snappy, lz4 or zstd")
     return CODECS.index(codec)

@@ -19,10 +19,10 @@ _TABLE = re.compile(rf'(?:"([^"]+)"|([^".]+))((?:\.{_NAME}){{2,8}})')
 
 
 class Setting(NamedTuple):
-    """Its type is that of its default."""
+    """The definition of a topic setting. The setting's type is that of its default."""
 
     kafka_name: str | None
-    """None if Kafka's topics have no such setting."""
+    """The setting's name in Kafka, or None if Kafka's topics have no such setting."""
     default: str | int | float
     choices: tuple[str, ...] = ()
     least: int = 0
@@ -90,12 +90,12 @@ def table_path(name: str) -> tuple[str, ...]:
 
 
 def given(settings: pb.TopicSettings) -> dict[str, Any]:
-    """Returns the settings that a message has."""
+    """Returns the settings that are present in a message, by name."""
     return {field.name: value for field, value in settings.ListFields()}
 
 
 def without_defaults(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the settings that a topic stores."""
+    """Returns the settings that differ from their defaults, which are those that a topic stores."""
     return {name: value for name, value in values.items() if value != SETTINGS[name].default}
 
 
@@ -118,6 +118,6 @@ def retention_of(topic: pb.TopicRecord) -> tuple[int, int]:
 
 
 def table_hold_ms(topic: pb.TopicRecord, partition: pb.PartitionRecord, segment: pb.Segment) -> int:
-    """Returns how much longer retention and compaction leave a segment, for the topic's table."""
+    """Returns the extra time to keep a topic segment that the topic's table has yet to ingest."""
     is_needed = segment.end_offset > max(partition.table_offset, partition.start_offset)
     return settings_of(topic).table_hold_ms if topic.settings.table and is_needed else 0

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 CONSUMER = "consumer"
-"""The protocol type whose metadata is a subscription. That of any other names no topics."""
+"""The only group protocol type whose members' metadata is a subscription to topics."""
 _TOPICS_MAX = 16_384
 
 
@@ -22,5 +22,5 @@ def topics_of(subscription: bytes) -> set[str]:
 
 
 def subscribed(protocol_type: str, metadata: Iterable[bytes]) -> set[str]:
-    """Returns the topics in all of the metadata."""
+    """Returns the topics to which any member subscribes, given each member's metadata."""
     return set().union(*map(topics_of, metadata)) if protocol_type == CONSUMER else set()

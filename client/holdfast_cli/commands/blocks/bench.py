@@ -118,7 +118,7 @@ class _Result:
 
 
 class _Measurement:
-    """One run over a set of blocks."""
+    """One benchmark run over a set of random blocks."""
 
     def __init__(self, space: Space, blocks: int, batch: int, seconds: float) -> None:
         self._space = space
@@ -132,7 +132,6 @@ class _Measurement:
         memory[:] = self._random.integers(0, 256, len(memory), dtype=np.uint8)
 
     def rows(self) -> list[_Result]:
-        """Measures each kind of call."""
         inform(f"writing {self._blocks} blocks of {self._space.block_bytes} bytes")
         rows = [self._row("put", self._space.block_bytes, self._put())]
         self._warn_if_it_does_not_fit()

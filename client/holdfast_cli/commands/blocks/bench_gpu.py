@@ -24,7 +24,7 @@ _BLOCK_BYTES = 1 << 20
 _KEY_BYTES = 16
 _LAYERS = 32
 _BUSY_FILLS = 32
-"""Kernels that keep the stream busy, so that a call which does not wait moves the wrong bytes."""
+"""Kernels queued before each call, so that one which ignores the CUDA stream gets wrong bytes."""
 _DEADLINE_S = 120.0
 _TORCH_TYPES = ("bfloat16", "float8_e4m3fn")
 
@@ -67,7 +67,7 @@ def gpu(
 
 
 def _paths(index: int, rdma_device: str) -> list[bool]:
-    """Returns the values of `Gpu`'s `direct` that are worth a run."""
+    """Returns the values of `direct` to test: True only if GPUDirect works, and always False."""
     with Gpu(index, staging_bytes=_BLOCK_BYTES) as opened:
         try:
             inform(f"GPUDirect RDMA works, through {opened.check_direct(rdma_device)}")
@@ -79,7 +79,7 @@ def _paths(index: int, rdma_device: str) -> list[bool]:
 
 @dataclass(frozen=True, slots=True)
 class _Row:
-    """One case, whose bytes were right."""
+    """The throughput of one case whose round trip returned the correct bytes."""
 
     case: str
     path: str
@@ -92,7 +92,7 @@ class _Row:
 
 
 class _RoundTrips:
-    """The cases on one array. Each runs behind a busy stream first, and is then timed alone."""
+    """The cases on one array. Each runs first on a busy CUDA stream, and is then timed alone."""
 
     def __init__(self, cluster: Cluster, opened: Gpu, blocks: int, redundancy: str) -> None:
         import cupy
@@ -127,7 +127,7 @@ class _RoundTrips:
         return Segments.paged(planes, range(self._blocks)[::-1])
 
     def _torch_tensors(self) -> Iterator[tuple[str, Any]]:
-        """Yields the array as PyTorch tensors, while its stream is PyTorch's current one too."""
+        """Yields the array as PyTorch tensors, with the array's CUDA stream current in PyTorch."""
         if importlib.util.find_spec("torch") is None:
             return
         import torch

@@ -33,7 +33,7 @@ BATCH_BYTES = 32 << 20
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """What a put did."""
+    """The progress of a put, in blocks. `nbytes` is the size of the whole file."""
 
     blocks: int
     stored: int
@@ -42,8 +42,8 @@ class Stored:
 
 
 class StoredFile:
-    """One file in a space, by its name. Raises InvalidArgument for blocks too small for it, and for
-    a name that is not UTF-8."""
+    """A named file in a space. Raises InvalidArgument if the blocks are too small for the header,
+    or if the name is not UTF-8."""
 
     def __init__(self, space: Space, name: str) -> None:
         check_text("name of a file", name)
@@ -58,19 +58,18 @@ class StoredFile:
         self.batch = max(1, BATCH_BYTES // space.block_bytes)
 
     def keys(self, first: int, count: int) -> list[bytes]:
-        """Keys of blocks `first` and following."""
+        """Returns the keys of `count` blocks, starting at block `first`."""
         return [f"{self._name}#{index}".encode() for index in range(first, first + count)]
 
     def blocks_of(self, nbytes: int) -> int:
-        """Blocks that a file of this size takes; an empty one takes one, too."""
+        """Returns the number of blocks for a file of this size. An empty file takes one block."""
         return max(1, -(-nbytes // self.piece_bytes))
 
     def put(self, file: BinaryIO) -> Iterator[Stored]:
-        """Stores the bytes of a file that can be sought in; answers what it has done after each
-        batch. Reads it twice, a batch at a time.
+        """Stores a seekable file, and yields the progress after each batch.
 
-        Raises AlreadyExists if blocks of another file lie under this name, and
-        FailedPrecondition if the file has changed between the two times.
+        The file is read twice: first for its digest, then for its blocks. Raises FailedPrecondition
+        if it changes in between, and AlreadyExists if the name holds another file.
         """
         nbytes, digest = _size_and_digest(file)
         head = nbytes.to_bytes(SIZE_BYTES, "little") + digest
@@ -79,7 +78,7 @@ class StoredFile:
         file.seek(0)
         stored = present = 0
         with self._space.allocate(min(self.batch, blocks) * self._space.block_bytes) as region:
-            # Asked first, so that a refused put leaves nothing behind in the usual case.
+            # Check block 0 first, so that a refused put usually stores nothing.
             self._same_file(region, 0, [0], head)
             for first in range(0, blocks, self.batch):
                 count = min(self.batch, blocks - first)
@@ -97,8 +96,8 @@ class StoredFile:
                 yield Stored(first + count, stored, present, nbytes)
 
     def _same_file(self, region: Region, first: int, there: Sequence[int], head: bytes) -> int:
-        """How many of the blocks `first` + `there` are stored with this head. Raises AlreadyExists
-        for one with another head. Overwrites the region."""
+        """Counts the stored blocks at the offsets `there` from block `first`. Raises AlreadyExists
+        if the header of one differs from `head`. Overwrites the region."""
         if not there:
             return 0
         keys = [self.keys(first + index, 1)[0] for index in there]
@@ -124,9 +123,9 @@ class StoredFile:
         blocks[:, HEAD_BYTES:] = np.frombuffer(filled, np.uint8).reshape(count, self.piece_bytes)
 
     def get(self, file: BinaryIO) -> Iterator[tuple[int, int]]:
-        """Writes the file's bytes to `file`; answers (bytes so far, bytes of all) after each
-        batch. Raises NotFound for the first block that is not stored, Corrupt for blocks that no
-        put of this program wrote, or that two puts of different files wrote."""
+        """Writes the stored bytes to `file`, and yields (bytes written, total bytes) after each
+        batch. Raises NotFound for a missing block, and Corrupt if the blocks belong to different
+        files or do not match the digest."""
         head, done, nbytes, first, blocks = b"", 0, 0, 0, 1
         digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
         with self._space.allocate(self.batch * self._space.block_bytes) as region:

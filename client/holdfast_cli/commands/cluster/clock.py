@@ -1,4 +1,4 @@
-"""`holdfast clock`: settles the cluster's time when its own clocks cannot."""
+"""`holdfast clock`: confirms the current time when the cluster's own clocks disagree."""
 
 from __future__ import annotations
 

@@ -18,10 +18,10 @@ REPORT_INTERVAL_S = 5.0
 
 
 def wait_until_empty(admin: AdminClient, node: int, deadline_s: float) -> None:
-    """Returns once the node holds nothing.
+    """Returns once the node is empty.
 
-    Raises NotFound if it was removed meanwhile, FailedPrecondition if it is no longer drained,
-    DeadlineExceeded that says what it waits for.
+    Raises NotFound if the node is removed meanwhile, FailedPrecondition if the drain is cancelled,
+    and DeadlineExceeded, whose message names what the drain is waiting for.
     """
     end = time.monotonic() + deadline_s
     columns = (
@@ -56,7 +56,7 @@ def wait_until_empty(admin: AdminClient, node: int, deadline_s: float) -> None:
 
 
 class DrainLines:
-    """Lines for those who see no progress bar: what changed, at most every `REPORT_INTERVAL_S`."""
+    """Progress lines for output that is not a terminal, at most one every `REPORT_INTERVAL_S`."""
 
     def __init__(self, node: int) -> None:
         self._node = node
@@ -64,7 +64,7 @@ class DrainLines:
         self._reported_at_s = 0.0
 
     def next(self, left: int, waits: str, now_s: float) -> str | None:
-        """What to say now, if anything."""
+        """Returns the line to print, or None if nothing has changed or it is too soon."""
         if (left, waits) == self._reported:
             return None
         if self._reported is not None and now_s - self._reported_at_s < REPORT_INTERVAL_S:
@@ -74,7 +74,7 @@ class DrainLines:
 
 
 def listed(admin: AdminClient) -> Sequence[pb.NodeInfo] | None:
-    """Every data node, or None while nobody answers."""
+    """Returns the data nodes, or None if the call failed with a retryable error."""
     try:
         return admin.list_nodes().nodes
     except HoldfastError as error:
@@ -84,23 +84,23 @@ def listed(admin: AdminClient) -> Sequence[pb.NodeInfo] | None:
 
 
 def left_on(nodes: Sequence[pb.NodeInfo], node: int) -> int | None:
-    """Groups that the node still holds or serves, at least 1 while it has blocks; None while
-    nobody who answers has heard of the node."""
+    """Returns the number of groups that the node still holds or serves, and at least 1 while it has
+    blocks. Returns None if it has no groups, but its block count is not known yet."""
     for found in nodes:
         if found.id == node:
             if found.state in (pb.NODE_STATE_UP, pb.NODE_STATE_DOWN):
                 raise FailedPrecondition(f"the drain of node {node} was cancelled")
             held = max(found.groups + found.groups_to_move, 1 if found.load.blocks else 0)
-            # Without its load nobody can say that it holds no blocks; one that is out has none.
+            # Only a load report shows that a node has no blocks, unless the node is marked out.
             is_known = found.HasField("load") or found.state == pb.NODE_STATE_OUT
             return held if held or is_known else None
     raise NotFound(f"node {node} was removed during the drain")
 
 
 def waits_for(nodes: Sequence[pb.NodeInfo], node: int) -> str:
-    """What keeps moves from going on, as the end of a sentence; empty for nothing."""
+    """Returns what blocks the drain, as clauses to append to a message, or an empty string."""
     reasons = ""
-    # While nobody leads, nobody has heard of any node: that says nothing of this one.
+    # Without a leader, no node has a load report, so every node would look unresponsive.
     is_known = any(found.HasField("load") for found in nodes)
     if is_known and any(found.id == node and not is_responsive(found) for found in nodes):
         reasons = (

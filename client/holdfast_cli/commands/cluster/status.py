@@ -94,8 +94,8 @@ def status(
 def confirmed_status(
     admin: AdminClient, is_fine: Callable[[pb.StatusReply], bool], *, with_jobs: bool = False
 ) -> pb.StatusReply:
-    """Returns the status, and asks again before it returns one that is not fine: Raft's leader
-    briefly marks every peer as inactive at each quorum check."""
+    """Returns the status, and retries if `is_fine` rejects it. One bad sample proves nothing,
+    because the Raft leader briefly marks every peer as inactive at each quorum check."""
     for _ in range(_ATTEMPTS - 1):
         found = admin.status(with_jobs=with_jobs)
         if is_fine(found):

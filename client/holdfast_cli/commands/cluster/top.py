@@ -89,7 +89,7 @@ def _watch(sample: Callable[[], Sample], interval_s: float) -> None:
 
 @contextmanager
 def _key_presses() -> Iterator[Callable[[float], bytes]]:
-    """Yields a function that waits for a key for some seconds, and returns it or nothing."""
+    """Yields a function that waits some seconds for a key press, and returns the key or b""."""
 
     def sleep(seconds: float) -> bytes:
         time.sleep(seconds)

@@ -79,7 +79,7 @@ def validate(
 
     Example: [bold]holdfast validate --context cluster/context.toml[/]
     """
-    # Other commands start faster without these.
+    # These modules are imported late, so that other commands start faster.
     from holdfast_cli.validation.run import Plan, Validation
     from holdfast_cli.validation.scratch import remove_tenant, scratch_tenants
 

@@ -1,7 +1,7 @@
 """`holdfast gateway`: runs one gateway in the foreground.
 
-Each gateway's package has a module `command` with a function `create`. That imports the daemon
-only when it is called, so that other commands start fast and work without the extra.
+Each gateway's package has a function `command.create`, which imports the daemon only when it is
+called. Other commands therefore start fast, and work without the gateway's optional dependencies.
 """
 
 from __future__ import annotations

@@ -154,7 +154,7 @@ def _config(
         source = token_from_secret(connection.secret)
     tls = Tls(Path(connection.ca_file)) if connection.ca_file else None
     upstream = Upstream(address, tls, connection.deadline_s, token=source)
-    # A limit that an operator has set keeps bounding the whole gateway.
+    # Each worker has its own limits, so an explicit --max option makes one worker the default.
     sources = [context.get_parameter_source(it) for it in context.params if it.startswith("max_")]
     is_limited = any(it is not None and it.name != "DEFAULT" for it in sources)
     return GatewayConfig(

@@ -42,6 +42,6 @@ def _become(module: str, config: Path) -> None:
     try:
         runpy.run_module(module, run_name="__main__", alter_sys=True)
     except OSError:
-        # This is not a usage error, and systemd restarts a daemon that exits with this status.
+        # `main` would report an OSError as a usage error, after which systemd does not restart.
         traceback.print_exc()
         sys.exit(ExitCode.FAILED)

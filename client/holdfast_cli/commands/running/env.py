@@ -63,9 +63,10 @@ def env(context: typer.Context, data: Data = None, as_json: AsJson = False) -> N
         return
     for name, value in values.items():
         variable = f"HOLDFAST_{name.upper()}"
-        # A shell may still have the address of a gateway that ran before.
+        # Unset the variable of a gateway that does not run, as it may hold a stale address.
         print(f"unset {variable}" if value is None else f"export {variable}={shlex.quote(value)}")
-    if values["s3"] or values["vectors"]:  # Otherwise the shell keeps its AWS credentials.
+    # Without these gateways, the user's own AWS credentials are left alone.
+    if values["s3"] or values["vectors"]:
         for variable, name in _AWS_VARIABLES.items():
             if (value := values[name]) is not None:
                 print(f"export {variable}={shlex.quote(value)}")
@@ -86,7 +87,8 @@ def _access_key(cluster: Cluster, path: Path) -> tuple[str, str]:
     """Returns the id and secret of the key in `path`. Creates one if it is missing or revoked."""
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     with os.fdopen(descriptor, "r+", encoding="ascii", errors="replace") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)  # Its holder makes only calls that have a deadline.
+        # The wait is bounded, because the lock's holder makes only calls with a deadline.
+        fcntl.flock(file, fcntl.LOCK_EX)
         kept = split_token(file.read().strip())
         if kept is not None and any(key.id == kept[0] for key in cluster.keys.list()):
             return kept

@@ -48,7 +48,7 @@ def init(
 
     Example: [bold]holdfast init cluster.toml[/]
     """
-    # Other commands start faster without these.
+    # This module is imported late, so that other commands start faster.
     from holdfast_cli.deploy.generate import CONTEXT_FILE, SECRETS_FILE, generate
 
     if output is None:

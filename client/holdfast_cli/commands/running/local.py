@@ -128,7 +128,7 @@ def local_directory(context: typer.Context, data: Path | None) -> Path | None:
 
 
 def _whole_lines(file: BinaryIO) -> Iterable[bytes]:
-    """Leaves a line that is still being written for the next call."""
+    """Yields the complete lines, and leaves a partly written line for the next call."""
     while (line := file.readline()).endswith(b"\n"):
         yield line
     file.seek(-len(line), os.SEEK_CUR)

@@ -134,7 +134,7 @@ def up(
 
 
 def _report_running(current: Context, data: Path | None) -> None:
-    """Says so if the context names a running local cluster, other than the one in `data`."""
+    """Prints a notice if the context names a running local cluster other than that in `data`."""
     directory = Path(current.secret.removeprefix("file:")).parent
     if not current.secret.startswith("file:") or (data and data.resolve() == directory):
         return
@@ -157,7 +157,7 @@ def _run(
 
     def report(step: str) -> None:
         nonlocal is_first_step
-        # The first step comes once the directory is known not to be in use by another cluster.
+        # By its first step, the cluster has checked that no other one uses the directory.
         if is_first_step:
             is_first_step = False
             cleanup.callback(os.close, hold_lock(cluster.directory))
@@ -214,7 +214,7 @@ def _supervise(cluster: LocalCluster, signals: StopSignals) -> None:
 
 
 def store_context(context: Context, path: Path) -> None:
-    """Writes `context` so that only its owner may read it; `Context.load` reads it."""
+    """Writes a context file with permissions for its owner only."""
     path.parent.mkdir(parents=True, exist_ok=True)
     write_private(path, tomli_w.dumps(asdict(context)).rstrip("\n"))
 
@@ -236,7 +236,7 @@ class ContextFile:
     def write(self, context: Context) -> Context | None:
         """Writes the file. Returns the context of another cluster that it replaces, if any."""
         found = Context.load(self.path)
-        # The same secret file means an earlier run of this cluster.
+        # A context with the same secret file is from an earlier run of this cluster.
         replaces = found.secret != context.secret and _is_usable(found)
         if replaces:
             self._replaced = found

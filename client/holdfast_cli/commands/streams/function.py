@@ -1,4 +1,4 @@
-"""`holdfast function`: runs Python functions when data arrives, and shows how they fare."""
+"""`holdfast function`: runs Python functions when data arrives, and shows their status."""
 
 from __future__ import annotations
 

@@ -47,7 +47,7 @@ _WIDTHS = (-19, -12, -24, -15, -8, -16, -10)
 
 
 def _time_ms(text: str) -> int:
-    """Reads a time before now, such as `2h`, or a date and time, which is UTC by default."""
+    """Parses a time ago, such as `2h`, or a date (UTC by default) into Unix milliseconds."""
     try:
         moment = datetime.fromisoformat(text)
         seconds = (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()

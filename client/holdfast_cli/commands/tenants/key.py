@@ -159,7 +159,7 @@ def revoke(
 
     Example: [bold]holdfast key revoke HFK3T7QZ2M5XW4RB6YDA[/]
     """
-    if split_token(key_id):  # The question would repeat it.
+    if split_token(key_id):  # The confirmation prompt would print the secret.
         raise InvalidArgument("that is a secret token: pass the key's id, which starts with HF")
     if not yes:
         typer.confirm(f"Revoke access key {printable(key_id)}?", abort=True)

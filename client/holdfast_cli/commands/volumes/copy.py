@@ -218,7 +218,8 @@ def _locations(
     with ExitStack() as stack:
         cluster = cache(lambda: stack.enter_context(connection_of(context).cluster()))
         if any(is_url(text) and not is_bucket_url(text) for text in arguments):
-            cluster()  # A failure to connect ends the command, and is not that of one source.
+            # Connect now, so that a connection error is reported once, and not for each source.
+            cluster()
         yield Locations(cluster, checksums=not ignore_checksum)
 
 
@@ -241,7 +242,7 @@ def _summary(transfer: Transfer, deleted: int | None) -> str:
 
 
 def _check_sync(source: Location, destination: Location) -> Item:
-    """Returns the source directory."""
+    """Checks that neither side is a file or contains the other. Returns the source's item."""
     if Aliases().overlap(source, destination):
         raise InvalidArgument(f"{source} and {destination} overlap: neither may contain the other")
     top, found = source.stat(follow=True), destination.existing()

@@ -1,4 +1,4 @@
-"""`holdfast csi`. Each command imports the driver itself, which keeps other commands quick."""
+"""`holdfast csi`: runs the CSI driver, which is imported late to keep other commands fast."""
 
 from __future__ import annotations
 

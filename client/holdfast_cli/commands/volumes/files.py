@@ -77,7 +77,7 @@ def ls(
 
 
 def _named_entry(volume: Volume, path: str, *, follow: bool) -> Entry:
-    """With `follow`, a link at the end of the path stands for what it leads to, if it can."""
+    """Returns the entry at `path`. With `follow`, a final link is resolved unless that fails."""
     entry = volume.stat(in_real_directory(volume, path))
     if follow and entry.kind == "symlink":
         with contextlib.suppress(NotFound, PermissionDenied):
@@ -88,7 +88,7 @@ def _named_entry(volume: Volume, path: str, *, follow: bool) -> Entry:
 def _listing(volume: Volume, path: str, top: Entry, recursive: bool) -> tuple[str, Iterator[Entry]]:
     """Returns a directory's path and its entries, or a file's directory and the file.
 
-    `top` is what `path` leads to. The paths of the result go through the same links as `path`.
+    `top` is the resolved entry of `path`. Returned paths are spelled like `path`, with its links.
     """
     if not top.is_dir:
         return path[: path.rfind("/") + 1], iter([replace(top, path=path)])

@@ -89,7 +89,7 @@ Gid = Annotated[int | None, _id_option("Present all files with this group.")]
 SharedGid = Annotated[
     int | None, _id_option("As --gid, and let that group read and write the files of other groups.")
 ]
-# The CSI driver sets these two.
+# The CSI driver passes these two hidden options.
 HandoverSocket = Annotated[Path | None, typer.Option(hidden=True)]
 Label = Annotated[str, typer.Option(hidden=True)]
 
@@ -156,7 +156,7 @@ def mount(
     def on_ready(is_read_only: bool) -> None:
         if detached is not None and log_path is not None:
             how = " read-only" if is_read_only else ""
-            # Programs may be using the mount already, so it must outlast a closed terminal.
+            # Programs may already be using the mount, so a closed terminal must not end it.
             with suppress(OSError, SystemExit):
                 inform(f"mounted {url}{how} at {directory}; the log is {log_path}")
             with suppress(BrokenPipeError):
@@ -175,15 +175,15 @@ def _serve(
 ) -> None:
     from holdfast_gateways.fuse.daemon import serve  # Only this command needs it.
 
-    # A wrong address or key is reported within --deadline. Only the mount itself is patient.
+    # A first connection with the short --deadline reports a wrong address or key quickly.
     patient = Timeouts(metadata_s=timeout_s, file_s=timeout_s)
     with connection.cluster(protocol="mount") as cluster:
         prefix = _open_source(cluster, name, config.prefix, create, config.read_only)
     with connection.cluster(timeouts=patient, protocol="mount") as cluster:
         volume = cluster.volume(name)
-        os.chdir("/")  # or else this process would keep its working directory's mount busy
+        os.chdir("/")  # The working directory would keep its file system busy.
         serve(volume, dataclasses.replace(config, prefix=prefix), on_ready)
-        # Threads may still serve files that are open in a detached mount.
+        # Exit without joining the threads, which may still serve open files of a detached mount.
         sys.stderr.flush()
         os._exit(0)
 
@@ -213,7 +213,7 @@ def _prepared_log(log: Path | None) -> Path:
 
 
 def _check_not_covered(point: Path, log: Path | None) -> None:
-    """A server that used its own mount would wait for itself."""
+    """Refuses a mount point that would hide files that the server needs, which would deadlock."""
     needed = {
         "its log: pass --log": log,
         "its temporary files: set TMPDIR": Path(tempfile.gettempdir()),

@@ -12,7 +12,7 @@ from holdfast_kvstore.objects.names import split_volume_name
 
 
 def plain_name(text: str | None) -> str | None:
-    """Accepts the URL of a volume's root as well."""
+    """Validates a volume's name, which may also be given as the URL of its root."""
     if text is not None:
         text = text.removeprefix(SCHEME).removesuffix("/")
         if "://" in text:  # The message leaves out the URL, because it may contain a secret.

@@ -1,4 +1,4 @@
-"""`holdfast volume diff` and `merge`: shows what a clone has changed, and takes it back."""
+"""`holdfast volume diff` and `merge`: show a clone's changes, and apply them to its origin."""
 
 from __future__ import annotations
 
@@ -128,7 +128,7 @@ def merge(
 
 
 def _checked(paths: list[str] | None) -> list[str] | None:
-    """An empty path is more likely an unset variable than a wish for all."""
+    """Normalizes --path. An empty path is refused, because it is probably an unset variable."""
     stripped = [path.removeprefix("./") for path in paths or ()]
     if "" in stripped:
         raise InvalidArgument("--path must name a file or directory: leave it out for all paths")
@@ -153,7 +153,7 @@ def _print_as_json(found: Diff) -> None:
 
 
 def _print_patch(patch: bytes) -> None:
-    """A terminal gets colors, and none of a file's control characters."""
+    """Prints a patch. On a terminal, it is colored and its control characters are escaped."""
     if not out.is_terminal:
         sys.stdout.buffer.write(patch)
         return

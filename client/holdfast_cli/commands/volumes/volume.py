@@ -306,7 +306,7 @@ def _volume_and_snapshot(name: str, snapshot: str) -> tuple[str, str]:
 
 
 def _cells(info: VolumeInfo) -> tuple[object, ...]:
-    if not info.redundancy:  # Only its home knows more.
+    if not info.redundancy:  # This is another site's volume, whose details only that site has.
         return (info.name, *"-----", human_time(info.created_at_ms))
     return (
         info.name,

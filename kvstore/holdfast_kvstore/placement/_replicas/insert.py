@@ -19,12 +19,12 @@ from holdfast_kvstore.placement._replicas.table import Table
 from holdfast_kvstore.placement._scores import scores
 
 PASSES_MAX = 8
-"""The most rounds for one node. Each round takes the rows that earlier ones had to skip."""
+"""The maximum number of rounds for one node. Each takes the rows that earlier ones had to skip."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Variant:
-    """One way to insert at `place`. `settles` says which later places take the displaced owner."""
+    """A way to insert a node at `place`. `settles` marks the later places whose owners shift."""
 
     place: int
     settles: tuple[bool, ...]

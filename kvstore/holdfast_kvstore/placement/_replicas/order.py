@@ -49,8 +49,8 @@ def balance_order(table: Table) -> None:
         # Balance the rest from the shortest prefix up, without changing shorter prefixes.
         for prefix in range(width - 1):
             _balance_prefix(table, prefix, [(prefix, b) for b in range(width - 1, prefix, -1)])
-    # Failure domains may prevent that, so allow every swap now, from the longest prefix down. A
-    # swap with an earlier place disturbs more prefixes, so the nearest place is preferred.
+    # Failure domains may leave an imbalance, so now allow every swap, from the longest prefix down.
+    # A swap with an earlier place disturbs more prefixes, so the nearest is preferred.
     for prefix in range(width - 2, -1, -1):
         if not _balance_prefix(table, prefix, [(p, prefix + 1) for p in range(prefix + 1)]):
             exchange_rows(table, prefix)
@@ -190,7 +190,7 @@ def exchange_rows(table: Table, prefix: int) -> None:
                     break
                 giving = _rows_free_for(table, giver, place, taker)
                 taking = _rows_free_for(table, taker, behind, giver)
-                # A row that holds both is free for neither, so no row is in both lists.
+                # A row that holds both nodes conflicts with each, so no row is in both lists.
                 count = min(wanted, len(giving), len(taking))
                 table.put(giving[:count], place, taker)
                 table.put(taking[:count], behind, giver)

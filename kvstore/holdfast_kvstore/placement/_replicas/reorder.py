@@ -18,7 +18,7 @@ from holdfast_kvstore.placement._replicas.insert import rank_within
 from holdfast_kvstore.placement._replicas.table import Table, was_among
 
 PASSES_MAX = 32
-"""The most rounds for one order. Each round takes the rows that earlier ones had to skip."""
+"""The maximum number of rounds for one order. Each takes the rows that earlier ones had to skip."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,7 +26,7 @@ CHAIN_CELLS_MAX = 30_000_000
 def balance_sets(table: Table, moves: Moves) -> None:
     """Replaces owners until every node is in about goals[-1] rows, or no exchange is left.
 
-    Free exchanges aim at the exact goal. Exchanges that move data stop within the slack.
+    Exchanges that move no data aim at the exact goal. The others stop within the slack.
     """
     slack = table.slack[-1]
     if moves is Moves.OF_NEW_OWNERS:
@@ -69,7 +69,7 @@ class _Step:
                     self._take(by_place, place, node)
 
     def _take(self, by_place: bool, place: int, node: int) -> None:
-        """Lets `node` replace overloaded nodes. With `by_place`, they must be so at `place`."""
+        """Lets `node` replace overloaded nodes. `by_place` counts only the load at `place`."""
         table = self.table
         wanted = -int(table.set_spare[node])
         spare = self.giving()
@@ -103,7 +103,7 @@ class _Step:
                 chain, looked_at = search.find(giving > 0, node, budget)
                 budget -= len(looked_at)
                 if not chain:
-                    # No giver is reachable from `node`, so none is from the nodes it reaches.
+                    # No giver is reachable from `node`, and so none from the nodes it visited.
                     hopeless.update(looked_at)
                 else:
                     search.apply(chain, min(self._lacking(node), int(giving[chain[0].giver])))

@@ -15,9 +15,9 @@ SLACK = 0.02
 
 @dataclass(frozen=True, slots=True)
 class Behind:
-    """Tracks the owners beyond the third, so that changes to the first three rarely displace them.
+    """The current table at its full width, including the owners beyond the third.
 
-    The current table at its full width.
+    It lets changes to the first three owners avoid displacing the later ones.
     """
 
     domains: Domains

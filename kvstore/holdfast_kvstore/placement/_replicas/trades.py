@@ -1,6 +1,6 @@
 """Changes the owners of two groups together, so that all loads stay equal and less data moves.
 
-In each prefix, the second group's new row restores the load that the first one's takes from a node.
+In each prefix, the change to the second row cancels the effect of the first on the nodes' loads.
 The earlier passes consider one prefix at a time, and with tight failure domains the owners that
 suit a long prefix may leave no cheap order for a short one. A trade considers all prefixes at once.
 """

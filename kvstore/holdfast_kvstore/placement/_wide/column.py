@@ -39,11 +39,11 @@ class Column:
     slack: Int64Array
     """int64[nodes]: groups by which a node may be off before anything moves for it."""
     limits: list[tuple[Int64Array, Int64Array]]
-    """Pairs of each node's rack or host, and the most owners that each may have in a row so far."""
+    """For racks and for hosts: each node's domain, and each domain's limit of owners per row."""
     needed: BoolArray
     """bool[nodes]: the nodes whose failure domain must be in every finished row."""
     urgent: BoolArray
-    """bool[groups]: the rows that must take a needed node here, or run out of places for one."""
+    """bool[groups]: the rows that must take a `needed` node now, as no later place is left."""
 
     @classmethod
     def of(
@@ -219,7 +219,7 @@ def _needed(
     elif domains.host_places >= end:
         kind = domains.hosts
     needed = np.bincount(kind, share) / len(settled) > 1 - _TIGHT
-    # A row has no two owners of one kind.
+    # A row has at most one owner in each domain, so counting owners counts domains.
     present = (needed[kind[settled]] & (settled != HOLE)).sum(axis=1)
     return needed[kind], int(needed.sum()) - present
 

@@ -41,7 +41,7 @@ def widen(domains: Domains, narrow: Int32Array, before: Int32Array | None) -> In
     in_use = 0 if before is None else int((before != HOLE).any(axis=0).sum())
     for place in range(settled, domains.width):
         used = place < in_use
-        # A table that grows wider keeps the places that it has, whatever the new ones need.
+        # When a table grows wider, its existing places ignore the needs of the new ones.
         end = in_use if used else domains.width
         slack = SLACK if used else 0.0
         column = Column.of(domains, place, rows, before, goals[place], shares, slack, end)

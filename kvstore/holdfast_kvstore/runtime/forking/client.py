@@ -1,4 +1,4 @@
-"""Asks the fork server for processes, and starts a server whenever none suits the caller."""
+"""Requests processes from the fork server, and starts a server if there is no suitable one."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class _Server:
         self.requests, self.pid, self.inheritance = OwnedSocket(requests), pid, inheritance
 
     def send(self, modules: Iterable[str], descriptors: Sequence[int] = ()) -> None:
-        """Raises BlockingIOError if the server's queue is full."""
+        """Sends a request. Raises BlockingIOError if the server's queue is full."""
         socket.send_fds(self.requests, [f"{' '.join(modules)}\n".encode()], descriptors)
 
 
@@ -125,7 +125,7 @@ def _receive_pid(channel: socket.socket, server: _Server) -> int:
 
 
 def _server_for(environment: Mapping[str, str]) -> _Server:
-    """A server that is replaced exits once its processes have, so racing threads need no lock."""
+    """Returns a suitable server. A race needs no lock, as an unused server exits by itself."""
     global _server
     server, inheritance = _server, _inheritance(environment)
     if server and server.inheritance == inheritance and not is_readable(server.requests, 0):
@@ -153,7 +153,7 @@ def _socket_pair() -> tuple[socket.socket, socket.socket]:
 
 
 def _inheritance(environment: Mapping[str, str]) -> object:
-    """Returns what a child of this thread would inherit, and cannot take on after a fork."""
+    """Returns the process state that a child inherits, and that cannot be set after a fork."""
     thread = Path("/proc/thread-self")
     status = (thread / "status").read_text(errors="replace").splitlines()
     found: list[object] = [
@@ -163,6 +163,6 @@ def _inheritance(environment: Mapping[str, str]) -> object:
         os.getpriority(os.PRIO_PROCESS, 0),
     ]
     for namespace in ("mnt", "net", "user"):
-        with suppress(OSError):  # The kernel may have been built without it.
+        with suppress(OSError):  # The kernel may lack this kind of namespace.
             found.append((thread / "ns" / namespace).readlink())
     return found

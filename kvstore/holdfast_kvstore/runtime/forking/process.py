@@ -35,8 +35,8 @@ class ForkedProcess:
             status = self._channel.recv(MESSAGE_BYTES_MAX, socket.MSG_PEEK)
         except BlockingIOError:
             return None
-        # A process holds the channel too, so its end shows even after the server was killed. Its
-        # status is then lost.
+        # The process holds the channel too, so its exit closes the channel even if the server was
+        # killed. The exit status is then unknown.
         return int(status.removeprefix(b"exited")) if status else -signal.SIGKILL
 
     def has_exited(self, timeout_s: float = 0.0) -> bool:
@@ -56,11 +56,9 @@ class ForkedProcess:
                 os.kill(self.pid, number)
 
     def terminate(self) -> None:
-        """Sends SIGTERM."""
         self.send_signal(signal.SIGTERM)
 
     def kill(self) -> None:
-        """Sends SIGKILL."""
         self.send_signal(signal.SIGKILL)
 
 

@@ -1,7 +1,7 @@
-"""The fork server. It exits when its callers and its processes have.
+"""The fork server. It exits once its callers and all its processes have exited.
 
 Its standard input is a socket on which each message names modules to import. A message that comes
-with descriptors also asks for a process. The first of those is the channel on which the server
+with descriptors also asks for a process. The first descriptor is the channel on which the server
 responds with "failed ERRNO", or with "started PID" and later "exited STATUS".
 """
 
@@ -33,10 +33,10 @@ class _ForkServer:
         with Path(os.devnull).open("rb") as nothing:
             os.dup2(nothing.fileno(), 0)
         self._channels: dict[int, int] = {}
-        """By process id."""
+        """The channel to each process's caller, by process id."""
         self._wakeup = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         signal.set_wakeup_fd(self._wakeup[1])
-        # A handler also runs during an import, which can take seconds.
+        # A signal handler reports exits even during an import, which can take seconds.
         signal.signal(signal.SIGCHLD, lambda *_: self._report_exits())
 
     def serve(self) -> list[int]:
@@ -53,7 +53,7 @@ class _ForkServer:
             if not modules:
                 watched.remove(requests)
             for module in modules.decode().split():
-                # The process that needs the module fails in the same way, and logs the error.
+                # Ignore errors: the process that needs the module hits the same one, and logs it.
                 with suppress(Exception):
                     importlib.import_module(module)
             if descriptors and self._fork(descriptors):
@@ -61,7 +61,7 @@ class _ForkServer:
         os._exit(0)
 
     def _fork(self, descriptors: list[int]) -> bool:
-        """Returns True in the new process."""
+        """Forks a process. Returns True in the child, and False in the server."""
         channel, *others = descriptors
         gc.freeze()  # A collection in the new process would scan and copy all shared pages.
         try:
@@ -72,7 +72,7 @@ class _ForkServer:
         else:
             if pid == 0:
                 self._leave()
-                # The caller may signal the process group as soon as it knows the id.
+                # Start the session first: the caller may signal the group once it has the id.
                 os.setsid()
                 _send(channel, "started", os.getpid())
                 return True
@@ -100,7 +100,7 @@ class _ForkServer:
 
 
 def _send(channel: int, event: str, number: int) -> None:
-    with suppress(OSError):  # The caller no longer waits for it.
+    with suppress(OSError):  # The caller has closed the channel.
         os.write(channel, f"{event} {number}".encode())
 
 
@@ -113,7 +113,7 @@ def _run_task(descriptors: list[int]) -> None:
     os.fchdir(directory)
     for descriptor in (directory, stdout, stderr):
         os.close(descriptor)
-    # Only the server's own caller and processes can send a request, and all run as this user.
+    # Unpickling is safe: only the server's caller and children, all of this user, can send tasks.
     with os.fdopen(task_file, "rb") as file:
         task: Task = pickle.load(file)  # noqa: S301
     os.environ.clear()

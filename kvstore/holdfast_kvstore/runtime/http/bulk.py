@@ -10,12 +10,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 BULK_BYTES_MIN = 1 << 20
 _WAIT_MS_MAX = 5
-"""A client that reads nothing for this long is left to the event loop, which has the deadlines."""
+"""If a client reads nothing for this long, the event loop takes over, as it enforces deadlines."""
 _SENDERS = ThreadPoolExecutor(max(4, os.cpu_count() or 1), "http-send")
 
 
 async def send_while_ready(descriptor: int, data: memoryview) -> int:
-    """Writes to a non-blocking socket for as long as it takes data, and returns how much."""
+    """Writes to a non-blocking socket for as long as it accepts data. Returns the bytes sent."""
     # The thread has a descriptor of its own, because the connection may be closed meanwhile.
     sending = _SENDERS.submit(_send, os.dup(descriptor), data)
     return await asyncio.shield(asyncio.wrap_future(sending))
@@ -28,7 +28,7 @@ def _send(descriptor: int, data: memoryview) -> int:
         while sent < len(data) and ready.poll(_WAIT_MS_MAX):
             sent += os.write(descriptor, data[sent:])
     except OSError:
-        pass  # The event loop meets the same error with the rest.
+        pass  # The event loop gets the same error when it sends the rest.
     finally:
         os.close(descriptor)
     return sent

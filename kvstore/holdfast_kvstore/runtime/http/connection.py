@@ -19,9 +19,9 @@ from holdfast_kvstore.runtime.sockets import ConnectionLimits, Endpoint, SocketS
 Handler = Callable[[Exchange], Awaitable[None]]
 HEAD_BYTES_MAX = 64 << 10
 _BUFFERED_BYTES_MAX = 1 << 20
-"""Of a body that its handler has not read yet."""
+"""The limit on the buffered bytes of a request body that its handler has not read yet."""
 _UNASKED_BYTES_MAX = 64 << 10
-"""Likewise, until the handler first asks for it. Its sender may be anyone."""
+"""The lower buffer limit before the handler first reads the body, whose sender may be anyone."""
 _PIPELINED_MAX = 64
 _LOG = structlog.get_logger("server")
 HttpLimits = ConnectionLimits
@@ -47,21 +47,21 @@ class Connection(asyncio.Protocol):
         self._stall_s = stall_s
         self._loop = asyncio.get_running_loop()
         self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
-        """None once further input is discarded."""
+        """The request parser, or None once further input is discarded."""
         self._transport: asyncio.Transport
         self._exchanges: deque[Exchange] = deque()
-        """The one being handled, and pipelined ones. The parser fills the last."""
+        """The request being handled, followed by pipelined ones. The parser fills the last."""
         self._waiter: asyncio.Future[None] | None = None
         self._refusal: Response | None = None
         self._target = b""
         self._headers: dict[str, str] = {}
         self._head_bytes = 0
         self._held_bytes = 0
-        """Input since the parser last made progress, which it may be holding."""
+        """The bytes received since the parser last made progress, which it may be buffering."""
         self._body_bytes_left = 0
-        """Of a body with a Content-Length; otherwise not above 0."""
+        """The bytes still expected of a body with a Content-Length. Otherwise it is 0 or less."""
         self._is_parser_behind = False
-        """Whether part of that body has bypassed the parser, which must then be replaced."""
+        """Whether part of the current body has bypassed the parser, which must then be replaced."""
         self._unsent_bytes = 0
         self._is_paused = self._is_congested = self._is_closed = self._is_stopping = False
 
@@ -81,7 +81,7 @@ class Connection(asyncio.Protocol):
             self.abort()
 
     async def _next_exchange(self) -> Exchange | None:
-        # The deadline covers the whole head, so sending it byte by byte gains nothing.
+        # The deadline covers the whole request head, so a client cannot extend it byte by byte.
         self.is_idle, self.deadline_s = True, monotonic() + self._stall_s
         while not self._exchanges and self._parser is not None:
             await self._wait()
@@ -215,7 +215,7 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        if not self.is_tls:  # TLS copies what it is given.
+        if not self.is_tls:  # No need with TLS, which copies the caller's buffer.
             self._transport.set_write_buffer_limits(0)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -223,7 +223,7 @@ class Connection(asyncio.Protocol):
         self._wake()
 
     def eof_received(self) -> bool:
-        """A client may close its side after a whole request, and still waits for the response."""
+        """Keeps the connection half open if a complete request still awaits its response."""
         self._parser = None
         if self.is_tls or not (self._exchanges and self._exchanges[-1].is_complete):
             return False
@@ -240,7 +240,7 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._parser is None:
             return
-        if len(data) < self._body_bytes_left:  # The parser would only copy it.
+        if len(data) < self._body_bytes_left:  # Body bytes bypass the parser, saving a copy.
             self._is_parser_behind = True
             self.on_body(data)
         else:
@@ -292,7 +292,7 @@ class Connection(asyncio.Protocol):
         if coding is not None and coding.lower() != "chunked":
             self._refuse(501, "the only supported Transfer-Encoding is chunked")
         self._body_bytes_left = int(headers.get("content-length", 0))
-        # The parser would skip the body of such a request.
+        # The parser would skip the body of a request that has an Upgrade header.
         if parser.should_upgrade() and (coding or self._body_bytes_left):
             self._refuse(400, "a request with a body cannot have an Upgrade header")
         if len(self._exchanges) >= _PIPELINED_MAX:

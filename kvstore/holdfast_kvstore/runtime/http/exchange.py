@@ -66,15 +66,15 @@ class Exchange:
             origin = f"{'https' if channel.is_tls else 'http'}://{headers.get('host')}"
             target = target.removeprefix(origin) if target.startswith(f"{origin}/") else target
         self.path, _, self.query = target.partition("?")
-        """Both are as they were sent, with their percent-encoding."""
+        """The path and the query are as the client sent them, still percent-encoded."""
         self.headers = headers
-        """By lower-case name. The values of a repeated header are joined by commas."""
+        """The headers by lower-case name. The values of a repeated header are joined by commas."""
         self.peer = channel.peer
         self.host = channel.peer.rpartition(":")[0]
         """The client's IP address."""
         self.is_tls = channel.is_tls
         self.status = 0
-        """Of the response, once it has begun."""
+        """The status of the response, or 0 until the response has begun."""
         self.received_bytes = 0
         self.sent_bytes = 0
         self.keep_alive = keep_alive
@@ -86,7 +86,7 @@ class Exchange:
         self._awaits_continue = headers.get("expect", "").lower() == "100-continue"
 
     def add(self, piece: bytes) -> None:
-        """Takes a piece of the request's body from the connection."""
+        """Buffers a piece of the request's body that the connection has received."""
         self._pieces.append(piece)
         self.buffered_bytes += len(piece)
 
@@ -143,7 +143,7 @@ class Exchange:
         fields = "".join([f"{name}: {value}\r\n" for name, value in response.headers.items()])
         if not fields.count("\n") == fields.count("\r") == len(response.headers):
             raise ValueError("a response header contains a line break")
-        # The rest of an unread body could not be told apart from the next request.
+        # Close after an unread body, whose rest would be mistaken for the next request.
         self.keep_alive = self.keep_alive and self.is_complete and not self._awaits_continue
         ending = "\r\n" if self.keep_alive else "Connection: close\r\n\r\n"
         date = _date_line(int(time.time()))
