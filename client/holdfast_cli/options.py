@@ -1,4 +1,4 @@
-"""Options that several commands share, and parsers for rates and paths."""
+"""Options that several commands share, their parsers, and the question that --yes answers."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typer.core import TyperGroup
 from holdfast_kvstore.settings.config_file import both_names_given, expand_home
 from holdfast_kvstore.settings.option_parsers import size, time_option
 from holdfast_kvstore.settings.units import parse_size
+from holdfast_kvstore.text import printable
 from holdfast_kvstore.version import VERSION
 
 CONNECTION_PANEL = "Connection options (before or after the command)"
@@ -78,6 +79,12 @@ def byte_rate(text: str) -> int:
 def home_expanded(path: Path | None) -> Path | None:
     """Expands `~`, which a shell leaves alone in `--data=~/x` and in quotes."""
     return None if path is None else expand_home(path)
+
+
+def confirm_unless(is_confirmed: bool, question: str) -> None:
+    """Asks the user, unless an option such as --yes was given. A refusal ends the command."""
+    if not is_confirmed:
+        typer.confirm(printable(question), abort=True)
 
 
 def _show_version(wanted: bool) -> None:

@@ -110,6 +110,19 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
         print("\t".join(_text(cell).plain for cell in row))
 
 
+def print_listing(
+    columns: Sequence[str],
+    rows: Iterable[Sequence[object]],
+    values: Iterable[object],
+    as_json: bool,
+) -> None:
+    """Prints `rows` as a table, or with `as_json` prints `values` as a JSON array instead."""
+    if as_json:
+        print_json(list(values))
+    else:
+        table(columns, rows)
+
+
 def rich_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> FittingTable:
     """Returns a table that fits a terminal of any width."""
     return FittingTable(columns, [[_text(cell) for cell in row] for row in rows])

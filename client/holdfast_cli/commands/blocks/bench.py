@@ -17,13 +17,14 @@ from holdfast.errors import InvalidArgument, Unavailable
 from holdfast_cli.commands.blocks.bench_gpu import gpu
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
-from holdfast_cli.output.console import inform, print_json, progress_bars, table
+from holdfast_cli.output.console import inform, print_listing, progress_bars
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.settings.option_parsers import size_option, time_option
 
 app = typer.Typer(help="Run quick benchmarks against a cluster.", no_args_is_help=True)
 KEY_BYTES = 32
 EXISTS_BATCH = 256
+_COLUMNS = ("call", "GB/s", "keys/s", "p50", "p99", "served")
 
 
 @app.callback()
@@ -86,10 +87,7 @@ def kv(
             for node, why in cluster.node_errors().items():
                 inform(f"data node {node}: {why}")
             cluster.delete_space(name)
-    if as_json:
-        print_json([asdict(row) for row in rows])
-    else:
-        table(("call", "GB/s", "keys/s", "p50", "p99", "served"), [row.cells() for row in rows])
+    print_listing(_COLUMNS, map(_Result.cells, rows), map(asdict, rows), as_json)
 
 
 app.command("gpu")(gpu)

@@ -17,7 +17,7 @@ from holdfast import Cluster, Gpu, Plane, Region, Segments, Space, Transport
 from holdfast.errors import Corrupt, HoldfastError, InvalidArgument, Unavailable, Unsupported
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
-from holdfast_cli.output.console import inform, print_json, table
+from holdfast_cli.output.console import inform, print_listing
 from holdfast_kvstore.settings.option_parsers import size_option
 
 _BLOCK_BYTES = 1 << 20
@@ -60,10 +60,8 @@ def gpu(
         for direct in _paths(index, rdma_device):
             with Gpu(index, direct=direct) as opened:
                 rows += _RoundTrips(cluster, opened, mib, redundancy).rows()
-    if as_json:
-        print_json([asdict(row) for row in rows])
-    else:
-        table(("case", "path", "put GB/s", "get GB/s"), [row.cells() for row in rows])
+    columns = ("case", "path", "put GB/s", "get GB/s")
+    print_listing(columns, map(_Row.cells, rows), map(asdict, rows), as_json)
 
 
 def _paths(index: int, rdma_device: str) -> list[bool]:

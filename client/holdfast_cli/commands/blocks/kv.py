@@ -18,7 +18,13 @@ from holdfast.errors import FailedPrecondition, NotFound
 from holdfast_cli.commands.blocks.stored_file import StoredFile
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson, Overwrite
-from holdfast_cli.output.console import human_bytes, inform, print_json, progress_bars, table
+from holdfast_cli.output.console import (
+    human_bytes,
+    inform,
+    print_json,
+    print_listing,
+    progress_bars,
+)
 from holdfast_cli.output_file import output_file
 from holdfast_kvstore.settings.config_file import expand_home
 from holdfast_kvstore.settings.option_parsers import size_option
@@ -124,11 +130,9 @@ def stat(context: typer.Context, space: SpaceName, name: Name, as_json: AsJson =
     blocks = {index: block for index, block in enumerate(found) if block is not None}
     if not blocks:
         raise NotFound(f"nothing is stored under {name!r} in space {space!r}")
-    if as_json:
-        print_json([{"block": index, **asdict(block)} for index, block in blocks.items()])
-        return
-    rows = [_stat_cells(index, block) for index, block in blocks.items()]
-    table(("block", "node", "checksum", "write", "reads", "pinned", "age"), rows)
+    columns = ("block", "node", "checksum", "write", "reads", "pinned", "age")
+    values = ({"block": index, **asdict(block)} for index, block in blocks.items())
+    print_listing(columns, map(_stat_cells, blocks, blocks.values()), values, as_json)
 
 
 @app.command("delete")

@@ -9,7 +9,7 @@ import typer
 
 from holdfast.errors import NotFound
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Yes
+from holdfast_cli.options import AsJson, Yes, confirm_unless
 from holdfast_cli.output import cache_curve
 from holdfast_cli.output.console import (
     fields_of,
@@ -18,12 +18,12 @@ from holdfast_cli.output.console import (
     inform,
     out,
     print_json,
+    print_listing,
     say,
     table,
 )
 from holdfast_kvstore.checks import check_lookup_name
 from holdfast_kvstore.settings.option_parsers import size_option, time_option
-from holdfast_kvstore.text import printable
 from holdfast_proto import meta_pb2 as pb
 
 app = typer.Typer(help="Manage spaces, the KV namespaces of a tenant.", no_args_is_help=True)
@@ -125,14 +125,11 @@ def list_spaces(
     else:
         with connection.cluster() as cluster:
             infos = cluster.describe_spaces(usage=True)
-    if as_json:
-        print_json([_values(info) for info in infos])
-    elif all_tenants:
-        table(
-            ("tenant", *_COLUMNS, *_USAGE_COLUMNS), [(info.tenant, *_cells(info)) for info in infos]
-        )
-    else:
-        table((*_COLUMNS, *_USAGE_COLUMNS), [_cells(info) for info in infos])
+    columns: tuple[str, ...] = (*_COLUMNS, *_USAGE_COLUMNS)
+    rows = [_cells(info) for info in infos]
+    if all_tenants:
+        columns, rows = ("tenant", *columns), [(info.tenant, *_cells(info)) for info in infos]
+    print_listing(columns, rows, map(_values, infos), as_json)
 
 
 @app.command("describe")
@@ -210,9 +207,7 @@ def delete(context: typer.Context, name: Name, yes: Yes = False) -> None:
     connection = connection_of(context)
 
     def confirmed(tenant: str) -> str:
-        if not yes:
-            question = f"Delete space {name} of tenant {tenant} with all its blocks?"
-            typer.confirm(printable(question), abort=True)
+        confirm_unless(yes, f"Delete space {name} of tenant {tenant} with all its blocks?")
         return tenant
 
     if connection.acts_as_operator:

@@ -11,8 +11,8 @@ import typer
 from holdfast.errors import FailedPrecondition, InvalidArgument
 from holdfast_cli.commands.running.daemons import Config
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson
-from holdfast_cli.output.console import counted, human_bytes, human_time, print_json, say, table
+from holdfast_cli.options import AsJson, confirm_unless
+from holdfast_cli.output.console import counted, human_bytes, human_time, print_listing, say
 from holdfast_cli.output.nodes import is_responsive
 from holdfast_cli.output.scans import show_scan
 from holdfast_kvstore import backup_file
@@ -55,22 +55,14 @@ def list_backups(context: typer.Context, as_json: AsJson = False) -> None:
     """
     with connection_of(context).admin() as admin:
         backups = admin.status().backups
-    if as_json:
-        print_json([backup_values(backup) for backup in backups])
-        return
-    rows = [
-        (
-            it.id,
-            human_time(it.created_at_ms),
-            human_time(it.expires_at_ms),
-            human_bytes(it.held_bytes),
-            (f"on member {it.member}" if it.member else "downloaded")
-            if it.sealed
-            else "incomplete",
-        )
-        for it in backups
-    ]
-    table(("id", "taken", "kept until", "holds", "file"), rows)
+    columns = ("id", "taken", "kept until", "holds", "file")
+    print_listing(columns, map(_cells, backups), map(backup_values, backups), as_json)
+
+
+def _cells(it: BackupRecord) -> tuple[object, ...]:
+    place = f"on member {it.member}" if it.member else "downloaded"
+    times = human_time(it.created_at_ms), human_time(it.expires_at_ms)
+    return it.id, *times, human_bytes(it.held_bytes), place if it.sealed else "incomplete"
 
 
 @app.command("release")
@@ -121,8 +113,7 @@ def restore(
                 "The backup has expired, so the data of files that were deleted or overwritten "
                 "since may be gone. Files that were re-encoded are readable after the first scan."
             )
-        if not force:
-            typer.confirm(f"Restore member {member.member.id} from it?", abort=True)
+        confirm_unless(force, f"Restore member {member.member.id} from it?")
         replaced = restore_member(member, manifest, opened)
     if replaced is not None:
         say(f"the member's former log and state are in {replaced}")
@@ -154,8 +145,7 @@ def finish(
             question = (
                 "Resume garbage collection, and delete the chunks and spaces that are orphaned?"
             )
-        if not yes:
-            typer.confirm(question, abort=True)
+        confirm_unless(yes, question)
         if admin.backups.finish_recovery().is_recovering:
             say("the cluster serves in recovery mode: run this again to end it")
         else:
@@ -174,10 +164,7 @@ def revoke_keys(
 
     Example: [bold]holdfast backup revoke-keys[/]
     """
-    if not yes:
-        typer.confirm(
-            "Revoke the backup's access keys and roles, and replace its API keys?", abort=True
-        )
+    confirm_unless(yes, "Revoke the backup's access keys and roles, and replace its API keys?")
     with connection_of(context).admin() as admin:
         restored = admin.backups.revoke_restored_keys()
         for tenant in admin.list_tenants():

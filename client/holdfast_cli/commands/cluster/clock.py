@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from holdfast_cli.connection import connection_of
+from holdfast_cli.options import confirm_unless
 from holdfast_cli.output.console import human_time, say
 
 app = typer.Typer(help="Settle the cluster's time (operators).", no_args_is_help=True)
@@ -24,8 +25,7 @@ def confirm(
 
     Example: [bold]holdfast clock confirm[/]
     """
-    if not yes:
-        typer.confirm(f"Is it {human_time(time.time_ns() // 1_000_000)} UTC now?", abort=True)
+    confirm_unless(yes, f"Is it {human_time(time.time_ns() // 1_000_000)} UTC now?")
     with connection_of(context).admin() as admin:
         confirmed = admin.confirm_time()
     say(f"the cluster's time is {human_time(confirmed.cluster_ms)} UTC")

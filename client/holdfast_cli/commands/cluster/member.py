@@ -10,8 +10,8 @@ import typer
 from holdfast_cli.commands.cluster.status import are_members_reachable, confirmed_status
 from holdfast_cli.commands.running.daemons import Config
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson
-from holdfast_cli.output.console import print_json, say, table
+from holdfast_cli.options import AsJson, confirm_unless
+from holdfast_cli.output.console import print_listing, say, table
 from holdfast_cli.output.nodes import MEMBER_COLUMNS, member_rows, member_values
 from holdfast_proto import meta_pb2 as pb
 
@@ -27,10 +27,7 @@ def list_members(context: typer.Context, as_json: AsJson = False) -> None:
     """
     with connection_of(context).admin() as admin:
         members = confirmed_status(admin, are_members_reachable).members
-    if as_json:
-        print_json([member_values(member) for member in members])
-    else:
-        _show(members)
+    print_listing(MEMBER_COLUMNS, member_rows(members), map(member_values, members), as_json)
 
 
 @app.command("bootstrap")
@@ -45,8 +42,7 @@ def bootstrap(
 
     Example: [bold]holdfast member bootstrap[/]
     """
-    if not yes:
-        typer.confirm("Form a new, empty cluster, because no node has any data?", abort=True)
+    confirm_unless(yes, "Form a new, empty cluster, because no node has any data?")
     with connection_of(context).admin() as admin:
         admin.bootstrap()
     say("the cluster forms as soon as a majority of the initial members runs")
@@ -144,8 +140,7 @@ def recover(
         "blocks. The cluster deletes nothing until `holdfast backup finish`. Never start the "
         "other members from their data directories again."
     )
-    if not force:
-        typer.confirm(f"Make member {member.member.id} the only member?", abort=True)
+    confirm_unless(force, f"Make member {member.member.id} the only member?")
     make_only_member(member)
     say(f"member {member.member.id} is now the only member: start it, then add new members")
 

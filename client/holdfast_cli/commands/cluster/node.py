@@ -10,7 +10,7 @@ from holdfast.errors import InvalidArgument
 from holdfast_cli.commands.cluster.drain import wait_until_empty
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
-from holdfast_cli.output.console import human_time, inform, print_json, say, table
+from holdfast_cli.output.console import human_time, inform, print_listing, say
 from holdfast_cli.output.durable_capacity import durable_warnings
 from holdfast_cli.output.nodes import node_table, node_values
 from holdfast_kvstore.settings.option_parsers import duration, time_option
@@ -28,10 +28,7 @@ def list_nodes(context: typer.Context, as_json: AsJson = False) -> None:
     """
     with connection_of(context).admin() as admin:
         found = admin.list_nodes()
-    if as_json:
-        print_json([node_values(node) for node in found.nodes])
-    else:
-        table(*node_table(found))
+    print_listing(*node_table(found), map(node_values, found.nodes), as_json)
     for warning in durable_warnings(found):
         inform(warning.line)
 

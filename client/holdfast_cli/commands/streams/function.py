@@ -11,14 +11,14 @@ from typing import Annotated
 
 import typer
 
+from holdfast import FunctionInfo
 from holdfast.errors import ConfigInvalid, NotFound
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Yes, home_expanded
-from holdfast_cli.output.console import counted, print_json, say, table
+from holdfast_cli.options import AsJson, Yes, confirm_unless, home_expanded
+from holdfast_cli.output.console import counted, print_listing, say
 from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_kvstore.security.secret import load_api_key
 from holdfast_kvstore.settings.option_parsers import time_option
-from holdfast_kvstore.text import printable
 
 app = typer.Typer(help="Run and manage functions, which events call.", no_args_is_help=True)
 Name = Annotated[str, typer.Argument(help="The function's name.", metavar="NAME")]
@@ -84,21 +84,13 @@ def list_functions(context: typer.Context, as_json: AsJson = False) -> None:
     """
     with connection_of(context).cluster() as cluster:
         functions = cluster.functions.list()
-    if as_json:
-        print_json([asdict(function) for function in functions])
-        return
-    rows = [
-        (
-            it.name,
-            it.source or "-",
-            it.lag,
-            it.failures,
-            it.problem or it.last_error or "-",
-            it.lost,
-        )
-        for it in functions
-    ]
-    table(("function", "source", "lag", "failures", "last error", "lost"), rows)
+    columns = ("function", "source", "lag", "failures", "last error", "lost")
+    print_listing(columns, map(_cells, functions), map(asdict, functions), as_json)
+
+
+def _cells(it: FunctionInfo) -> tuple[object, ...]:
+    error = it.problem or it.last_error or "-"
+    return it.name, it.source or "-", it.lag, it.failures, error, it.lost
 
 
 @app.command("replay")
@@ -137,8 +129,7 @@ def delete(context: typer.Context, name: Name, yes: Yes = False) -> None:
 
     Example: [bold]holdfast function delete shout[/]
     """
-    if not yes:
-        typer.confirm(f"Delete function {printable(name)} and its events?", abort=True)
+    confirm_unless(yes, f"Delete function {name} and its events?")
     with connection_of(context).cluster() as cluster:
         cluster.functions.delete(name)
     say(f"deleted function {name}")

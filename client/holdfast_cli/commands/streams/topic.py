@@ -15,7 +15,7 @@ import typer
 from holdfast import Record, TopicInfo
 from holdfast.errors import InvalidArgument
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Yes
+from holdfast_cli.options import AsJson, Yes, confirm_unless
 from holdfast_cli.output.console import (
     counted,
     human_bytes,
@@ -276,8 +276,7 @@ def delete(context: typer.Context, name: Name, yes: Yes = False) -> None:
 
     Example: [bold]holdfast topic delete events[/]
     """
-    if not yes:
-        typer.confirm(f"Delete topic {printable(name)} with all its records?", abort=True)
+    confirm_unless(yes, f"Delete topic {name} with all its records?")
     with connection_of(context).cluster() as cluster:
         cluster.delete_topic(name)
     say(f"deleted topic {name}")

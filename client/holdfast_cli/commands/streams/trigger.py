@@ -9,9 +9,8 @@ import typer
 
 from holdfast import Trigger
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Yes
-from holdfast_cli.output.console import print_json, say, table
-from holdfast_kvstore.text import printable
+from holdfast_cli.options import AsJson, Yes, confirm_unless
+from holdfast_cli.output.console import print_listing, say
 from holdfast_kvstore.triggers import KINDS
 
 app = typer.Typer(
@@ -76,11 +75,8 @@ def list_triggers(context: typer.Context, as_json: AsJson = False) -> None:
     """
     with connection_of(context).cluster() as cluster:
         triggers = cluster.triggers.list()
-    if as_json:
-        print_json([asdict(trigger) for trigger in triggers])
-    else:
-        columns = ("trigger", "source", "kinds", "topic", "events", "backlog", "state")
-        table(columns, map(_cells, triggers))
+    columns = ("trigger", "source", "kinds", "topic", "events", "backlog", "state")
+    print_listing(columns, map(_cells, triggers), map(asdict, triggers), as_json)
 
 
 @app.command("delete")
@@ -89,8 +85,7 @@ def delete(context: typer.Context, name: Name, yes: Yes = False) -> None:
 
     Example: [bold]holdfast trigger delete images[/]
     """
-    if not yes:
-        typer.confirm(f"Delete trigger {printable(name)}?", abort=True)
+    confirm_unless(yes, f"Delete trigger {name}?")
     with connection_of(context).cluster() as cluster:
         cluster.triggers.delete(name)
     say(f"deleted trigger {name}")

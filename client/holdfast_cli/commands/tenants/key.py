@@ -10,12 +10,11 @@ import typer
 from holdfast import AccessKey, AccessRule
 from holdfast.errors import InvalidArgument
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Overwrite, Yes
-from holdfast_cli.output.console import human_time, print_json, say, table
+from holdfast_cli.options import AsJson, Overwrite, Yes, confirm_unless
+from holdfast_cli.output.console import human_time, print_json, print_listing, say
 from holdfast_cli.output_file import IssuedKey, KeyFile, issue_key
 from holdfast_kvstore.objects.access import split_token
 from holdfast_kvstore.settings.option_parsers import time_option
-from holdfast_kvstore.text import printable
 
 app = typer.Typer(
     help="Manage access keys, which permit less than a tenant's API key.", no_args_is_help=True
@@ -141,10 +140,8 @@ def list_keys(context: typer.Context, as_json: AsJson = False) -> None:
     """
     with connection_of(context).cluster() as cluster:
         keys = cluster.keys.list()
-    if as_json:
-        print_json([_public_values(key) for key in keys])
-    else:
-        table(_COLUMNS, [_cells(key, rule) for key in keys for rule in key.rules])
+    rows = (_cells(key, rule) for key in keys for rule in key.rules)
+    print_listing(_COLUMNS, rows, map(_public_values, keys), as_json)
 
 
 @app.command("revoke")
@@ -161,8 +158,7 @@ def revoke(
     """
     if split_token(key_id):  # The confirmation prompt would print the secret.
         raise InvalidArgument("that is a secret token: pass the key's id, which starts with HF")
-    if not yes:
-        typer.confirm(f"Revoke access key {printable(key_id)}?", abort=True)
+    confirm_unless(yes, f"Revoke access key {key_id}?")
     with connection_of(context).cluster() as cluster:
         cluster.keys.revoke(key_id)
     say(f"revoked access key {key_id}")

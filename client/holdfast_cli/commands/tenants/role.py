@@ -10,10 +10,9 @@ import typer
 from holdfast import Role
 from holdfast.errors import InvalidArgument
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Yes
-from holdfast_cli.output.console import human_time, print_json, say, table
+from holdfast_cli.options import AsJson, Yes, confirm_unless
+from holdfast_cli.output.console import human_time, print_json, print_listing, say
 from holdfast_kvstore.settings.option_parsers import time_option
-from holdfast_kvstore.text import printable
 
 app = typer.Typer(
     help="Manage roles, which exchange OIDC tokens for short-lived keys.", no_args_is_help=True
@@ -93,10 +92,7 @@ def list_roles(context: typer.Context, as_json: AsJson = False) -> None:
     """
     with connection_of(context).cluster() as cluster:
         roles = cluster.roles.list()
-    if as_json:
-        print_json([asdict(role) for role in roles])
-    else:
-        table(_COLUMNS, [_cells(role) for role in roles])
+    print_listing(_COLUMNS, map(_cells, roles), map(asdict, roles), as_json)
 
 
 @app.command("delete")
@@ -105,8 +101,7 @@ def delete(context: typer.Context, name: Name, yes: Yes = False) -> None:
 
     Example: [bold]holdfast role delete trainer[/]
     """
-    if not yes:
-        typer.confirm(f"Delete role {printable(name)}, and revoke its keys?", abort=True)
+    confirm_unless(yes, f"Delete role {name}, and revoke its keys?")
     with connection_of(context).cluster() as cluster:
         cluster.roles.delete(name)
     say(f"deleted role {name}")

@@ -9,13 +9,27 @@ import typer
 from holdfast import AdminClient
 from holdfast.errors import InvalidArgument, NotFound
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Overwrite, QuotaBytes, QuotaFiles, Yes, byte_rate
-from holdfast_cli.output.console import fields_of, human_bytes, human_time, print_json, say, table
+from holdfast_cli.options import (
+    AsJson,
+    Overwrite,
+    QuotaBytes,
+    QuotaFiles,
+    Yes,
+    byte_rate,
+    confirm_unless,
+)
+from holdfast_cli.output.console import (
+    fields_of,
+    human_bytes,
+    human_time,
+    print_json,
+    print_listing,
+    say,
+)
 from holdfast_cli.output_file import IssuedKey, KeyFile, issue_key
 from holdfast_kvstore.checks import check_lookup_name
 from holdfast_kvstore.qos import WEIGHT_DEFAULT
 from holdfast_kvstore.settings.option_parsers import size, size_option
-from holdfast_kvstore.text import printable
 from holdfast_proto import accounts_pb2
 from holdfast_proto import meta_pb2 as pb
 
@@ -246,10 +260,7 @@ def list_tenants(context: typer.Context, as_json: AsJson = False) -> None:
     """
     with connection_of(context).admin() as admin:
         tenants = admin.list_tenants()
-    if as_json:
-        print_json([_values(tenant) for tenant in tenants])
-    else:
-        table((*_COLUMNS, *_VOLUME_COLUMNS), [_cells(tenant) for tenant in tenants])
+    print_listing(_COLUMNS + _VOLUME_COLUMNS, map(_cells, tenants), map(_values, tenants), as_json)
 
 
 @app.command("delete")
@@ -266,9 +277,8 @@ def delete(
     Example: [bold]holdfast tenant delete team-a --with-data[/]
     """
     check_lookup_name("name of a tenant", name)
-    if not yes:
-        data = " with all its spaces, volumes and topics" if with_data else ""
-        typer.confirm(f"Delete tenant {printable(name)}{data}?", abort=True)
+    data = " with all its spaces, volumes and topics" if with_data else ""
+    confirm_unless(yes, f"Delete tenant {name}{data}?")
     with connection_of(context).admin() as admin:
         tenant = admin.delete_tenant(name, with_data=with_data).tenant
     if with_data and tenant.state == accounts_pb2.TENANT_STATE_DELETING:

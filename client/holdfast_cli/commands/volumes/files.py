@@ -21,16 +21,15 @@ from holdfast_cli.files.links import followed, in_real_directory, path_to_remove
 from holdfast_cli.files.name_guard import NameGuard
 from holdfast_cli.files.store import CHUNK_BYTES, SCHEME, parse_url, url_of
 from holdfast_cli.files.transfer import Failures
-from holdfast_cli.options import AsJson, Recursive, Yes
+from holdfast_cli.options import AsJson, Recursive, Yes, confirm_unless
 from holdfast_cli.output.console import (
     human_bytes,
     human_time,
     out,
-    print_json,
     print_json_array,
+    print_listing,
     print_row,
     say,
-    table,
     until_pipe_closes,
 )
 from holdfast_kvstore.reasons import Reason
@@ -164,10 +163,9 @@ def du(
         for name, path in parsed or [(name, "") for name in cluster.volumes()]:
             with failures.catching(url_of(name, path)):
                 rows += _usage(cluster.volume(name), path, depth)
-    if as_json:
-        print_json([{"url": url, "bytes": nbytes, "files": files} for url, nbytes, files in rows])
-    else:
-        table(("size", "files", "url"), [(human_bytes(n), files, url) for url, n, files in rows])
+    cells = ((human_bytes(nbytes), files, url) for url, nbytes, files in rows)
+    values = ({"url": url, "bytes": nbytes, "files": files} for url, nbytes, files in rows)
+    print_listing(("size", "files", "url"), cells, values, as_json)
     failures.exit_if_any()
 
 
@@ -206,8 +204,8 @@ def rm(
     """
     parsed, failures = [parse_url(text) for text in urls], Failures()
     for name, path in parsed:
-        if not path and recursive and not yes:
-            typer.confirm(f"Delete all files of volume {name}?", abort=True)
+        if not path and recursive:
+            confirm_unless(yes, f"Delete all files of volume {name}?")
     with connection_of(context).cluster() as cluster:
         for text, (name, path) in zip(urls, parsed, strict=True):
             with failures.catching(text):

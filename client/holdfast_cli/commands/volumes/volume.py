@@ -16,7 +16,7 @@ from holdfast_cli.commands.volumes.names import Name, NameOrSnapshot, plain_name
 from holdfast_cli.connection import connection_of
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_cli.files.store import SCHEME
-from holdfast_cli.options import AsJson, QuotaBytes, QuotaFiles, Yes
+from holdfast_cli.options import AsJson, QuotaBytes, QuotaFiles, Yes, confirm_unless
 from holdfast_cli.output.console import (
     counted,
     human_bytes,
@@ -187,9 +187,8 @@ def delete(
     [bold]holdfast volume delete datasets@monday[/]
     """
     what = f"snapshot {name}" if "@" in name else f"volume {name}"
-    if not yes:
-        content = " with all its files and snapshots" if force and "@" not in name else ""
-        typer.confirm(f"Delete {what}{content}?", abort=True)
+    content = " with all its files and snapshots" if force and "@" not in name else ""
+    confirm_unless(yes, f"Delete {what}{content}?")
     with connection_of(context).cluster() as cluster:
         cluster.delete_volume(name, force=force)
     say(f"deleted {what}")
@@ -231,9 +230,8 @@ def rollback(context: typer.Context, name: Name, snapshot: Snapshot = "", yes: Y
     Example: [bold]holdfast volume rollback datasets monday[/]
     """
     name, snapshot = _volume_and_snapshot(name, snapshot)
-    if not yes:
-        question = f"Roll volume {name} back to {snapshot}, and lose changes that no snapshot has?"
-        typer.confirm(question, abort=True)
+    question = f"Roll volume {name} back to {snapshot}, and lose changes that no snapshot has?"
+    confirm_unless(yes, question)
     with connection_of(context).cluster() as cluster:
         cluster.volume(name).rollback(snapshot)
     say(f"rolled volume {name} back to snapshot {snapshot}")

@@ -21,9 +21,9 @@ from holdfast_cli.output.console import (
     human_time,
     inform,
     print_json,
+    print_listing,
     progress_bars,
     say,
-    table,
 )
 from holdfast_kvstore.settings.option_parsers import time_option
 
@@ -138,10 +138,8 @@ def _list(url: str, as_json: bool) -> None:
         (it.number, it.volume, human_time(it.time_ms), it.files, human_bytes(it.used_bytes))
         for it in states
     ]
-    if as_json:
-        print_json([_values(state) for state in states])
-    else:
-        table(("state", "volume", "taken", "files", "size"), rows)
+    columns = ("state", "volume", "taken", "files", "size")
+    print_listing(columns, rows, map(_values, states), as_json)
     for problem in damage:
         inform(problem)
     if damage:

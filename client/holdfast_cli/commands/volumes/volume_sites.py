@@ -11,7 +11,7 @@ from holdfast import SharingStatus, SiteCopy
 from holdfast.errors import FailedPrecondition
 from holdfast_cli.commands.volumes.names import Name, NameOrSnapshot
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Yes, byte_rate
+from holdfast_cli.options import AsJson, Yes, byte_rate, confirm_unless
 from holdfast_cli.output.console import (
     counted,
     human_bytes,
@@ -200,8 +200,7 @@ def promote(
                 "too. Promote no other replica."
             )
             question = f"Is site {status.home} lost for good? Promote the replica at {status.site}?"
-        if not yes:
-            typer.confirm(question, abort=True)
+        confirm_unless(yes, question)
         say("waiting until the old home must have stopped serving")
         sharing.promote(home_is_lost=True, force=force)
     say(f"the home of volume {name} is site {status.site}")
