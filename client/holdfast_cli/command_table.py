@@ -98,7 +98,7 @@ def _load(name: str, panel: str) -> Any:
     command = pkgutil.resolve_name(f"holdfast_cli.commands.{_PANELS[panel][name]}")
     parent = typer.Typer(rich_markup_mode="rich")
     if isinstance(command, typer.Typer):
-        parent.add_typer(command, name=name, rich_help_panel=panel)
+        parent.add_typer(command, name=name, rich_help_panel=panel, no_args_is_help=True)
     else:
         parent.command(name, rich_help_panel=panel)(command)
     join_paragraphs(parent)

@@ -72,7 +72,7 @@ class ConnectionOptions:
         if (identity := self.identity()) is None:
             raise ConfigInvalid("this command needs --role and --token-file")
         address = self.required("address")
-        exchange = TokenExchange(address, tls=self._tls, deadline_s=self.deadline_s)
+        exchange = TokenExchange(address, tls=self.tls, deadline_s=self.deadline_s)
         with self._explaining_errors(), closing(exchange):
             return exchange.assume_role(identity.role, read_token(identity.token_file))
 
@@ -104,7 +104,7 @@ class ConnectionOptions:
         address, secret = self.required("address"), self.required("secret")
         with (
             self._explaining_errors(),
-            holdfast.AdminClient(address, secret, self.deadline_s, self._tls) as admin,
+            holdfast.AdminClient(address, secret, self.deadline_s, self.tls) as admin,
         ):
             yield admin
 
@@ -136,7 +136,7 @@ class ConnectionOptions:
             transport=transport,
             connections_per_node=connections_per_node,
             rdma_device=rdma_device,
-            tls=self._tls,
+            tls=self.tls,
             timeouts=timeouts or Timeouts(metadata_s=self.deadline_s),
             protocol=protocol,
         )
@@ -161,7 +161,7 @@ class ConnectionOptions:
             ) from error
 
     @property
-    def _tls(self) -> Tls | None:
+    def tls(self) -> Tls | None:
         return Tls(Path(self.ca_file)) if self.ca_file else None
 
 

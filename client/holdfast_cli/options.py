@@ -81,6 +81,11 @@ def home_expanded(path: Path | None) -> Path | None:
     return None if path is None else expand_home(path)
 
 
+def path_option(text: str, *names: str, **more: Any) -> Any:
+    """Returns a `typer.Option` with the help `text`, in whose path `~` is expanded."""
+    return typer.Option(*names, help=text, callback=home_expanded, **more)
+
+
 def confirm_unless(is_confirmed: bool, question: str) -> None:
     """Asks the user, unless an option such as --yes was given. A refusal ends the command."""
     if not is_confirmed:
@@ -182,6 +187,12 @@ QuotaBytes = Annotated[
 ]
 QuotaFiles = Annotated[
     int | None, typer.Option(help="Limit on the number of files; 0 means none.", min=0)
+]
+ExistOk = Annotated[
+    bool, typer.Option("--exist-ok", help="Succeed if it exists; it keeps its settings.")
+]
+AcceptFewHosts = Annotated[
+    bool, typer.Option("--force", help="Accept lower fault tolerance if there are too few hosts.")
 ]
 Overwrite = Annotated[bool, typer.Option("--force", help="Overwrite the file if it exists.")]
 MetricsListen = Annotated[

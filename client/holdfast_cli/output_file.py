@@ -9,18 +9,13 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Annotated, BinaryIO, NamedTuple
 
-import typer
-
 from holdfast.errors import InvalidArgument
-from holdfast_cli.options import home_expanded
+from holdfast_cli.options import path_option
 from holdfast_cli.output.console import inform, say
 
 KeyFile = Annotated[
     Path | None,
-    typer.Option(
-        help="Write the key to this file, readable only by you, instead of printing it.",
-        callback=home_expanded,
-    ),
+    path_option("Write the key to this file, readable only by you, instead of printing it."),
 ]
 
 

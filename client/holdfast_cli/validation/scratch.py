@@ -6,9 +6,8 @@ import contextlib
 import re
 import secrets
 from dataclasses import dataclass
-from pathlib import Path
 
-from holdfast import AdminClient, Cluster, Timeouts, Tls, Transport, connect
+from holdfast import AdminClient, Cluster, Timeouts, Transport, connect
 from holdfast.errors import FailedPrecondition, NotFound
 from holdfast_cli.connection import ConnectionOptions
 
@@ -34,13 +33,13 @@ class ScratchTenant:
 
     def connect(self, transport: Transport = "auto") -> Cluster:
         """Returns a new client of the tenant."""
-        seconds, ca_file = self.deadline_s, self.connection.ca_file
+        seconds = self.deadline_s
         return connect(
             self.connection.address,
             tenant=self.name,
             key=self.key,
             transport=transport,
-            tls=Tls(Path(ca_file)) if ca_file else None,
+            tls=self.connection.tls,
             timeouts=Timeouts(
                 get_s=seconds,
                 put_s=seconds,

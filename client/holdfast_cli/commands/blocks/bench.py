@@ -21,15 +21,10 @@ from holdfast_cli.output.console import inform, print_listing, progress_bars
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.settings.option_parsers import size_option, time_option
 
-app = typer.Typer(help="Run quick benchmarks against a cluster.", no_args_is_help=True)
+app = typer.Typer(help="Run quick benchmarks against a cluster.")
 KEY_BYTES = 32
 EXISTS_BATCH = 256
 _COLUMNS = ("call", "GB/s", "keys/s", "p50", "p99", "served")
-
-
-@app.callback()
-def bench() -> None:
-    """Run quick benchmarks against a cluster."""
 
 
 @app.command("kv")

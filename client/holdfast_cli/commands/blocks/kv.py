@@ -29,9 +29,7 @@ from holdfast_cli.output_file import output_file
 from holdfast_kvstore.settings.config_file import expand_home
 from holdfast_kvstore.settings.option_parsers import size_option
 
-app = typer.Typer(
-    help="Put and get files as blocks of a space, to try things out.", no_args_is_help=True
-)
+app = typer.Typer(help="Put and get files as blocks of a space, to try things out.")
 SpaceName = Annotated[str, typer.Argument(help="The space's name.")]
 Name = Annotated[str, typer.Argument(help="Name of the stored file.")]
 LISTED_MAX = 4096

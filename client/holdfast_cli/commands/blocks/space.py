@@ -9,7 +9,7 @@ import typer
 
 from holdfast.errors import NotFound
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Yes, confirm_unless
+from holdfast_cli.options import AcceptFewHosts, AsJson, Yes, confirm_unless
 from holdfast_cli.output import cache_curve
 from holdfast_cli.output.console import (
     fields_of,
@@ -26,7 +26,7 @@ from holdfast_kvstore.checks import check_lookup_name
 from holdfast_kvstore.settings.option_parsers import size_option, time_option
 from holdfast_proto import meta_pb2 as pb
 
-app = typer.Typer(help="Manage spaces, the KV namespaces of a tenant.", no_args_is_help=True)
+app = typer.Typer(help="Manage spaces, the KV namespaces of a tenant.")
 Name = Annotated[str, typer.Argument(help="The space's name.")]
 BlockSize = Annotated[
     int,
@@ -71,10 +71,7 @@ def create(
         int,
         typer.Option(help="Nodes that must sync a durable block; 0 means all."),
     ] = 0,
-    force: Annotated[
-        bool,
-        typer.Option("--force", help="Accept lower fault tolerance if there are too few hosts."),
-    ] = False,
+    force: AcceptFewHosts = False,
 ) -> None:
     """Create a space, or check that it exists with these properties.
 

@@ -20,7 +20,7 @@ from holdfast_kvstore.settings.option_parsers import time_option
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto.recovery_pb2 import BackupRecord
 
-app = typer.Typer(help="Back up and restore the metadata (operators).", no_args_is_help=True)
+app = typer.Typer(help="Back up and restore the metadata (operators).")
 
 File = Annotated[Path, typer.Argument(help="The backup file.")]
 

@@ -11,7 +11,7 @@ from holdfast_cli.connection import connection_of
 from holdfast_cli.options import confirm_unless
 from holdfast_cli.output.console import human_time, say
 
-app = typer.Typer(help="Settle the cluster's time (operators).", no_args_is_help=True)
+app = typer.Typer(help="Settle the cluster's time (operators).")
 
 
 @app.command("confirm")

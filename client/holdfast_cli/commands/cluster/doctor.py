@@ -14,7 +14,7 @@ from holdfast_cli.checks import Finding, Level
 from holdfast_cli.checks.finding import finding_values, note, show_findings
 from holdfast_cli.connection import ConnectionOptions, connection_of
 from holdfast_cli.exit_codes import ExitCode
-from holdfast_cli.options import AsJson, home_expanded
+from holdfast_cli.options import AsJson, path_option
 from holdfast_cli.output.console import print_json
 
 _INSTALLED = Path("/etc/holdfast")
@@ -22,16 +22,12 @@ _INSTALLED = Path("/etc/holdfast")
 
 def doctor(
     context: typer.Context,
-    flash: Annotated[
-        Path,
-        typer.Option(help="Directory intended for a flash (SSD) file.", callback=home_expanded),
-    ] = Path(),
+    flash: Annotated[Path, path_option("Directory intended for a flash (SSD) file.")] = Path(),
     node_configs: Annotated[
         Path | None,
-        typer.Option(
-            help="Directory with the datanode*.toml files of this host's data nodes.",
+        path_option(
+            "Directory with the datanode*.toml files of this host's data nodes.",
             show_default=str(_INSTALLED),
-            callback=home_expanded,
         ),
     ] = None,
     rdma_device: Annotated[

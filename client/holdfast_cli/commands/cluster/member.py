@@ -15,7 +15,7 @@ from holdfast_cli.output.console import print_listing, say, table
 from holdfast_cli.output.nodes import MEMBER_COLUMNS, member_rows, member_values
 from holdfast_proto import meta_pb2 as pb
 
-app = typer.Typer(help="Manage metadata nodes, the Raft members (operators).", no_args_is_help=True)
+app = typer.Typer(help="Manage metadata nodes, the Raft members (operators).")
 Member = Annotated[int, typer.Argument(help="The member's id.", min=1)]
 
 

@@ -15,7 +15,7 @@ from holdfast_cli.output.durable_capacity import durable_warnings
 from holdfast_cli.output.nodes import node_table, node_values
 from holdfast_kvstore.settings.option_parsers import duration, time_option
 
-app = typer.Typer(help="Manage data nodes (operators).", no_args_is_help=True)
+app = typer.Typer(help="Manage data nodes (operators).")
 _SECONDS_MAX = 2**32 - 1
 Node = Annotated[int, typer.Argument(help="The node's id, as `node list` shows it.", min=1)]
 

@@ -15,7 +15,7 @@ from holdfast.local_cluster.gateway_kinds import GATEWAYS
 from holdfast_cli.checks.finding import finding_values, show_findings
 from holdfast_cli.connection import ConnectionOptions, connection_of
 from holdfast_cli.exit_codes import ExitCode
-from holdfast_cli.options import AsJson, home_expanded
+from holdfast_cli.options import AsJson, path_option
 from holdfast_cli.output.console import counted, print_json, say, styled, table
 from holdfast_kvstore.settings.addresses import split_address
 from holdfast_kvstore.settings.option_parsers import time_option
@@ -37,10 +37,7 @@ Gateways = Annotated[
         "--gateway", help="A further gateway, as NAME=HOST:PORT. Repeatable.", metavar="GATEWAY"
     ),
 ]
-GatewayCa = Annotated[
-    Path | None,
-    typer.Option(help="The gateways' CA, if it is not the cluster's.", callback=home_expanded),
-]
+GatewayCa = Annotated[Path | None, path_option("The gateways' CA, if it is not the cluster's.")]
 DataNodes = Annotated[int, typer.Option(help="Data nodes that must have joined.", min=0)]
 Rdma = Annotated[
     bool, typer.Option("--rdma", help="Measure RDMA instead of TCP, and require it of each node.")

@@ -19,7 +19,7 @@ from holdfast_kvstore.security.bearer import GATEWAY_TOKEN
 from holdfast_kvstore.security.secret import load_secret
 from holdfast_kvstore.settings.option_parsers import time_option
 
-app = typer.Typer(help="Serve the cluster through another protocol.", no_args_is_help=True)
+app = typer.Typer(help="Serve the cluster through another protocol.")
 for _name, _kind in GATEWAYS.items():
     _create = import_module(f"holdfast_gateways.{_name}.command").create
     app.command(_name)(with_shared_options(_kind, _create))

@@ -10,11 +10,10 @@ from typing import Annotated, Any
 
 import typer
 
-from holdfast import Tls
 from holdfast.errors import ConfigInvalid
 from holdfast.local_cluster.gateway_kinds import GatewayKind
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import MetricsListen, MetricsToken, home_expanded
+from holdfast_cli.options import MetricsListen, MetricsToken, path_option
 from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream, default_workers
 from holdfast_gateways.runtime.metrics import MetricsEndpoint
 from holdfast_kvstore.settings.option_parsers import time_option
@@ -29,14 +28,9 @@ SiteListen = Annotated[
     str, typer.Option(help="Address to serve on, always with mutual TLS.", metavar="HOST:PORT")
 ]
 Certificate = Annotated[
-    Path | None,
-    typer.Option(
-        help="PEM certificate chain of the gateway; turns on TLS.", callback=home_expanded
-    ),
+    Path | None, path_option("PEM certificate chain of the gateway; turns on TLS.")
 ]
-PrivateKey = Annotated[
-    Path | None, typer.Option(help="PEM private key of that certificate.", callback=home_expanded)
-]
+PrivateKey = Annotated[Path | None, path_option("PEM private key of that certificate.")]
 CallsMax = Annotated[
     int, typer.Option(help="Calls in progress; further ones are refused.", min=1, max=4096)
 ]
@@ -152,8 +146,7 @@ def _config(
                 "and pass --token file:PATH or env:NAME"
             )
         source = token_from_secret(connection.secret)
-    tls = Tls(Path(connection.ca_file)) if connection.ca_file else None
-    upstream = Upstream(address, tls, connection.deadline_s, token=source)
+    upstream = Upstream(address, connection.tls, connection.deadline_s, token=source)
     # Each worker has its own limits, so an explicit --max option makes one worker the default.
     sources = [context.get_parameter_source(it) for it in context.params if it.startswith("max_")]
     is_limited = any(it is not None and it.name != "DEFAULT" for it in sources)

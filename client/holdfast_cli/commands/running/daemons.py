@@ -8,17 +8,10 @@ import traceback
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
 from holdfast_cli.exit_codes import ExitCode
-from holdfast_cli.options import home_expanded
+from holdfast_cli.options import path_option
 
-Config = Annotated[
-    Path,
-    typer.Option(
-        "--config", help="TOML file; see docs/reference/configuration.md.", callback=home_expanded
-    ),
-]
+Config = Annotated[Path, path_option("TOML file; see docs/reference/configuration.md.", "--config")]
 
 
 def metanode(config: Config) -> None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from holdfast.errors import ConfigInvalid
-from holdfast_cli.options import home_expanded
+from holdfast_cli.options import home_expanded, path_option
 from holdfast_cli.output.console import inform, say, table
 
 if TYPE_CHECKING:
@@ -26,11 +26,8 @@ def init(
     ],
     output: Annotated[
         Path | None,
-        typer.Option(
-            "--output",
-            "-o",
-            help="Folder to write; by default the file's path without its suffix.",
-            callback=home_expanded,
+        path_option(
+            "Folder to write; by default the file's path without its suffix.", "--output", "-o"
         ),
     ] = None,
     renew: Annotated[

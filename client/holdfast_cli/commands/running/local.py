@@ -17,7 +17,7 @@ from holdfast.errors import FailedPrecondition, NotFound
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.background import UpProcess
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import home_expanded
+from holdfast_cli.options import path_option
 from holdfast_cli.output.console import say
 from holdfast_kvstore.settings.option_parsers import time_option
 from holdfast_kvstore.text import printable
@@ -27,10 +27,9 @@ _LOG_PATTERNS = ("up.log", "meta-*.log", "data-*.log", "gateway-*.log")
 
 Data = Annotated[
     Path | None,
-    typer.Option(
-        help="The directory that was passed to `holdfast up --data`.",
+    path_option(
+        "The directory that was passed to `holdfast up --data`.",
         show_default="from the context file",
-        callback=home_expanded,
     ),
 ]
 

@@ -23,7 +23,7 @@ from holdfast.local_cluster.supervisor import Supervisor
 from holdfast_cli.background import Detached, UpProcess, hold_lock
 from holdfast_cli.checks.local_layout import changes_of, check_arenas
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import home_expanded
+from holdfast_cli.options import path_option
 from holdfast_cli.output.console import inform, say, styled
 from holdfast_kvstore.settings.option_parsers import size_option
 
@@ -50,11 +50,7 @@ Flash = Annotated[
 ]
 Data = Annotated[
     Path | None,
-    typer.Option(
-        help="Directory that keeps the cluster across restarts.",
-        show_default="temporary",
-        callback=home_expanded,
-    ),
+    path_option("Directory that keeps the cluster across restarts.", show_default="temporary"),
 ]
 Serve = Annotated[
     list[str] | None,
@@ -73,10 +69,8 @@ Issuers = Annotated[
 ]
 ContextOutput = Annotated[
     Path | None,
-    typer.Option(
-        help="Context file to write, instead of context.toml in ~/.config/holdfast.",
-        show_default=False,
-        callback=home_expanded,
+    path_option(
+        "Context file to write, instead of context.toml in ~/.config/holdfast.", show_default=False
     ),
 ]
 

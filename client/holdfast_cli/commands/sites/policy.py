@@ -10,11 +10,11 @@ import typer
 from holdfast.errors import DeadlineExceeded, FailedPrecondition
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
-from holdfast_cli.output.console import inform, print_json, say, table
+from holdfast_cli.output.console import fields_of, inform, print_json, say, table
 from holdfast_kvstore.settings.option_parsers import time_option
 from holdfast_proto import residency_pb2 as pb
 
-app = typer.Typer(help="Keep data at the sites where it may be (operators).", no_args_is_help=True)
+app = typer.Typer(help="Keep data at the sites where it may be (operators).")
 _FIELDS = ("store", "cache", "read", "replicas")
 _LOOK_S = 0.2
 
@@ -147,8 +147,7 @@ def explain(
     with connection_of(context).admin() as admin:
         verdicts = admin.policies.explain(tenant, volume, site)
     if as_json:
-        fields = ("site", "action", "is_allowed", "reason")
-        print_json([{field: getattr(each, field) for field in fields} for each in verdicts])
+        print_json([fields_of(each, "site action is_allowed reason") for each in verdicts])
         return
     for each in verdicts:
         say(f"{each.site} {'may' if each.is_allowed else 'may not'} {each.action}: {each.reason}")

@@ -14,13 +14,11 @@ from holdfast.local_cluster.daemon_configs import loopback
 from holdfast_cli.commands.running.env import running_directory
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
-from holdfast_cli.output.console import human_bytes, inform, print_json, say, table
+from holdfast_cli.output.console import fields_of, human_bytes, inform, print_json, say, table
 from holdfast_kvstore.settings.option_parsers import time_option
 from holdfast_proto import sites_pb2 as pb
 
-app = typer.Typer(
-    help="Pair clusters, so that they can share volumes (operators).", no_args_is_help=True
-)
+app = typer.Typer(help="Pair clusters, so that they can share volumes (operators).")
 _TOKEN_CHARACTERS_MAX = 1 << 16
 Name = Annotated[str, typer.Argument(help="The site's name.")]
 Tenant = Annotated[str, typer.Argument(help="The tenant, which has this name at both sites.")]
@@ -201,6 +199,5 @@ def _described(info: pb.SiteInfo) -> dict[str, object]:
 
 
 def _described_peer(peer: pb.PeerStatus) -> dict[str, object]:
-    fields = ("is_up", "problem", "sent_bytes", "received_bytes")
-    link = {field: getattr(peer.link, field) for field in fields}
+    link = fields_of(peer.link, "is_up problem sent_bytes received_bytes")
     return _described(peer.info) | {"is_local": False, "tenants": list(peer.tenants), **link}

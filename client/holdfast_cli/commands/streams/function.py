@@ -20,7 +20,7 @@ from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_kvstore.security.secret import load_api_key
 from holdfast_kvstore.settings.option_parsers import time_option
 
-app = typer.Typer(help="Run and manage functions, which events call.", no_args_is_help=True)
+app = typer.Typer(help="Run and manage functions, which events call.")
 Name = Annotated[str, typer.Argument(help="The function's name.", metavar="NAME")]
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 

@@ -15,7 +15,7 @@ import typer
 from holdfast import Record, TopicInfo
 from holdfast.errors import InvalidArgument
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Yes, confirm_unless
+from holdfast_cli.options import AsJson, ExistOk, Yes, confirm_unless
 from holdfast_cli.output.console import (
     counted,
     human_bytes,
@@ -37,11 +37,24 @@ from holdfast_kvstore.settings.option_parsers import duration, size, size_option
 from holdfast_kvstore.streams.settings import SETTINGS, UNLIMITED_MS
 from holdfast_kvstore.text import printable
 
-app = typer.Typer(help="Manage topics, the event streams of a tenant.", no_args_is_help=True)
+app = typer.Typer(help="Manage topics, the event streams of a tenant.")
 _COLUMNS = ("topic", "partitions", "size", "retention", "redundancy")
 _TABLE_COLUMNS = ("table", "lag")
 _READ_BYTES = 1 << 20
 _UNLIMITED = "unlimited"
+_SETTING_OF_OPTION = {
+    "retention": "retention_ms",
+    "retention_size": "retention_bytes",
+    "max_batch": "max_batch_bytes",
+    "delete_retention": "delete_retention_ms",
+    "min_compaction_lag": "min_compaction_lag_ms",
+    "max_compaction_lag": "max_compaction_lag_ms",
+    "min_dirty_ratio": "min_cleanable_dirty_ratio",
+    "offsets_retention": "offsets_retention_ms",
+    "table_name": "table",
+    "table_interval": "table_interval_ms",
+    "table_hold": "table_hold_ms",
+} | {it: it for it in ("partitions", "audit", "cleanup_policy", "timestamp_type", "redundancy")}
 
 Name = Annotated[str, typer.Argument(help="The topic's name.")]
 Partitions = Annotated[int | None, typer.Option(help="At first 1; at most 1024.", min=1)]
@@ -117,6 +130,11 @@ TableHold = Annotated[
 ]
 
 
+def _settings(context: typer.Context) -> dict[str, Any]:
+    """Returns the options that `create` and `update` share, under their names in the client."""
+    return {setting: context.params[option] for option, setting in _SETTING_OF_OPTION.items()}
+
+
 @app.command("create")
 def create(
     context: typer.Context,
@@ -134,9 +152,7 @@ def create(
     timestamp_type: TimestampType = None,
     offsets_retention: OffsetsRetention = None,
     redundancy: Annotated[str | None, typer.Option(help="As for `volume create`.")] = None,
-    exist_ok: Annotated[
-        bool, typer.Option("--exist-ok", help="Succeed if it exists; it keeps its settings.")
-    ] = False,
+    exist_ok: ExistOk = False,
     force: Annotated[bool, typer.Option("--force", help="As for `volume create`.")] = False,
     table_name: Table = None,
     table_interval: TableInterval = None,
@@ -147,27 +163,7 @@ def create(
     Example: [bold]holdfast topic create events --partitions 8 --retention 30d[/]
     """
     with connection_of(context).cluster() as cluster:
-        info = cluster.streams.create(
-            name,
-            exist_ok=exist_ok,
-            partitions=partitions,
-            retention_ms=retention,
-            retention_bytes=retention_size,
-            max_batch_bytes=max_batch,
-            audit=audit,
-            redundancy=redundancy,
-            force=force,
-            cleanup_policy=cleanup_policy,
-            delete_retention_ms=delete_retention,
-            min_compaction_lag_ms=min_compaction_lag,
-            max_compaction_lag_ms=max_compaction_lag,
-            min_cleanable_dirty_ratio=min_dirty_ratio,
-            timestamp_type=timestamp_type,
-            offsets_retention_ms=offsets_retention,
-            table=table_name,
-            table_interval_ms=table_interval,
-            table_hold_ms=table_hold,
-        )
+        info = cluster.streams.create(name, exist_ok=exist_ok, force=force, **_settings(context))
     say(f"topic {name} is ready, with {counted(info.partitions, 'partition')}")
 
 
@@ -198,24 +194,7 @@ def update(
 
     Example: [bold]holdfast topic update events --retention unlimited[/]
     """
-    settings: dict[str, Any] = {
-        "partitions": partitions,
-        "retention_ms": retention,
-        "retention_bytes": retention_size,
-        "max_batch_bytes": max_batch,
-        "audit": audit,
-        "cleanup_policy": cleanup_policy,
-        "delete_retention_ms": delete_retention,
-        "min_compaction_lag_ms": min_compaction_lag,
-        "max_compaction_lag_ms": max_compaction_lag,
-        "min_cleanable_dirty_ratio": min_dirty_ratio,
-        "timestamp_type": timestamp_type,
-        "offsets_retention_ms": offsets_retention,
-        "table": table_name,
-        "table_interval_ms": table_interval,
-        "table_hold_ms": table_hold,
-        "redundancy": redundancy,
-    }
+    settings = _settings(context)
     if set(settings.values()) == {None}:
         raise InvalidArgument("nothing to change: pass a setting, such as --retention")
     with connection_of(context).cluster() as cluster:

@@ -13,9 +13,7 @@ from holdfast_cli.options import AsJson, Yes, confirm_unless
 from holdfast_cli.output.console import print_listing, say
 from holdfast_kvstore.triggers import KINDS
 
-app = typer.Typer(
-    help="Manage triggers, which publish changes or a schedule to a topic.", no_args_is_help=True
-)
+app = typer.Typer(help="Manage triggers, which publish changes or a schedule to a topic.")
 Name = Annotated[str, typer.Argument(help="The trigger's name.", metavar="NAME")]
 Kinds = Annotated[
     list[str] | None,

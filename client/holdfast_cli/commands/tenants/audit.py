@@ -20,7 +20,7 @@ from holdfast import AuditLog, AuditRecord, AuditRetention
 from holdfast.errors import InvalidArgument
 from holdfast_cli.connection import connection_of
 from holdfast_cli.exit_codes import ExitCode
-from holdfast_cli.options import AsJson, home_expanded
+from holdfast_cli.options import AsJson, path_option
 from holdfast_cli.output.console import (
     counted,
     human_bytes,
@@ -39,8 +39,7 @@ from holdfast_kvstore.settings.units import parse_duration
 from holdfast_kvstore.text import as_utf8
 
 app = typer.Typer(
-    help="Read and verify the audit log: all of it with the cluster secret, or else your tenant's.",
-    no_args_is_help=True,
+    help="Read and verify the audit log: all of it with the cluster secret, or else your tenant's."
 )
 _COLUMNS = ("time", "tenant", "actor", "from", "protocol", "action", "outcome", "object")
 _WIDTHS = (-19, -12, -24, -15, -8, -16, -10)
@@ -67,10 +66,6 @@ def _filter(help_text: str, *names: str) -> Any:
 
 def _time(help_text: str) -> Any:
     return typer.Option(help=help_text, parser=_time_ms, metavar="TIME", show_default=False)
-
-
-def _size(help_text: str) -> Any:
-    return size_option(help_text)
 
 
 @contextmanager
@@ -184,10 +179,7 @@ def verify(
     context: typer.Context,
     checkpoint: Annotated[
         Path | None,
-        typer.Option(
-            help="Also compare with this file if it exists. If all is intact, update it.",
-            callback=home_expanded,
-        ),
+        path_option("Also compare with this file if it exists. If all is intact, update it."),
     ] = None,
     as_json: AsJson = False,
 ) -> None:
@@ -240,10 +232,14 @@ def _write_checkpoint(path: Path, text: str) -> None:
 def retention(
     context: typer.Context,
     max_age: Annotated[int | None, time_option("How long records are kept, such as 90d.")] = None,
-    max_log_size: Annotated[int | None, _size("Size of one log in the metadata store.")] = None,
-    max_total_size: Annotated[int | None, _size("Size of all logs in the metadata store.")] = None,
+    max_log_size: Annotated[
+        int | None, size_option("Size of one log in the metadata store.")
+    ] = None,
+    max_total_size: Annotated[
+        int | None, size_option("Size of all logs in the metadata store.")
+    ] = None,
     max_archive_size: Annotated[
-        int | None, _size("Size of one log on the data nodes; 0 for 1/32 of the flash.")
+        int | None, size_option("Size of one log on the data nodes; 0 for 1/32 of the flash.")
     ] = None,
     as_json: AsJson = False,
 ) -> None:

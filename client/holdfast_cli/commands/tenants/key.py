@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import asdict
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -16,9 +16,7 @@ from holdfast_cli.output_file import IssuedKey, KeyFile, issue_key
 from holdfast_kvstore.objects.access import split_token
 from holdfast_kvstore.settings.option_parsers import time_option
 
-app = typer.Typer(
-    help="Manage access keys, which permit less than a tenant's API key.", no_args_is_help=True
-)
+app = typer.Typer(help="Manage access keys, which permit less than a tenant's API key.")
 _COLUMNS = (
     "key",
     "actions",
@@ -31,30 +29,21 @@ _COLUMNS = (
     "last used",
     "description",
 )
-Volumes = Annotated[
-    list[str] | None,
-    typer.Option("--volume", help="A volume, which may end with *. Repeatable.", metavar="NAME"),
-]
+
+
+def _repeatable(name: str, text: str, metavar: str = "NAME", **more: Any) -> Any:
+    return typer.Option(name, help=f"{text}. Repeatable.", metavar=metavar, **more)
+
+
+Volumes = Annotated[list[str] | None, _repeatable("--volume", "A volume, which may end with *")]
 Prefixes = Annotated[
-    list[str] | None,
-    typer.Option("--prefix", help="What paths must start with. Repeatable.", metavar="PATH"),
+    list[str] | None, _repeatable("--prefix", "What paths must start with", "PATH")
 ]
-Spaces = Annotated[
-    list[str] | None,
-    typer.Option("--space", help="A KV space, which may end with *. Repeatable.", metavar="NAME"),
-]
-Topics = Annotated[
-    list[str] | None,
-    typer.Option("--topic", help="A topic, which may end with *. Repeatable.", metavar="NAME"),
-]
+Spaces = Annotated[list[str] | None, _repeatable("--space", "A KV space, which may end with *")]
+Topics = Annotated[list[str] | None, _repeatable("--topic", "A topic, which may end with *")]
 Groups = Annotated[
     list[str] | None,
-    typer.Option(
-        "--group",
-        help="A consumer group, which may end with *. Repeatable.",
-        show_default="any",
-        metavar="NAME",
-    ),
+    _repeatable("--group", "A consumer group, which may end with *", show_default="any"),
 ]
 Actions = Annotated[
     list[str] | None,

@@ -14,9 +14,7 @@ from holdfast_cli.options import AsJson, Yes, confirm_unless
 from holdfast_cli.output.console import human_time, print_json, print_listing, say
 from holdfast_kvstore.settings.option_parsers import time_option
 
-app = typer.Typer(
-    help="Manage roles, which exchange OIDC tokens for short-lived keys.", no_args_is_help=True
-)
+app = typer.Typer(help="Manage roles, which exchange OIDC tokens for short-lived keys.")
 _COLUMNS = ("role", "issuer", "audience", "claims", "rules", "lifetime", "last used", "description")
 Name = Annotated[str, typer.Argument(help="The role's name.")]
 Claims = Annotated[

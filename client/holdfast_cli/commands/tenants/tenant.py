@@ -33,7 +33,7 @@ from holdfast_kvstore.settings.option_parsers import size, size_option
 from holdfast_proto import accounts_pb2
 from holdfast_proto import meta_pb2 as pb
 
-app = typer.Typer(help="Manage tenants, API keys and quotas (operators).", no_args_is_help=True)
+app = typer.Typer(help="Manage tenants, API keys and quotas (operators).")
 Name = Annotated[str, typer.Argument(help="The tenant's name.")]
 _QUOTA_HELP = "Quota on each data node, such as 64GiB; a plain number is MiB; 0 means unlimited."
 _COLUMNS = (
@@ -47,6 +47,8 @@ _COLUMNS = (
     "flash used",
 )
 _VOLUME_COLUMNS = ("volumes", "volume size", "files", "stored", "metadata")
+_VOLUME_FIELDS = "volumes used_bytes topics topic_bytes files quota_bytes quota_files"
+_USAGE_FIELDS = "memory_bytes node_memory_bytes_max flash_bytes node_flash_bytes_max"
 _STATES = {
     accounts_pb2.TENANT_STATE_SUSPENDED: "suspended",
     accounts_pb2.TENANT_STATE_DELETING: "deleting",
@@ -326,15 +328,11 @@ def _cells(tenant: pb.TenantInfo) -> tuple[object, ...]:
 
 
 def _values(tenant: pb.TenantInfo) -> dict[str, object]:
-    usage = {
-        **fields_of(tenant.usage, "memory_bytes node_memory_bytes_max flash_bytes"),
-        **fields_of(tenant.usage, "node_flash_bytes_max"),
-    }
     account = {it.name: getattr(tenant.account, it.name) for it in tenant.account.DESCRIPTOR.fields}
     return {
         **fields_of(tenant, "name number spaces limit_bytes keys created_at_ms"),
-        "usage": usage if tenant.HasField("usage") else None,
-        "volumes": _volume_values(tenant.volumes),
+        "usage": fields_of(tenant.usage, _USAGE_FIELDS) if tenant.HasField("usage") else None,
+        "volumes": fields_of(tenant.volumes, _VOLUME_FIELDS),
         "qos": _qos_values(tenant.qos),
         "account": account if tenant.HasField("account") else None,
         "state": _STATES.get(tenant.state, "active"),
@@ -354,12 +352,6 @@ def _qos_text(settings: pb.TenantQos) -> str:
     bandwidth = rate if settings.max_bandwidth else "no bandwidth limit"
     ops = f"at most {settings.max_ops} operations/s" if settings.max_ops else "no operation limit"
     return f"weight {settings.weight or WEIGHT_DEFAULT}, {bandwidth}, {ops}"
-
-
-def _volume_values(usage: pb.VolumeUsage) -> dict[str, int]:
-    return {
-        **fields_of(usage, "volumes used_bytes topics topic_bytes files quota_bytes quota_files"),
-    }
 
 
 def _volume_bytes(usage: pb.VolumeUsage) -> str:

@@ -18,7 +18,7 @@ from holdfast_kvstore.objects.access import split_token
 from holdfast_kvstore.security.secret import load_api_key
 from holdfast_kvstore.settings.option_parsers import time_option
 
-app = typer.Typer(help="Run a part of the CSI driver for Kubernetes.", no_args_is_help=True)
+app = typer.Typer(help="Run a part of the CSI driver for Kubernetes.")
 _DRIVER = "csi.holdfast"
 
 Socket = Annotated[Path, typer.Option(help="The Unix socket to listen on.")]

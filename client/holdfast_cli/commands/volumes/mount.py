@@ -20,7 +20,7 @@ from holdfast_cli.connection import ConnectionOptions, connection_of
 from holdfast_cli.files.links import followed
 from holdfast_cli.files.name_guard import NameGuard
 from holdfast_cli.files.store import parse_url
-from holdfast_cli.options import MetricsListen, MetricsToken, home_expanded
+from holdfast_cli.options import MetricsListen, MetricsToken, home_expanded, path_option
 from holdfast_cli.output.console import inform
 from holdfast_gateways.fuse import mount_points
 from holdfast_gateways.fuse.config import MountConfig
@@ -72,10 +72,7 @@ NameCache = Annotated[
 ]
 Log = Annotated[
     Path | None,
-    typer.Option(
-        help="The log of a background mount. By default ~/.local/state/holdfast/mount.log.",
-        callback=home_expanded,
-    ),
+    path_option("The log of a background mount. By default ~/.local/state/holdfast/mount.log."),
 ]
 Replace = Annotated[
     bool,

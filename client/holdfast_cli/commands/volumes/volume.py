@@ -16,7 +16,15 @@ from holdfast_cli.commands.volumes.names import Name, NameOrSnapshot, plain_name
 from holdfast_cli.connection import connection_of
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_cli.files.store import SCHEME
-from holdfast_cli.options import AsJson, QuotaBytes, QuotaFiles, Yes, confirm_unless
+from holdfast_cli.options import (
+    AcceptFewHosts,
+    AsJson,
+    ExistOk,
+    QuotaBytes,
+    QuotaFiles,
+    Yes,
+    confirm_unless,
+)
 from holdfast_cli.output.console import (
     counted,
     human_bytes,
@@ -38,7 +46,7 @@ from holdfast_cli.output.reencoding import (
 )
 from holdfast_kvstore.objects.names import split_volume_name
 
-app = typer.Typer(help="Manage volumes, the file trees of a tenant.", no_args_is_help=True)
+app = typer.Typer(help="Manage volumes, the file trees of a tenant.")
 _COLUMNS = ("volume", "size", "files", "snapshots", "redundancy", "quota", "created")
 _CHANGE_WIDTHS = (8, -19, -10)
 
@@ -69,13 +77,8 @@ def create(
     quota_files: QuotaFiles = None,
     changes_kept: ChangesKept = None,
     audit: Audit = None,
-    exist_ok: Annotated[
-        bool, typer.Option("--exist-ok", help="Succeed if it exists; it keeps its settings.")
-    ] = False,
-    force: Annotated[
-        bool,
-        typer.Option("--force", help="Accept lower fault tolerance if there are too few hosts."),
-    ] = False,
+    exist_ok: ExistOk = False,
+    force: AcceptFewHosts = False,
 ) -> None:
     """Create a volume.
 
