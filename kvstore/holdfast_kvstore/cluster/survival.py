@@ -12,7 +12,7 @@ from typing import Literal
 import numpy as np
 import numpy.typing as npt
 
-from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Int32Array, Node, absent
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Int32Array, absent
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_proto import meta_pb2
 from holdfast_proto.recovery_pb2 import ScanSummary
@@ -52,7 +52,8 @@ def survival_of(
     replaced = map_.previous[:, : redundancy.owners]
     is_replacing = (replaced != HOLE) & ~is_up[replaced]
     whole[is_replacing & absent(owners, replaced)] = HOLE
-    hosts, racks = _hosts(map_.nodes), _racks(map_.nodes)
+    hosts = _numbered([node.failure_host for node in map_.nodes])
+    racks = _numbered([node.rack for node in map_.nodes])
     return Survival(
         placed=placed,
         hosts=_tolerated(hosts, owners, redundancy.data),
@@ -61,14 +62,6 @@ def survival_of(
         racks_now=_tolerated(racks, whole, redundancy.data),
         groups_lost=int(((up != HOLE).sum(axis=1) < redundancy.data).sum()),
     )
-
-
-def _hosts(nodes: tuple[Node, ...]) -> _Int64Array:
-    return _numbered([node.failure_host for node in nodes])
-
-
-def _racks(nodes: tuple[Node, ...]) -> _Int64Array:
-    return _numbered([node.rack for node in nodes])
 
 
 def _numbered(labels: list[object]) -> _Int64Array:

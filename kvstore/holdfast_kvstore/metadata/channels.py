@@ -205,17 +205,13 @@ def _public_error(error: grpc.RpcError, address: str) -> HoldfastError:
     """Returns the error that the server raised, or else one that matches the gRPC status."""
     status = error.code()
     details = error.details() or ""
-    trailers = _trailers(error)
+    trailers: dict[str, str | bytes] = {it.key: it.value for it in error.trailing_metadata() or ()}
     code = trailers.get("holdfast-code")
     if isinstance(code, str):
         return from_wire(code, details, _details(trailers.get("holdfast-details-bin")))
     kind = _BY_STATUS.get(status, Internal)
     text = f"metadata node {address} responded with {status.name}: {details}"
     return kind(text, reason=Reason.UNREACHED) if kind is Unavailable else kind(text)
-
-
-def _trailers(error: grpc.RpcError) -> dict[str, str | bytes]:
-    return {item.key: item.value for item in error.trailing_metadata() or ()}
 
 
 def _details(packed: str | bytes | None) -> dict[str, str]:

@@ -7,7 +7,7 @@ hosts, so a small cluster falls back to hosts and then to nodes.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -68,6 +68,24 @@ class Domains:
         """Whether reordering the nodes of a valid row can make it invalid."""
         return 1 < self.rack_places < self.width or 1 < self.host_places < self.width
 
+    @property
+    def distinct_places(self) -> list[tuple[Int64Array, int]]:
+        """The nodes' racks and hosts, each with the number of places in which they must differ."""
+        return [(self.racks, self.rack_places), (self.hosts, self.host_places)]
+
+    def kind_at(self, place: int) -> Int64Array:
+        """Returns each node's rack, host or index: whichever must be new to a row at `place`."""
+        if place < self.rack_places:
+            return self.racks
+        return self.hosts if place < self.host_places else np.arange(self.node_count)
+
+    def are_valid_at(self, rows: Int32Array, places: Iterable[int]) -> BoolArray:
+        """Returns bool[n]: whether no owner at `places` conflicts with another of its row."""
+        valid = np.ones(len(rows), dtype=np.bool_)
+        for place in places:
+            valid &= ~self.conflicts(rows, place, rows[:, place].astype(np.int64))
+        return valid
+
     def conflicts(self, rows: Int32Array, place: int, nodes: Int64Array) -> BoolArray:
         """Returns bool[n]: whether putting nodes[i] at `place` would make rows[i] invalid.
 
@@ -102,11 +120,7 @@ class Domains:
 
     def is_valid(self, row: list[int]) -> bool:
         """Returns whether one row is valid, ignoring its holes."""
-        for kind, places in (
-            (self.racks, self.rack_places),
-            (self.hosts, self.host_places),
-            (None, len(row)),
-        ):
+        for kind, places in (*self.distinct_places, (None, len(row))):
             head = [node for node in row[:places] if node != HOLE]
             distinct = set(head) if kind is None else {int(kind[node]) for node in head}
             if len(distinct) < len(head):

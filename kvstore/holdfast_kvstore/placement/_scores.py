@@ -49,13 +49,7 @@ def draw(domains: Domains, group_count: int) -> Int32Array:
         groups = np.arange(start, min(group_count, start + at_once))
         preference = scores(domains, groups[:, None], nodes[None, :])
         for place in range(domains.width):
-            # `kind` is the domain in which this place must differ from the earlier ones.
-            if place < domains.rack_places:
-                kind = domains.racks
-            elif place < domains.host_places:
-                kind = domains.hosts
-            else:
-                kind = nodes
+            kind = domains.kind_at(place)
             able = preference.copy() if domains.order_matters else preference
             for column in rows[groups, :place].T:
                 able[kind[column][:, None] == kind] = np.inf

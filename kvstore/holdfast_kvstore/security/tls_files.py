@@ -105,7 +105,7 @@ def _parse(pem: bytes) -> Iterator[x509.Certificate]:
     """Yields the certificates. It skips malformed ones, which old system CA bundles contain."""
     from cryptography import x509
 
-    for block in _CERTIFICATE.findall(pem):
+    for block in each_certificate(pem):
         with contextlib.suppress(ValueError, x509.InvalidVersion):
             yield x509.load_pem_x509_certificate(block)
 

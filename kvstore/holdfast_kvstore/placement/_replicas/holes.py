@@ -34,9 +34,9 @@ def fill_holes(table: Table) -> None:
     """Gives every row as many owners as there can be."""
     holes = np.argwhere(table.rows == HOLE)
     reorder = len(holes) <= REORDERED_MAX
-    holes_of_row = np.bincount(holes[:, 0], minlength=len(table.rows)) if len(holes) else None
+    holes_of_row = np.bincount(holes[:, 0], minlength=len(table.rows))
     for group, place in holes.tolist():
-        alone = holes_of_row is not None and holes_of_row[group] == 1
+        alone = holes_of_row[group] == 1
         row = _best_row(table, group, place, reorder and alone)
         if row is not None:
             table.put_rows(np.array([group]), row[None, :])

@@ -104,8 +104,7 @@ def _insert(
     valid = ~table.domains.conflicts(after, variant.place, np.array(node))
     valid &= ~(rows == node).any(axis=1)
     if table.domains.order_matters:
-        for place in range(table.domains.width):
-            valid &= ~table.domains.conflicts(after, place, after[:, place].astype(np.int64))
+        valid &= table.domains.are_valid_at(after, range(table.domains.width))
     groups, after, losers = groups[valid], after[valid], variant.losers(rows[valid])
     order = np.argsort(scores(table.domains, groups, np.array(node)), kind="stable")
     groups, after, losers = groups[order], after[order], losers[order]

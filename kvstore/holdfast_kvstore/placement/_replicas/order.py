@@ -17,7 +17,7 @@ import numpy.typing as npt
 from holdfast_kvstore.cluster.cluster_map import HOLE
 from holdfast_kvstore.placement._domains import BoolArray, Int64Array
 from holdfast_kvstore.placement._replicas.reorder import reorder_rows
-from holdfast_kvstore.placement._replicas.table import Table, was_among
+from holdfast_kvstore.placement._replicas.table import Table
 
 PHASES_MAX = 10_000
 """The most rounds of search for one prefix. Each round applies at least one path."""
@@ -82,7 +82,7 @@ def _edges(table: Table, prefix: int, pairs: list[tuple[int, int]]) -> _Edges:
             valid &= _stays_valid(table, place, behind)
         found = np.flatnonzero(valid)
         groups.append(found)
-        frees.append(_is_free(table, found, place, behind, prefix))
+        frees.append(table.is_free_swap(found, place, behind, prefix))
     group = np.concatenate(groups)
     places, behind_of = np.repeat(np.array(pairs), [len(found) for found in groups], axis=0).T
     return _Edges(
@@ -95,24 +95,11 @@ def _edges(table: Table, prefix: int, pairs: list[tuple[int, int]]) -> _Edges:
     )
 
 
-def _is_free(table: Table, groups: Int64Array, place: int, behind: int, prefix: int) -> BoolArray:
-    """Returns bool[groups]: whether the swap moves no additional data."""
-    if table.before is None:
-        return np.ones(len(groups), dtype=np.bool_)
-    before = table.before[groups, : prefix + 1]
-    was = was_among(before, table.rows[groups][:, [place, behind]])
-    free: BoolArray = ~was[:, 0] | was[:, 1]
-    return free
-
-
 def _stays_valid(table: Table, first: int, second: int) -> BoolArray:
     """Returns bool[groups]: whether each row stays valid if these two places are swapped."""
     swapped = table.rows.copy()
     swapped[:, [first, second]] = swapped[:, [second, first]]
-    valid = np.ones(len(swapped), dtype=np.bool_)
-    for place in (first, second):
-        valid &= ~table.domains.conflicts(swapped, place, swapped[:, place].astype(np.int64))
-    return valid
+    return table.domains.are_valid_at(swapped, (first, second))
 
 
 def _apply_paths(

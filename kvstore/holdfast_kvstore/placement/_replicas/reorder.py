@@ -15,7 +15,7 @@ import numpy as np
 from holdfast_kvstore.cluster.cluster_map import HOLE
 from holdfast_kvstore.placement._domains import BoolArray, Int64Array
 from holdfast_kvstore.placement._replicas.insert import rank_within
-from holdfast_kvstore.placement._replicas.table import Table, was_among
+from holdfast_kvstore.placement._replicas.table import Table
 
 PASSES_MAX = 32
 """The maximum number of rounds for one order. Each takes the rows that earlier ones had to skip."""
@@ -88,9 +88,7 @@ def _reorder(
     rows = table.rows[groups]
     after = rows[:, list(order)]
     if table.domains.order_matters:
-        valid = np.ones(len(groups), dtype=np.bool_)
-        for place in range(table.domains.width):
-            valid &= ~table.domains.conflicts(after, place, after[:, place].astype(np.int64))
+        valid = table.domains.are_valid_at(after, range(table.domains.width))
         groups, rows, after = groups[valid], rows[valid], after[valid]
     chosen = np.ones(len(groups), dtype=np.bool_)
     for each in exchanges:
@@ -105,8 +103,5 @@ def _are_free(table: Table, groups: Int64Array, exchanges: list[_Exchange]) -> B
     """Returns bool[groups]: whether the exchanges move no additional data."""
     free = np.ones(len(groups), dtype=np.bool_)
     for each in exchanges:
-        if table.before is not None:
-            nodes = table.rows[groups][:, [each.leaves, each.enters]]
-            was = was_among(table.before[groups, : each.prefix + 1], nodes)
-            free &= ~was[:, 0] | was[:, 1]
+        free &= table.is_free_swap(groups, each.leaves, each.enters, each.prefix)
     return free

@@ -33,7 +33,7 @@ class Behind:
         """
         row = self.rows[group]
         out = np.zeros(self.domains.node_count, dtype=np.bool_)
-        for kind, places in self._distinct():
+        for kind, places in self.domains.distinct_places:
             behind = row[self.settled : places]
             out |= np.isin(kind, kind[behind[behind != HOLE]])
         out[row[row != HOLE]] = False
@@ -43,16 +43,11 @@ class Behind:
         """Returns bool[groups]: the rows in which `node` would displace a later owner."""
         rows = self.rows[groups]
         out = np.zeros(len(groups), dtype=np.bool_)
-        for kind, places in self._distinct():
+        for kind, places in self.domains.distinct_places:
             behind = rows[:, self.settled : places]
             out |= ((kind[behind] == kind[node]) & (behind != HOLE)).any(axis=1)
         out &= ~(rows == node).any(axis=1)
         return out
-
-    def _distinct(self) -> list[tuple[Int64Array, int]]:
-        """Returns the nodes' racks and hosts, each with the number of places that must differ."""
-        domains = self.domains
-        return [(domains.racks, domains.rack_places), (domains.hosts, domains.host_places)]
 
 
 class Table:
@@ -121,6 +116,14 @@ class Table:
         self.place_loads[first, b] += 1
         self.place_loads[second, b] -= 1
         self.place_loads[second, a] += 1
+
+    def is_free_swap(self, groups: Int64Array, leaves: int, enters: int, prefix: int) -> BoolArray:
+        """Returns bool[groups]: whether swapping two places moves no more data in `prefix`."""
+        if self.before is None:
+            return np.ones(len(groups), dtype=np.bool_)
+        was = was_among(self.before[groups, : prefix + 1], self.rows[groups][:, [leaves, enters]])
+        free: BoolArray = ~was[:, 0] | was[:, 1]
+        return free
 
     def fresh(self) -> BoolArray:
         """Returns bool[groups, width]: the new owners, which can be replaced at no extra cost."""

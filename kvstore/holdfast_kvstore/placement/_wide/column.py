@@ -65,10 +65,7 @@ class Column:
         loads = np.bincount(settled[settled != HOLE], minlength=domains.node_count)
         limits = [
             (kind, _most(kind, shares[place], len(rows)))
-            for kind, places in (
-                (domains.racks, domains.rack_places),
-                (domains.hosts, domains.host_places),
-            )
+            for kind, places in domains.distinct_places
             if places <= place
         ]
         needed, lacking = _needed(domains, settled, shares[end - 1], end)
@@ -118,7 +115,8 @@ class Column:
         With `spread`, no rack or host may exceed its share of a row.
         """
         settled = self.rows[groups, : self.place]
-        free: BoolArray = (_present(self._kind, settled) == 0)[:, self._kind]
+        distinct = self.domains.kind_at(self.place)
+        free: BoolArray = (_present(distinct, settled) == 0)[:, distinct]
         free &= ~self.urgent[groups][:, None] | self.needed
         if spread:
             for kind, most in self.limits:
@@ -129,7 +127,7 @@ class Column:
         """Returns bool[n]: whether nodes[i] may take this place in groups[i]; see `free_nodes`."""
         settled = self.rows[groups, : self.place]
         present = settled != HOLE
-        kind = self._kind
+        kind = self.domains.kind_at(self.place)
         free: BoolArray = ~((kind[settled] == kind[nodes][:, None]) & present).any(axis=1)
         free &= ~self.urgent[groups] | self.needed[nodes]
         if spread:
@@ -137,15 +135,6 @@ class Column:
                 same = (domain[settled] == domain[nodes][:, None]) & present
                 free &= same.sum(axis=1) < most[domain[nodes]]
         return free
-
-    @property
-    def _kind(self) -> Int64Array:
-        """int64[nodes]: the failure domain in which this place must differ from earlier ones."""
-        if self.place < self.domains.rack_places:
-            return self.domains.racks
-        if self.place < self.domains.host_places:
-            return self.domains.hosts
-        return np.arange(self.domains.node_count)
 
     def costs_of_all(self, groups: Int64Array) -> Int64Array:
         """Returns int64[groups, nodes]: the cost of giving this place to each node.
@@ -158,7 +147,7 @@ class Column:
             return np.zeros(shape, dtype=np.int64)
         found = np.full(shape, 4, dtype=np.int64)
         old = self.before[groups]
-        for kind, places in self._distinct_behind():
+        for kind, places in self.domains.distinct_places:
             found[(_present(kind, old[:, self.place + 1 : places]) > 0)[:, kind]] = 8
         for cost, nodes in ((1, old[:, self.place + 1 :]), (0, old[:, : self.place + 1])):
             for column in nodes.T:
@@ -173,18 +162,13 @@ class Column:
         old = self.before[groups]
         same = old == nodes[:, None]
         found = np.full(len(groups), 4, dtype=np.int64)
-        for kind, places in self._distinct_behind():
+        for kind, places in self.domains.distinct_places:
             behind = old[:, self.place + 1 : places]
             clash = (kind[behind] == kind[nodes][:, None]) & (behind != HOLE)
             found[clash.any(axis=1)] = 8
         found[same.any(axis=1)] = 1
         found[same[:, : self.place + 1].any(axis=1)] = 0
         return found
-
-    def _distinct_behind(self) -> list[tuple[Int64Array, int]]:
-        """Returns the nodes' racks and hosts, each with the number of places that must differ."""
-        domains = self.domains
-        return [(domains.racks, domains.rack_places), (domains.hosts, domains.host_places)]
 
     def by_preference(self, groups: Int64Array, node: int) -> Int64Array:
         """Sorts `groups` by how cheaply `node` can take them over from their owners."""
@@ -213,11 +197,7 @@ def _needed(
     domains: Domains, settled: Int32Array, share: FloatArray, end: int
 ) -> tuple[BoolArray, Int64Array]:
     """Returns the nodes whose domain every row needs, and how many such domains each row lacks."""
-    kind = np.arange(domains.node_count)
-    if domains.rack_places >= end:
-        kind = domains.racks
-    elif domains.host_places >= end:
-        kind = domains.hosts
+    kind = domains.kind_at(end - 1)
     needed = np.bincount(kind, share) / len(settled) > 1 - _TIGHT
     # A row has at most one owner in each domain, so counting owners counts domains.
     present = (needed[kind[settled]] & (settled != HOLE)).sum(axis=1)
