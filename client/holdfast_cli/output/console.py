@@ -9,7 +9,8 @@ import contextlib
 import json
 import os
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import asdict
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
@@ -221,3 +222,27 @@ def print_json_array(values: Iterable[object]) -> None:
         print(f"{separator}\n  {json.dumps(value, sort_keys=True)}", end="")
         separator = ","
     print("\n]" if separator else "]")
+
+
+def print_log(
+    columns: Sequence[str],
+    widths: Sequence[int],
+    entries: Iterable[Any],
+    cells_of: Callable[[Any], Sequence[object]],
+    *,
+    as_json: bool,
+    follow: bool,
+) -> None:
+    """Prints dataclasses as they arrive: as rows, a JSON array, or with `follow` JSON lines."""
+    if as_json and not follow:
+        print_json_array(map(asdict, entries))
+        return
+    if not as_json:
+        print_row(columns, widths)
+    for entry in entries:
+        if as_json:
+            print(json.dumps(asdict(entry), sort_keys=True))
+        else:
+            print_row(cells_of(entry), widths)
+        if follow:
+            sys.stdout.flush()

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import os
-import sys
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
 from datetime import UTC, datetime
@@ -27,8 +25,7 @@ from holdfast_cli.output.console import (
     human_time,
     inform,
     print_json,
-    print_json_array,
-    print_row,
+    print_log,
     say,
     table,
     until_pipe_closes,
@@ -126,7 +123,8 @@ def list_records(
         newest = list(islice(log.records(newest_first=True, **filters), last or 0))
         cursor = newest[0].position if newest else None
         rest = log.records(cursor=cursor, follow=follow, **filters) if follow or not last else ()
-        _print_records(chain(reversed(newest), rest), as_json=as_json, follow=follow)
+        records = chain(reversed(newest), rest)
+        print_log(_COLUMNS, _WIDTHS, records, _cells, as_json=as_json, follow=follow)
 
 
 def _warn_of_evictions(log: AuditLog, tenant: str, category: str, since_ms: int) -> None:
@@ -138,21 +136,6 @@ def _warn_of_evictions(log: AuditLog, tenant: str, category: str, since_ms: int)
                 f"warning: the {usage.category} log of {usage.tenant or 'the cluster'} was full, "
                 f"and has lost its records up to {human_time(usage.evicted_until_ms)}"
             )
-
-
-def _print_records(records: Iterable[AuditRecord], *, as_json: bool, follow: bool) -> None:
-    if as_json and not follow:
-        print_json_array(map(asdict, records))
-        return
-    if not as_json:
-        print_row(_COLUMNS, _WIDTHS)
-    for record in records:
-        if as_json:
-            print(json.dumps(asdict(record), sort_keys=True))
-        else:
-            print_row(_cells(record), _WIDTHS)
-        if follow:
-            sys.stdout.flush()
 
 
 def _cells(record: AuditRecord) -> tuple[str, ...]:

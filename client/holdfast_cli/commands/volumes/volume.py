@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import json
-import sys
 from dataclasses import asdict
 from typing import Annotated
 
 import typer
 
-from holdfast import VolumeInfo
+from holdfast import Change, VolumeInfo
 from holdfast.errors import InvalidArgument
 from holdfast_cli.commands.volumes import review, volume_exports, volume_sites
 from holdfast_cli.commands.volumes.names import Name, NameOrSnapshot, plain_name
@@ -30,8 +28,7 @@ from holdfast_cli.output.console import (
     human_bytes,
     human_time,
     print_json,
-    print_json_array,
-    print_row,
+    print_log,
     progress_bars,
     say,
     table,
@@ -284,20 +281,13 @@ def changes(
     """
     with connection_of(context).cluster() as cluster, until_pipe_closes():
         log = cluster.volume(name).changes(after, follow=follow)
-        if as_json and not follow:
-            print_json_array(map(asdict, log))
-            return
-        if not as_json:
-            print_row(("position", "time", "change", "path"), _CHANGE_WIDTHS)
-        for change in log:
-            if as_json:
-                print(json.dumps(asdict(change), sort_keys=True))
-            else:
-                path = " -> ".join(filter(None, (change.source, change.path)))
-                cells = (change.position, human_time(change.time_ms), change.kind, path)
-                print_row(cells, _CHANGE_WIDTHS)
-            if follow:
-                sys.stdout.flush()
+        columns = ("position", "time", "change", "path")
+        print_log(columns, _CHANGE_WIDTHS, log, _change_cells, as_json=as_json, follow=follow)
+
+
+def _change_cells(change: Change) -> tuple[object, ...]:
+    path = " -> ".join(filter(None, (change.source, change.path)))
+    return change.position, human_time(change.time_ms), change.kind, path
 
 
 def _volume_and_snapshot(name: str, snapshot: str) -> tuple[str, str]:
