@@ -19,9 +19,9 @@ def confirm(
     context: typer.Context,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Confirm that this machine's clock is right, and make the cluster go by that time.
+    """Confirm that this machine's clock is right, and make the cluster use that time.
 
-    Whatever has expired by it is then deleted. If the metadata's time is ahead, it is set back.
+    Whatever has expired by then is deleted. If the metadata's time is ahead, it is set back.
 
     Example: [bold]holdfast clock confirm[/]
     """

@@ -32,7 +32,7 @@ def run(
     kafka: Annotated[
         str, typer.Option(help="A Kafka gateway, instead of those found.", metavar="HOST:PORT")
     ] = "",
-    kafka_tls: Annotated[bool, typer.Option("--kafka-tls", help="It uses TLS.")] = False,
+    kafka_tls: Annotated[bool, typer.Option("--kafka-tls", help="That gateway uses TLS.")] = False,
     kafka_ca_cert: Annotated[
         Path | None, typer.Option(help="The gateways' CA, if it is not that of --ca-cert.")
     ] = None,

@@ -112,7 +112,10 @@ DirtyRatio = Annotated[
 ]
 TimestampType = Annotated[
     str | None,
-    typer.Option(help="Whose time records have.", metavar="CreateTime|LogAppendTime"),
+    typer.Option(
+        help="Whether records get the producer's time, or that of their append.",
+        metavar="CreateTime|LogAppendTime",
+    ),
 ]
 Table = Annotated[
     str | None,

@@ -266,7 +266,7 @@ def changes(
     context: typer.Context,
     name: Name,
     after: Annotated[
-        int | None, typer.Option(help="Start behind this position.", min=0, metavar="POSITION")
+        int | None, typer.Option(help="Start after this position.", min=0, metavar="POSITION")
     ] = None,
     follow: Annotated[
         bool, typer.Option("--follow", "-f", help="Wait for further changes until Ctrl-C.")

@@ -40,7 +40,7 @@ def share(
         float | None,
         time_option(
             "Make the replica the standby, which can be promoted even if the home is only cut "
-            "off: the home stops serving after this long without word from it. 0 undoes that.",
+            "off: the home stops serving after this long without contact with it. 0 undoes that.",
             0,
             show_default="a plain replica",
         ),
