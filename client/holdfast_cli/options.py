@@ -1,4 +1,4 @@
-"""Options that several commands share, and parsers for rates and paths."""
+"""Options that several commands share, their parsers, and the question that --yes answers."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typer.core import TyperGroup
 from holdfast_kvstore.settings.config_file import both_names_given, expand_home
 from holdfast_kvstore.settings.option_parsers import size, time_option
 from holdfast_kvstore.settings.units import parse_size
+from holdfast_kvstore.text import printable
 from holdfast_kvstore.version import VERSION
 
 CONNECTION_PANEL = "Connection options (before or after the command)"
@@ -80,6 +81,17 @@ def home_expanded(path: Path | None) -> Path | None:
     return None if path is None else expand_home(path)
 
 
+def path_option(text: str, *names: str, **more: Any) -> Any:
+    """Returns a `typer.Option` with the help `text`, in whose path `~` is expanded."""
+    return typer.Option(*names, help=text, callback=home_expanded, **more)
+
+
+def confirm_unless(is_confirmed: bool, question: str) -> None:
+    """Asks the user, unless an option such as --yes was given. A refusal ends the command."""
+    if not is_confirmed:
+        typer.confirm(printable(question), abort=True)
+
+
 def _show_version(wanted: bool) -> None:
     if wanted:
         typer.echo(f"holdfast {VERSION}")
@@ -87,7 +99,7 @@ def _show_version(wanted: bool) -> None:
 
 
 def _option(help_text: str, names: list[str], variables: list[str]) -> object:
-    # Typer's own list of the variables leaves too little room in 80 columns.
+    # The help text names the variable, because Typer's own note is too wide for 80 columns.
     return typer.Option(
         *names,
         envvar=variables,
@@ -175,6 +187,12 @@ QuotaBytes = Annotated[
 ]
 QuotaFiles = Annotated[
     int | None, typer.Option(help="Limit on the number of files; 0 means none.", min=0)
+]
+ExistOk = Annotated[
+    bool, typer.Option("--exist-ok", help="Succeed if it exists; it keeps its settings.")
+]
+AcceptFewHosts = Annotated[
+    bool, typer.Option("--force", help="Accept lower fault tolerance if there are too few hosts.")
 ]
 Overwrite = Annotated[bool, typer.Option("--force", help="Overwrite the file if it exists.")]
 MetricsListen = Annotated[

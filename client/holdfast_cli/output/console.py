@@ -9,7 +9,8 @@ import contextlib
 import json
 import os
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import asdict
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
@@ -74,8 +75,8 @@ class FittingTable:
         return line
 
     def _others(self, row: Sequence[Text], leading: int, width: int) -> Iterator[Text]:
-        """Named cells, as many a line as fit; one that fits on none is left to the terminal's own
-        wrapping, so that it can be copied as it is."""
+        """Yields the cells that did not fit, as "name: value", with as many on a line as fit. The
+        terminal wraps an overlong cell itself, so that it can be copied whole."""
         line = Text(_INDENT)
         for name, cell in zip(self._columns[leading:], row[leading:], strict=True):
             if not cell.plain:
@@ -108,6 +109,19 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
         return
     for row in (columns, *rows):
         print("\t".join(_text(cell).plain for cell in row))
+
+
+def print_listing(
+    columns: Sequence[str],
+    rows: Iterable[Sequence[object]],
+    values: Iterable[object],
+    as_json: bool,
+) -> None:
+    """Prints `rows` as a table, or with `as_json` prints `values` as a JSON array instead."""
+    if as_json:
+        print_json(list(values))
+    else:
+        table(columns, rows)
 
 
 def rich_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> FittingTable:
@@ -183,7 +197,7 @@ def until_pipe_closes() -> Iterator[None]:
         yield
         sys.stdout.flush()
     except BrokenPipeError:
-        # Python flushes standard output once more when it exits.
+        # Redirect standard output, because Python flushes it again at exit, which would fail too.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
@@ -208,3 +222,27 @@ def print_json_array(values: Iterable[object]) -> None:
         print(f"{separator}\n  {json.dumps(value, sort_keys=True)}", end="")
         separator = ","
     print("\n]" if separator else "]")
+
+
+def print_log(
+    columns: Sequence[str],
+    widths: Sequence[int],
+    entries: Iterable[Any],
+    cells_of: Callable[[Any], Sequence[object]],
+    *,
+    as_json: bool,
+    follow: bool,
+) -> None:
+    """Prints dataclasses as they arrive: as rows, a JSON array, or with `follow` JSON lines."""
+    if as_json and not follow:
+        print_json_array(map(asdict, entries))
+        return
+    if not as_json:
+        print_row(columns, widths)
+    for entry in entries:
+        if as_json:
+            print(json.dumps(asdict(entry), sort_keys=True))
+        else:
+            print_row(cells_of(entry), widths)
+        if follow:
+            sys.stdout.flush()

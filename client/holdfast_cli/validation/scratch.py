@@ -6,9 +6,8 @@ import contextlib
 import re
 import secrets
 from dataclasses import dataclass
-from pathlib import Path
 
-from holdfast import AdminClient, Cluster, Timeouts, Tls, Transport, connect
+from holdfast import AdminClient, Cluster, Timeouts, Transport, connect
 from holdfast.errors import FailedPrecondition, NotFound
 from holdfast_cli.connection import ConnectionOptions
 
@@ -18,7 +17,7 @@ _REMOVAL_ATTEMPTS = 3
 
 @dataclass(frozen=True, slots=True)
 class ScratchTenant:
-    """A tenant and the way to reach its cluster."""
+    """A temporary tenant with its API key and connection options."""
 
     connection: ConnectionOptions
     name: str
@@ -34,13 +33,13 @@ class ScratchTenant:
 
     def connect(self, transport: Transport = "auto") -> Cluster:
         """Returns a new client of the tenant."""
-        seconds, ca_file = self.deadline_s, self.connection.ca_file
+        seconds = self.deadline_s
         return connect(
             self.connection.address,
             tenant=self.name,
             key=self.key,
             transport=transport,
-            tls=Tls(Path(ca_file)) if ca_file else None,
+            tls=self.connection.tls,
             timeouts=Timeouts(
                 get_s=seconds,
                 put_s=seconds,
@@ -62,10 +61,10 @@ def scratch_tenants(admin: AdminClient) -> list[str]:
 
 
 def remove_tenant(connection: ConnectionOptions, admin: AdminClient, name: str, key: str) -> None:
-    """Deletes a scratch tenant with all its data, if it exists. An empty `key` is replaced."""
+    """Deletes a scratch tenant and its data, if it exists. Issues a key if `key` is empty."""
     with contextlib.suppress(NotFound):
         if not key:
-            admin.revoke_old_keys(name)  # A tenant has at most two keys.
+            admin.revoke_old_keys(name)  # Make room: a tenant has at most two keys.
             key = admin.rotate_key(name).api_key
     if not key:
         return

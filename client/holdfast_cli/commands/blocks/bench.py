@@ -17,18 +17,14 @@ from holdfast.errors import InvalidArgument, Unavailable
 from holdfast_cli.commands.blocks.bench_gpu import gpu
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
-from holdfast_cli.output.console import inform, print_json, progress_bars, table
+from holdfast_cli.output.console import inform, print_listing, progress_bars
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.settings.option_parsers import size_option, time_option
 
-app = typer.Typer(help="Run quick benchmarks against a cluster.", no_args_is_help=True)
+app = typer.Typer(help="Run quick benchmarks against a cluster.")
 KEY_BYTES = 32
 EXISTS_BATCH = 256
-
-
-@app.callback()
-def bench() -> None:
-    """Run quick benchmarks against a cluster."""
+_COLUMNS = ("call", "GB/s", "keys/s", "p50", "p99", "served")
 
 
 @app.command("kv")
@@ -86,10 +82,7 @@ def kv(
             for node, why in cluster.node_errors().items():
                 inform(f"data node {node}: {why}")
             cluster.delete_space(name)
-    if as_json:
-        print_json([asdict(row) for row in rows])
-    else:
-        table(("call", "GB/s", "keys/s", "p50", "p99", "served"), [row.cells() for row in rows])
+    print_listing(_COLUMNS, map(_Result.cells, rows), map(asdict, rows), as_json)
 
 
 app.command("gpu")(gpu)
@@ -118,7 +111,7 @@ class _Result:
 
 
 class _Measurement:
-    """One run over a set of blocks."""
+    """One benchmark run over a set of random blocks."""
 
     def __init__(self, space: Space, blocks: int, batch: int, seconds: float) -> None:
         self._space = space
@@ -132,7 +125,6 @@ class _Measurement:
         memory[:] = self._random.integers(0, 256, len(memory), dtype=np.uint8)
 
     def rows(self) -> list[_Result]:
-        """Measures each kind of call."""
         inform(f"writing {self._blocks} blocks of {self._space.block_bytes} bytes")
         rows = [self._row("put", self._space.block_bytes, self._put())]
         self._warn_if_it_does_not_fit()

@@ -17,14 +17,14 @@ from holdfast import Cluster, Gpu, Plane, Region, Segments, Space, Transport
 from holdfast.errors import Corrupt, HoldfastError, InvalidArgument, Unavailable, Unsupported
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
-from holdfast_cli.output.console import inform, print_json, table
+from holdfast_cli.output.console import inform, print_listing
 from holdfast_kvstore.settings.option_parsers import size_option
 
 _BLOCK_BYTES = 1 << 20
 _KEY_BYTES = 16
 _LAYERS = 32
 _BUSY_FILLS = 32
-"""Kernels that keep the stream busy, so that a call which does not wait moves the wrong bytes."""
+"""Kernels queued before each call, so that one which ignores the CUDA stream gets wrong bytes."""
 _DEADLINE_S = 120.0
 _TORCH_TYPES = ("bfloat16", "float8_e4m3fn")
 
@@ -60,14 +60,12 @@ def gpu(
         for direct in _paths(index, rdma_device):
             with Gpu(index, direct=direct) as opened:
                 rows += _RoundTrips(cluster, opened, mib, redundancy).rows()
-    if as_json:
-        print_json([asdict(row) for row in rows])
-    else:
-        table(("case", "path", "put GB/s", "get GB/s"), [row.cells() for row in rows])
+    columns = ("case", "path", "put GB/s", "get GB/s")
+    print_listing(columns, map(_Row.cells, rows), map(asdict, rows), as_json)
 
 
 def _paths(index: int, rdma_device: str) -> list[bool]:
-    """Returns the values of `Gpu`'s `direct` that are worth a run."""
+    """Returns the values of `direct` to test: True only if GPUDirect works, and always False."""
     with Gpu(index, staging_bytes=_BLOCK_BYTES) as opened:
         try:
             inform(f"GPUDirect RDMA works, through {opened.check_direct(rdma_device)}")
@@ -79,7 +77,7 @@ def _paths(index: int, rdma_device: str) -> list[bool]:
 
 @dataclass(frozen=True, slots=True)
 class _Row:
-    """One case, whose bytes were right."""
+    """The throughput of one case whose round trip returned the correct bytes."""
 
     case: str
     path: str
@@ -92,7 +90,7 @@ class _Row:
 
 
 class _RoundTrips:
-    """The cases on one array. Each runs behind a busy stream first, and is then timed alone."""
+    """The cases on one array. Each runs first on a busy CUDA stream, and is then timed alone."""
 
     def __init__(self, cluster: Cluster, opened: Gpu, blocks: int, redundancy: str) -> None:
         import cupy
@@ -127,7 +125,7 @@ class _RoundTrips:
         return Segments.paged(planes, range(self._blocks)[::-1])
 
     def _torch_tensors(self) -> Iterator[tuple[str, Any]]:
-        """Yields the array as PyTorch tensors, while its stream is PyTorch's current one too."""
+        """Yields the array as PyTorch tensors, with the array's CUDA stream current in PyTorch."""
         if importlib.util.find_spec("torch") is None:
             return
         import torch

@@ -1,4 +1,4 @@
-"""`holdfast clock`: settles the cluster's time when its own clocks cannot."""
+"""`holdfast clock`: confirms the current time when the cluster's own clocks disagree."""
 
 from __future__ import annotations
 
@@ -8,9 +8,10 @@ from typing import Annotated
 import typer
 
 from holdfast_cli.connection import connection_of
+from holdfast_cli.options import confirm_unless
 from holdfast_cli.output.console import human_time, say
 
-app = typer.Typer(help="Settle the cluster's time (operators).", no_args_is_help=True)
+app = typer.Typer(help="Settle the cluster's time (operators).")
 
 
 @app.command("confirm")
@@ -18,14 +19,13 @@ def confirm(
     context: typer.Context,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Confirm that this machine's clock is right, and make the cluster go by that time.
+    """Confirm that this machine's clock is right, and make the cluster use that time.
 
-    Whatever has expired by it is then deleted. If the metadata's time is ahead, it is set back.
+    Whatever has expired by then is deleted. If the metadata's time is ahead, it is set back.
 
     Example: [bold]holdfast clock confirm[/]
     """
-    if not yes:
-        typer.confirm(f"Is it {human_time(time.time_ns() // 1_000_000)} UTC now?", abort=True)
+    confirm_unless(yes, f"Is it {human_time(time.time_ns() // 1_000_000)} UTC now?")
     with connection_of(context).admin() as admin:
         confirmed = admin.confirm_time()
     say(f"the cluster's time is {human_time(confirmed.cluster_ms)} UTC")

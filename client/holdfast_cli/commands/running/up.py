@@ -23,7 +23,7 @@ from holdfast.local_cluster.supervisor import Supervisor
 from holdfast_cli.background import Detached, UpProcess, hold_lock
 from holdfast_cli.checks.local_layout import changes_of, check_arenas
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import home_expanded
+from holdfast_cli.options import path_option
 from holdfast_cli.output.console import inform, say, styled
 from holdfast_kvstore.settings.option_parsers import size_option
 
@@ -50,11 +50,7 @@ Flash = Annotated[
 ]
 Data = Annotated[
     Path | None,
-    typer.Option(
-        help="Directory that keeps the cluster across restarts.",
-        show_default="temporary",
-        callback=home_expanded,
-    ),
+    path_option("Directory that keeps the cluster across restarts.", show_default="temporary"),
 ]
 Serve = Annotated[
     list[str] | None,
@@ -73,10 +69,8 @@ Issuers = Annotated[
 ]
 ContextOutput = Annotated[
     Path | None,
-    typer.Option(
-        help="Context file to write, instead of context.toml in ~/.config/holdfast.",
-        show_default=False,
-        callback=home_expanded,
+    path_option(
+        "Context file to write, instead of context.toml in ~/.config/holdfast.", show_default=False
     ),
 ]
 
@@ -134,7 +128,7 @@ def up(
 
 
 def _report_running(current: Context, data: Path | None) -> None:
-    """Says so if the context names a running local cluster, other than the one in `data`."""
+    """Prints a notice if the context names a running local cluster other than that in `data`."""
     directory = Path(current.secret.removeprefix("file:")).parent
     if not current.secret.startswith("file:") or (data and data.resolve() == directory):
         return
@@ -157,7 +151,7 @@ def _run(
 
     def report(step: str) -> None:
         nonlocal is_first_step
-        # The first step comes once the directory is known not to be in use by another cluster.
+        # By its first step, the cluster has checked that no other one uses the directory.
         if is_first_step:
             is_first_step = False
             cleanup.callback(os.close, hold_lock(cluster.directory))
@@ -214,7 +208,7 @@ def _supervise(cluster: LocalCluster, signals: StopSignals) -> None:
 
 
 def store_context(context: Context, path: Path) -> None:
-    """Writes `context` so that only its owner may read it; `Context.load` reads it."""
+    """Writes a context file with permissions for its owner only."""
     path.parent.mkdir(parents=True, exist_ok=True)
     write_private(path, tomli_w.dumps(asdict(context)).rstrip("\n"))
 
@@ -236,7 +230,7 @@ class ContextFile:
     def write(self, context: Context) -> Context | None:
         """Writes the file. Returns the context of another cluster that it replaces, if any."""
         found = Context.load(self.path)
-        # The same secret file means an earlier run of this cluster.
+        # A context with the same secret file is from an earlier run of this cluster.
         replaces = found.secret != context.secret and _is_usable(found)
         if replaces:
             self._replaced = found

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import os
-import sys
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
 from datetime import UTC, datetime
@@ -20,15 +18,14 @@ from holdfast import AuditLog, AuditRecord, AuditRetention
 from holdfast.errors import InvalidArgument
 from holdfast_cli.connection import connection_of
 from holdfast_cli.exit_codes import ExitCode
-from holdfast_cli.options import AsJson, home_expanded
+from holdfast_cli.options import AsJson, path_option
 from holdfast_cli.output.console import (
     counted,
     human_bytes,
     human_time,
     inform,
     print_json,
-    print_json_array,
-    print_row,
+    print_log,
     say,
     table,
     until_pipe_closes,
@@ -39,15 +36,14 @@ from holdfast_kvstore.settings.units import parse_duration
 from holdfast_kvstore.text import as_utf8
 
 app = typer.Typer(
-    help="Read and verify the audit log: all of it with the cluster secret, or else your tenant's.",
-    no_args_is_help=True,
+    help="Read and verify the audit log: all of it with the cluster secret, or else your tenant's."
 )
 _COLUMNS = ("time", "tenant", "actor", "from", "protocol", "action", "outcome", "object")
 _WIDTHS = (-19, -12, -24, -15, -8, -16, -10)
 
 
 def _time_ms(text: str) -> int:
-    """Reads a time before now, such as `2h`, or a date and time, which is UTC by default."""
+    """Parses a time ago, such as `2h`, or a date (UTC by default) into Unix milliseconds."""
     try:
         moment = datetime.fromisoformat(text)
         seconds = (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
@@ -67,10 +63,6 @@ def _filter(help_text: str, *names: str) -> Any:
 
 def _time(help_text: str) -> Any:
     return typer.Option(help=help_text, parser=_time_ms, metavar="TIME", show_default=False)
-
-
-def _size(help_text: str) -> Any:
-    return size_option(help_text)
 
 
 @contextmanager
@@ -131,7 +123,8 @@ def list_records(
         newest = list(islice(log.records(newest_first=True, **filters), last or 0))
         cursor = newest[0].position if newest else None
         rest = log.records(cursor=cursor, follow=follow, **filters) if follow or not last else ()
-        _print_records(chain(reversed(newest), rest), as_json=as_json, follow=follow)
+        records = chain(reversed(newest), rest)
+        print_log(_COLUMNS, _WIDTHS, records, _cells, as_json=as_json, follow=follow)
 
 
 def _warn_of_evictions(log: AuditLog, tenant: str, category: str, since_ms: int) -> None:
@@ -143,21 +136,6 @@ def _warn_of_evictions(log: AuditLog, tenant: str, category: str, since_ms: int)
                 f"warning: the {usage.category} log of {usage.tenant or 'the cluster'} was full, "
                 f"and has lost its records up to {human_time(usage.evicted_until_ms)}"
             )
-
-
-def _print_records(records: Iterable[AuditRecord], *, as_json: bool, follow: bool) -> None:
-    if as_json and not follow:
-        print_json_array(map(asdict, records))
-        return
-    if not as_json:
-        print_row(_COLUMNS, _WIDTHS)
-    for record in records:
-        if as_json:
-            print(json.dumps(asdict(record), sort_keys=True))
-        else:
-            print_row(_cells(record), _WIDTHS)
-        if follow:
-            sys.stdout.flush()
 
 
 def _cells(record: AuditRecord) -> tuple[str, ...]:
@@ -184,10 +162,7 @@ def verify(
     context: typer.Context,
     checkpoint: Annotated[
         Path | None,
-        typer.Option(
-            help="Also compare with this file if it exists. If all is intact, update it.",
-            callback=home_expanded,
-        ),
+        path_option("Also compare with this file if it exists. If all is intact, update it."),
     ] = None,
     as_json: AsJson = False,
 ) -> None:
@@ -240,10 +215,14 @@ def _write_checkpoint(path: Path, text: str) -> None:
 def retention(
     context: typer.Context,
     max_age: Annotated[int | None, time_option("How long records are kept, such as 90d.")] = None,
-    max_log_size: Annotated[int | None, _size("Size of one log in the metadata store.")] = None,
-    max_total_size: Annotated[int | None, _size("Size of all logs in the metadata store.")] = None,
+    max_log_size: Annotated[
+        int | None, size_option("Size of one log in the metadata store.")
+    ] = None,
+    max_total_size: Annotated[
+        int | None, size_option("Size of all logs in the metadata store.")
+    ] = None,
     max_archive_size: Annotated[
-        int | None, _size("Size of one log on the data nodes; 0 for 1/32 of the flash.")
+        int | None, size_option("Size of one log on the data nodes; 0 for 1/32 of the flash.")
     ] = None,
     as_json: AsJson = False,
 ) -> None:

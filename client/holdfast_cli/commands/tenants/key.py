@@ -3,23 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import asdict
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from holdfast import AccessKey, AccessRule
 from holdfast.errors import InvalidArgument
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Overwrite, Yes
-from holdfast_cli.output.console import human_time, print_json, say, table
+from holdfast_cli.options import AsJson, Overwrite, Yes, confirm_unless
+from holdfast_cli.output.console import human_time, print_json, print_listing, say
 from holdfast_cli.output_file import IssuedKey, KeyFile, issue_key
 from holdfast_kvstore.objects.access import split_token
 from holdfast_kvstore.settings.option_parsers import time_option
-from holdfast_kvstore.text import printable
 
-app = typer.Typer(
-    help="Manage access keys, which permit less than a tenant's API key.", no_args_is_help=True
-)
+app = typer.Typer(help="Manage access keys, which permit less than a tenant's API key.")
 _COLUMNS = (
     "key",
     "actions",
@@ -32,30 +29,21 @@ _COLUMNS = (
     "last used",
     "description",
 )
-Volumes = Annotated[
-    list[str] | None,
-    typer.Option("--volume", help="A volume, which may end with *. Repeatable.", metavar="NAME"),
-]
+
+
+def _repeatable(name: str, text: str, metavar: str = "NAME", **more: Any) -> Any:
+    return typer.Option(name, help=f"{text}. Repeatable.", metavar=metavar, **more)
+
+
+Volumes = Annotated[list[str] | None, _repeatable("--volume", "A volume, which may end with *")]
 Prefixes = Annotated[
-    list[str] | None,
-    typer.Option("--prefix", help="What paths must start with. Repeatable.", metavar="PATH"),
+    list[str] | None, _repeatable("--prefix", "What paths must start with", "PATH")
 ]
-Spaces = Annotated[
-    list[str] | None,
-    typer.Option("--space", help="A KV space, which may end with *. Repeatable.", metavar="NAME"),
-]
-Topics = Annotated[
-    list[str] | None,
-    typer.Option("--topic", help="A topic, which may end with *. Repeatable.", metavar="NAME"),
-]
+Spaces = Annotated[list[str] | None, _repeatable("--space", "A KV space, which may end with *")]
+Topics = Annotated[list[str] | None, _repeatable("--topic", "A topic, which may end with *")]
 Groups = Annotated[
     list[str] | None,
-    typer.Option(
-        "--group",
-        help="A consumer group, which may end with *. Repeatable.",
-        show_default="any",
-        metavar="NAME",
-    ),
+    _repeatable("--group", "A consumer group, which may end with *", show_default="any"),
 ]
 Actions = Annotated[
     list[str] | None,
@@ -141,10 +129,8 @@ def list_keys(context: typer.Context, as_json: AsJson = False) -> None:
     """
     with connection_of(context).cluster() as cluster:
         keys = cluster.keys.list()
-    if as_json:
-        print_json([_public_values(key) for key in keys])
-    else:
-        table(_COLUMNS, [_cells(key, rule) for key in keys for rule in key.rules])
+    rows = (_cells(key, rule) for key in keys for rule in key.rules)
+    print_listing(_COLUMNS, rows, map(_public_values, keys), as_json)
 
 
 @app.command("revoke")
@@ -159,10 +145,9 @@ def revoke(
 
     Example: [bold]holdfast key revoke HFK3T7QZ2M5XW4RB6YDA[/]
     """
-    if split_token(key_id):  # The question would repeat it.
+    if split_token(key_id):  # The confirmation prompt would print the secret.
         raise InvalidArgument("that is a secret token: pass the key's id, which starts with HF")
-    if not yes:
-        typer.confirm(f"Revoke access key {printable(key_id)}?", abort=True)
+    confirm_unless(yes, f"Revoke access key {key_id}?")
     with connection_of(context).cluster() as cluster:
         cluster.keys.revoke(key_id)
     say(f"revoked access key {key_id}")

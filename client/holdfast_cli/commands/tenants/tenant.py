@@ -9,17 +9,31 @@ import typer
 from holdfast import AdminClient
 from holdfast.errors import InvalidArgument, NotFound
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Overwrite, QuotaBytes, QuotaFiles, Yes, byte_rate
-from holdfast_cli.output.console import fields_of, human_bytes, human_time, print_json, say, table
+from holdfast_cli.options import (
+    AsJson,
+    Overwrite,
+    QuotaBytes,
+    QuotaFiles,
+    Yes,
+    byte_rate,
+    confirm_unless,
+)
+from holdfast_cli.output.console import (
+    fields_of,
+    human_bytes,
+    human_time,
+    print_json,
+    print_listing,
+    say,
+)
 from holdfast_cli.output_file import IssuedKey, KeyFile, issue_key
 from holdfast_kvstore.checks import check_lookup_name
 from holdfast_kvstore.qos import WEIGHT_DEFAULT
 from holdfast_kvstore.settings.option_parsers import size, size_option
-from holdfast_kvstore.text import printable
 from holdfast_proto import accounts_pb2
 from holdfast_proto import meta_pb2 as pb
 
-app = typer.Typer(help="Manage tenants, API keys and quotas (operators).", no_args_is_help=True)
+app = typer.Typer(help="Manage tenants, API keys and quotas (operators).")
 Name = Annotated[str, typer.Argument(help="The tenant's name.")]
 _QUOTA_HELP = "Quota on each data node, such as 64GiB; a plain number is MiB; 0 means unlimited."
 _COLUMNS = (
@@ -33,6 +47,8 @@ _COLUMNS = (
     "flash used",
 )
 _VOLUME_COLUMNS = ("volumes", "volume size", "files", "stored", "metadata")
+_VOLUME_FIELDS = "volumes used_bytes topics topic_bytes files quota_bytes quota_files"
+_USAGE_FIELDS = "memory_bytes node_memory_bytes_max flash_bytes node_flash_bytes_max"
 _STATES = {
     accounts_pb2.TENANT_STATE_SUSPENDED: "suspended",
     accounts_pb2.TENANT_STATE_DELETING: "deleting",
@@ -246,10 +262,7 @@ def list_tenants(context: typer.Context, as_json: AsJson = False) -> None:
     """
     with connection_of(context).admin() as admin:
         tenants = admin.list_tenants()
-    if as_json:
-        print_json([_values(tenant) for tenant in tenants])
-    else:
-        table((*_COLUMNS, *_VOLUME_COLUMNS), [_cells(tenant) for tenant in tenants])
+    print_listing(_COLUMNS + _VOLUME_COLUMNS, map(_cells, tenants), map(_values, tenants), as_json)
 
 
 @app.command("delete")
@@ -266,9 +279,8 @@ def delete(
     Example: [bold]holdfast tenant delete team-a --with-data[/]
     """
     check_lookup_name("name of a tenant", name)
-    if not yes:
-        data = " with all its spaces, volumes and topics" if with_data else ""
-        typer.confirm(f"Delete tenant {printable(name)}{data}?", abort=True)
+    data = " with all its spaces, volumes and topics" if with_data else ""
+    confirm_unless(yes, f"Delete tenant {name}{data}?")
     with connection_of(context).admin() as admin:
         tenant = admin.delete_tenant(name, with_data=with_data).tenant
     if with_data and tenant.state == accounts_pb2.TENANT_STATE_DELETING:
@@ -316,15 +328,11 @@ def _cells(tenant: pb.TenantInfo) -> tuple[object, ...]:
 
 
 def _values(tenant: pb.TenantInfo) -> dict[str, object]:
-    usage = {
-        **fields_of(tenant.usage, "memory_bytes node_memory_bytes_max flash_bytes"),
-        **fields_of(tenant.usage, "node_flash_bytes_max"),
-    }
     account = {it.name: getattr(tenant.account, it.name) for it in tenant.account.DESCRIPTOR.fields}
     return {
         **fields_of(tenant, "name number spaces limit_bytes keys created_at_ms"),
-        "usage": usage if tenant.HasField("usage") else None,
-        "volumes": _volume_values(tenant.volumes),
+        "usage": fields_of(tenant.usage, _USAGE_FIELDS) if tenant.HasField("usage") else None,
+        "volumes": fields_of(tenant.volumes, _VOLUME_FIELDS),
         "qos": _qos_values(tenant.qos),
         "account": account if tenant.HasField("account") else None,
         "state": _STATES.get(tenant.state, "active"),
@@ -344,12 +352,6 @@ def _qos_text(settings: pb.TenantQos) -> str:
     bandwidth = rate if settings.max_bandwidth else "no bandwidth limit"
     ops = f"at most {settings.max_ops} operations/s" if settings.max_ops else "no operation limit"
     return f"weight {settings.weight or WEIGHT_DEFAULT}, {bandwidth}, {ops}"
-
-
-def _volume_values(usage: pb.VolumeUsage) -> dict[str, int]:
-    return {
-        **fields_of(usage, "volumes used_bytes topics topic_bytes files quota_bytes quota_files"),
-    }
 
 
 def _volume_bytes(usage: pb.VolumeUsage) -> str:

@@ -2,28 +2,33 @@
 
 from __future__ import annotations
 
-import json
-import sys
 from dataclasses import asdict
 from typing import Annotated
 
 import typer
 
-from holdfast import VolumeInfo
+from holdfast import Change, VolumeInfo
 from holdfast.errors import InvalidArgument
 from holdfast_cli.commands.volumes import review, volume_exports, volume_sites
 from holdfast_cli.commands.volumes.names import Name, NameOrSnapshot, plain_name
 from holdfast_cli.connection import connection_of
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_cli.files.store import SCHEME
-from holdfast_cli.options import AsJson, QuotaBytes, QuotaFiles, Yes
+from holdfast_cli.options import (
+    AcceptFewHosts,
+    AsJson,
+    ExistOk,
+    QuotaBytes,
+    QuotaFiles,
+    Yes,
+    confirm_unless,
+)
 from holdfast_cli.output.console import (
     counted,
     human_bytes,
     human_time,
     print_json,
-    print_json_array,
-    print_row,
+    print_log,
     progress_bars,
     say,
     table,
@@ -38,7 +43,7 @@ from holdfast_cli.output.reencoding import (
 )
 from holdfast_kvstore.objects.names import split_volume_name
 
-app = typer.Typer(help="Manage volumes, the file trees of a tenant.", no_args_is_help=True)
+app = typer.Typer(help="Manage volumes, the file trees of a tenant.")
 _COLUMNS = ("volume", "size", "files", "snapshots", "redundancy", "quota", "created")
 _CHANGE_WIDTHS = (8, -19, -10)
 
@@ -69,13 +74,8 @@ def create(
     quota_files: QuotaFiles = None,
     changes_kept: ChangesKept = None,
     audit: Audit = None,
-    exist_ok: Annotated[
-        bool, typer.Option("--exist-ok", help="Succeed if it exists; it keeps its settings.")
-    ] = False,
-    force: Annotated[
-        bool,
-        typer.Option("--force", help="Accept lower fault tolerance if there are too few hosts."),
-    ] = False,
+    exist_ok: ExistOk = False,
+    force: AcceptFewHosts = False,
 ) -> None:
     """Create a volume.
 
@@ -187,9 +187,8 @@ def delete(
     [bold]holdfast volume delete datasets@monday[/]
     """
     what = f"snapshot {name}" if "@" in name else f"volume {name}"
-    if not yes:
-        content = " with all its files and snapshots" if force and "@" not in name else ""
-        typer.confirm(f"Delete {what}{content}?", abort=True)
+    content = " with all its files and snapshots" if force and "@" not in name else ""
+    confirm_unless(yes, f"Delete {what}{content}?")
     with connection_of(context).cluster() as cluster:
         cluster.delete_volume(name, force=force)
     say(f"deleted {what}")
@@ -231,9 +230,8 @@ def rollback(context: typer.Context, name: Name, snapshot: Snapshot = "", yes: Y
     Example: [bold]holdfast volume rollback datasets monday[/]
     """
     name, snapshot = _volume_and_snapshot(name, snapshot)
-    if not yes:
-        question = f"Roll volume {name} back to {snapshot}, and lose changes that no snapshot has?"
-        typer.confirm(question, abort=True)
+    question = f"Roll volume {name} back to {snapshot}, and lose changes that no snapshot has?"
+    confirm_unless(yes, question)
     with connection_of(context).cluster() as cluster:
         cluster.volume(name).rollback(snapshot)
     say(f"rolled volume {name} back to snapshot {snapshot}")
@@ -268,7 +266,7 @@ def changes(
     context: typer.Context,
     name: Name,
     after: Annotated[
-        int | None, typer.Option(help="Start behind this position.", min=0, metavar="POSITION")
+        int | None, typer.Option(help="Start after this position.", min=0, metavar="POSITION")
     ] = None,
     follow: Annotated[
         bool, typer.Option("--follow", "-f", help="Wait for further changes until Ctrl-C.")
@@ -283,20 +281,13 @@ def changes(
     """
     with connection_of(context).cluster() as cluster, until_pipe_closes():
         log = cluster.volume(name).changes(after, follow=follow)
-        if as_json and not follow:
-            print_json_array(map(asdict, log))
-            return
-        if not as_json:
-            print_row(("position", "time", "change", "path"), _CHANGE_WIDTHS)
-        for change in log:
-            if as_json:
-                print(json.dumps(asdict(change), sort_keys=True))
-            else:
-                path = " -> ".join(filter(None, (change.source, change.path)))
-                cells = (change.position, human_time(change.time_ms), change.kind, path)
-                print_row(cells, _CHANGE_WIDTHS)
-            if follow:
-                sys.stdout.flush()
+        columns = ("position", "time", "change", "path")
+        print_log(columns, _CHANGE_WIDTHS, log, _change_cells, as_json=as_json, follow=follow)
+
+
+def _change_cells(change: Change) -> tuple[object, ...]:
+    path = " -> ".join(filter(None, (change.source, change.path)))
+    return change.position, human_time(change.time_ms), change.kind, path
 
 
 def _volume_and_snapshot(name: str, snapshot: str) -> tuple[str, str]:
@@ -306,7 +297,7 @@ def _volume_and_snapshot(name: str, snapshot: str) -> tuple[str, str]:
 
 
 def _cells(info: VolumeInfo) -> tuple[object, ...]:
-    if not info.redundancy:  # Only its home knows more.
+    if not info.redundancy:  # This is another site's volume, whose details only that site has.
         return (info.name, *"-----", human_time(info.created_at_ms))
     return (
         info.name,

@@ -19,12 +19,12 @@ from holdfast_kvstore.placement._replicas.table import Table
 from holdfast_kvstore.placement._scores import scores
 
 PASSES_MAX = 8
-"""The most rounds for one node. Each round takes the rows that earlier ones had to skip."""
+"""The maximum number of rounds for one node. Each takes the rows that earlier ones had to skip."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Variant:
-    """One way to insert at `place`. `settles` says which later places take the displaced owner."""
+    """A way to insert a node at `place`. `settles` marks the later places whose owners shift."""
 
     place: int
     settles: tuple[bool, ...]
@@ -104,8 +104,7 @@ def _insert(
     valid = ~table.domains.conflicts(after, variant.place, np.array(node))
     valid &= ~(rows == node).any(axis=1)
     if table.domains.order_matters:
-        for place in range(table.domains.width):
-            valid &= ~table.domains.conflicts(after, place, after[:, place].astype(np.int64))
+        valid &= table.domains.are_valid_at(after, range(table.domains.width))
     groups, after, losers = groups[valid], after[valid], variant.losers(rows[valid])
     order = np.argsort(scores(table.domains, groups, np.array(node)), kind="stable")
     groups, after, losers = groups[order], after[order], losers[order]
