@@ -65,6 +65,7 @@ def test_a_map_never_changes() -> None:
         MAP.epoch = 5  # type: ignore[misc]
     assert replace(MAP) == MAP
     assert replace(MAP, epoch=5) != MAP
+    assert replace(MAP, durable=True) != MAP
     assert MAP.__eq__("map") is NotImplemented
 
 

@@ -292,6 +292,7 @@ class ClusterMap:
             self.cluster_id == other.cluster_id
             and self.epoch == other.epoch
             and self.level == other.level
+            and self.durable == other.durable
             and self.nodes == other.nodes
             and self.ticket_keys == other.ticket_keys
             and np.array_equal(self.owners, other.owners)

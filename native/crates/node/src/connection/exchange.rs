@@ -149,7 +149,7 @@ impl Exchange {
     }
 
     /// Drops all requests in progress and their resources, but keeps the queued responses.
-    pub(crate) fn release_expired(&mut self) {
+    pub(crate) fn drop_requests(&mut self) {
         self.grants.clear();
         self.copies.clear();
         self.parked.clear();

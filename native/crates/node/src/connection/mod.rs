@@ -446,7 +446,7 @@ impl Connection {
             self.exchange.outgoing.push(&header, &body, None);
         }
         self.end_rdma(context.device_contexts, context.now_ms());
-        self.exchange.release_expired();
+        self.exchange.drop_requests();
         self.drop_deferred(|_| true);
         self.receiving = None;
         self.incoming.discard();

@@ -18,7 +18,7 @@ impl Connection {
             return false;
         }
         self.exchange.outgoing.abort(&self.stream);
-        self.exchange.release_expired();
+        self.exchange.drop_requests();
         self.drop_deferred(|_| true);
         (self.receiving, self.phase) = (None, Phase::Closing(0));
         self.is_still_sending()
