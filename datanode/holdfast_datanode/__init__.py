@@ -1,6 +1,6 @@
 """The data node's daemon: joins the cluster, follows its map, and runs the native node.
 
-Payload never passes through this package; it says what the native half serves, and when.
+This package only controls the native node. Block data never passes through it.
 """
 
 from holdfast_datanode.config import DataNodeConfig, load_config

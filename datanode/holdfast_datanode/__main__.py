@@ -25,9 +25,10 @@ EXIT_REMOVED = 3
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Runs the daemon; returns its exit status: 0 after a stop, 2 for a bad configuration,
-    3 once an operator removed the node, 1 for anything else.
-    SIGUSR1 pauses background work, SIGUSR2 resumes it."""
+    """Runs the daemon, and returns 0 after a stop or else one of the `EXIT_` statuses.
+
+    SIGUSR1 pauses background work, and SIGUSR2 resumes it.
+    """
     parser = argparse.ArgumentParser(
         prog="holdfast datanode", description="Runs one data node of a Holdfast cluster."
     )
@@ -57,9 +58,9 @@ def _report(error: Exception) -> None:
 
 
 def _obey_signals(node: DataNode) -> None:
-    """Answers signals in a thread: nothing that they interrupt can hold a lock that they need.
+    """Handles signals in a separate thread, so that a handler never deadlocks with the main one.
 
-    The pipe works whichever thread the kernel chose for the signal.
+    The wakeup pipe works whichever thread the kernel delivers the signal to.
     """
     answers: dict[int, Callable[[], None]] = {
         signal.SIGTERM: node.stop,

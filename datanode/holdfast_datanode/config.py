@@ -29,7 +29,7 @@ MIB = 1 << 20
 HOST_DRIVES_MAX = 64
 _FLASH_MIB_MIN = 64
 _UNIX_PATH_BYTES_MAX = 107
-"""What the kernel takes as the name of a socket."""
+"""The kernel's limit on the length of a Unix socket's path."""
 
 
 def _checked_address(address: str) -> str:
@@ -66,7 +66,7 @@ class _Section(ConfigSection):
 
 
 class ServingConfig(_Section):
-    """Bounds of the block protocol's server. They may differ from node to node."""
+    """Limits of the block protocol's server. They may differ from node to node."""
 
     reactors: int | None = Field(default=None, ge=1, le=64)
     """Threads that serve connections. By default, half of the cores that the node's CPU affinity
@@ -82,7 +82,7 @@ class ServingConfig(_Section):
     grant_mib_max: int = Field(default=256, ge=16, le=65_536)
     """Put payload that one connection may have been granted but not yet sent."""
     tenant_mib_in_flight_max: int = Field(default=1024, ge=16, le=1 << 20)
-    """The same limit for all connections of one tenant."""
+    """Put payload that all connections of one tenant may have been granted but not yet sent."""
     pin_mib_max: int = Field(default=1024, ge=1, le=1 << 20)
     """Memory that responses in flight to one tenant may pin. One connection may use half. Beyond
     the limit, keys return busy."""
@@ -94,21 +94,21 @@ class QosConfig(_Section):
     """How tenants share this node."""
 
     network_mib_per_s: int = Field(default=0, ge=0, le=1 << 20)
-    """What the node's network ports carry in each direction, less a few percent. The node then
-    keeps to this rate, so that it decides who waits. 0 leaves a saturated link to the NIC."""
+    """Bandwidth of the node's network ports in each direction, less a few percent. The node keeps
+    to this rate, so that it decides which tenant waits. With 0, the NIC decides."""
     repair_weight: int = Field(default=1, ge=1, le=1000)
     """Weight of reads and writes for rebalancing and repair, relative to tenants' weights."""
     short_turn_kib: int = Field(default=128, ge=16, le=2048)
     """Payload that a connection moves in one turn while another tenant makes small requests. Less
     lowers that tenant's latency, and costs throughput."""
     credit_mib: int = Field(default=32, ge=0, le=4096)
-    """A tenant that pauses keeps its share of this much service to others."""
+    """Credit for a tenant that pauses: it keeps its share while others transfer this much."""
     wait_percent_max: int = Field(default=70, ge=10, le=100)
     """A request that would wait for more than this part of its deadline returns busy at once."""
 
 
 class RdmaConfig(_Section):
-    """Whether network cards move payload between this node's memory and its callers'."""
+    """Settings for RDMA, with which NICs move payload between this node and its clients."""
 
     enabled: bool = True
     """Offers RDMA to clients if the machine has a device. With `[tls]`, it also takes
@@ -130,14 +130,14 @@ class RdmaConfig(_Section):
 
 
 class WorkersConfig(_Section):
-    """Pace and patience of the background work."""
+    """Rates, intervals and timeouts of the background work."""
 
     move_mib_per_s: int = Field(default=512, ge=1, le=1 << 20)
     """Bandwidth limit for rebalancing: what this node copies from previous owners."""
     move_step_mib: int = Field(default=16, ge=1, le=1024)
     """Payload of one rebalancing step."""
     move_step_deadline_ms: int = Field(default=5_000, ge=100, le=60_000)
-    """Timeout of one step."""
+    """Timeout of one rebalancing step."""
     move_tries_max: int = Field(default=5, ge=1, le=100)
     """Consecutive failed steps after which the node gives up on a previous owner's blocks."""
     move_retry_ms: int = Field(default=1_000, ge=10, le=60_000)
@@ -178,7 +178,7 @@ class WorkersConfig(_Section):
 
 
 class FlashConfig(_Section):
-    """What keeps blocks below the memory, also over restarts. It belongs to this node alone."""
+    """Settings of this node's own flash tier, which keeps blocks across restarts."""
 
     path: Path | None = None
     """File or block device for the SSD tier. A file is created and preallocated at the first
@@ -237,14 +237,14 @@ class MetricsConfig(_Section):
 
 
 class LogConfig(_Section):
-    """What is written to standard error, one JSON object a line."""
+    """Settings of the log, which is written to standard error as JSON lines."""
 
     level: LogLevel = "info"
     """`debug`, `info`, `warning` or `error`. Logs are JSON lines on standard error."""
 
 
 class DataNodeConfig(_Section):
-    """Everything that one data node is told. Raises ConfigInvalid through `load_config`."""
+    """All settings of one data node. `load_config` raises ConfigInvalid for invalid ones."""
 
     data_directory: Path
     """Directory for the node's identity, lock and ready file. It holds no block data."""
@@ -311,12 +311,12 @@ class DataNodeConfig(_Section):
 
     @property
     def arena_bytes(self) -> int:
-        """Memory for blocks, bytes."""
+        """The memory for blocks, in bytes."""
         return self.arena_mib * MIB
 
     @property
     def placement_weight(self) -> int:
-        """The weight that the cluster is told."""
+        """The weight that the node reports to the cluster."""
         return self.weight or self.cache_mib
 
     @property
@@ -377,7 +377,7 @@ class DataNodeConfig(_Section):
             )
 
     def _check_reach(self) -> None:
-        """Refuses plain text between machines unless that was asked for."""
+        """Refuses unencrypted traffic between machines, unless the settings allow it."""
         if self.insecure_network:
             return
         for member in self.members:

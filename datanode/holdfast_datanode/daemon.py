@@ -1,4 +1,4 @@
-"""Composition root of the data node: makes every part, starts them in order, stops them."""
+"""The data node's composition root, which creates, starts and stops all parts in order."""
 
 from __future__ import annotations
 
@@ -70,9 +70,9 @@ _BUILDS_MAX = 3
 
 
 class DataNode:
-    """One data node of a cluster, from its configuration to its end.
+    """One data node of a cluster, which `run` starts, serves and shuts down.
 
-    `run` blocks; `stop` may be called from any thread, but not from a signal handler.
+    `run` blocks. `stop` may be called from any thread, but not from a signal handler.
     """
 
     def __init__(self, config: DataNodeConfig) -> None:
@@ -83,16 +83,16 @@ class DataNode:
         self._node: Node | None = None
 
     def stop(self) -> None:
-        """Lets `run` end in good order."""
+        """Makes `run` shut the node down gracefully."""
         self._ending.set()
 
     def pause_workers(self) -> None:
-        """Begins no further step of background work."""
+        """Pauses background work after the steps that are running."""
         for thread in self._jobs.threads:
             thread.pause()
 
     def resume_workers(self) -> None:
-        """Goes on with background work."""
+        """Resumes background work."""
         for thread in self._jobs.threads:
             thread.resume()
 
@@ -126,7 +126,8 @@ class DataNode:
         self._limits = serving_limits(config, raise_descriptor_limit(), room_for_memory())
         check_memory(config)
         if config.metrics.listen is not None:
-            # Found out now, not once blocks are served: the unit starts the node again and again.
+            # Check the port now. Failing after the node serves would make it flap as systemd
+            # retries.
             with ExitStack() as taken:
                 reserve_address(taken, config.metrics.listen)
         secret, ca_path = load_secret(config.secret), config.members_authority
@@ -205,8 +206,8 @@ class DataNode:
         never_paused.every("witness", membership.witness.store, _WITNESS_S)
         parts.callback(never_paused.stop, _THREAD_STOP_S)
         self._start_workers(parts, view, [*workers, marks] if restored else workers)
-        # At the end, from here upwards: heartbeats end, nobody is sent here any more, background
-        # work ends, requests in flight end.
+        # Shutdown runs these callbacks in reverse: stop heartbeats, leave the cluster, stop the
+        # background work, and finish the requests in flight.
         parts.callback(membership.leave, _LEAVE_MS)
         parts.callback(trust.end_lease)
         parts.callback(membership.stop, _THREAD_STOP_S)
@@ -242,11 +243,10 @@ class DataNode:
         directory: DataDirectory,
         incarnation: int,
     ) -> tuple[Node, Identity]:
-        """The native node, serving, and known to the cluster under its present address.
+        """Builds and starts the native node, and joins the cluster with its current address.
 
-        It is built with its id, which only the first join gives: a node without one joins once it
-        has taken the address that it is going to serve at, any other is reachable before it joins.
-        A node that was removed meanwhile is given another id, and is built once more.
+        Building needs the node id. A new node therefore reserves its address and joins first. Any
+        other node is reachable before it joins. If it was removed and gets a new id, it is rebuilt.
         """
         config = self._config
         listen = config.listen
@@ -278,7 +278,7 @@ class DataNode:
             stop = parts.enter_context(ExitStack())
             stop.callback(node.stop, config.stop_deadline_ms)
             stop.enter_context(self._tls.applied_to(node))
-            node.set_trust(SyncState.RECOVERING, 0)  # until it is known better
+            node.set_trust(SyncState.RECOVERING, 0)  # `Trust` sets the real state later.
             self._serve(node, listen)
             taken.close()
             present = self._describe(node.incarnation, node.tcp_address)
@@ -320,7 +320,7 @@ class DataNode:
         )
 
     def _takes_durable(self) -> bool:
-        """Whether blocks of durable spaces find room on flash that has not failed."""
+        """Returns whether the node has working flash with a share for durable blocks."""
         flash = self._config.flash
         if self._node is None or flash.path is None or not flash.durable_percent:
             return False
@@ -404,5 +404,5 @@ class DataNode:
 
 
 def _as_text(path: Path) -> str:
-    """Under an ASCII locale `str(path)` has surrogates, which protobuf refuses."""
+    """Decodes a path as UTF-8. In an ASCII locale, protobuf would refuse `str(path)`."""
     return os.fsencode(path).decode()

@@ -1,4 +1,4 @@
-"""Who this node is: kept in its data directory, which one process at a time may use."""
+"""The node's identity and its data directory, which only one process may use at a time."""
 
 from __future__ import annotations
 
@@ -20,22 +20,22 @@ _SUPERBLOCKS_BYTES = 8192
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """What the cluster gave this node at its first join. Its directory and its flash have it."""
+    """The ids that a node gets at its first join. Its directory and its flash both store them."""
 
     node: int
     """The node's id, at least 1."""
     cluster_id: bytes
-    """16 bytes."""
+    """The cluster's id, which has 16 bytes."""
 
 
 def identity_on_flash(path: Path | None) -> Identity | None:
-    """Returns whose store a flash file or device holds, or None. It changes nothing."""
+    """Returns the identity stored in a flash file or device, or None. It only reads."""
     try:
         if path is None or not (path.is_file() or path.is_block_device()):
             return None
         with path.open("rb", buffering=0) as flash:
             owner = flash_owner(flash.read(_SUPERBLOCKS_BYTES))
-    except OSError:  # Opening the store reports it, or reads the second superblock alone.
+    except OSError:  # Opening the store later reports the error, or uses the second superblock.
         return None
     return None if owner is None else Identity(owner[1], owner[0])
 
@@ -64,22 +64,22 @@ class DataDirectory:
 
     @property
     def identity_file(self) -> Path:
-        """JSON {"version", "node", "cluster_id"}."""
+        """A JSON file with the fields "version", "node" and "cluster_id"."""
         return self.path / "identity.json"
 
     @property
     def ready_file(self) -> Path:
-        """Exists while the node serves; JSON with its addresses."""
+        """A JSON file with the node's addresses, which exists while the node serves."""
         return self.path / "ready.json"
 
     @property
     def lag_file(self) -> Path:
-        """Exists while the node has not caught up; one line with the reason."""
+        """A file that exists while the node is catching up. Its one line gives the reason."""
         return self.path / "catching-up"
 
     @property
     def flash_failed_file(self) -> Path:
-        """Exists when the flash failed and was not opened since; JSON with what failed."""
+        """A JSON file that describes a failure of the flash, until the flash is opened again."""
         return self.path / "flash-failed.json"
 
     @property
@@ -89,22 +89,22 @@ class DataDirectory:
 
     @property
     def corruption_file(self) -> Path:
-        """Empty; exists once the node has dropped a corrupt block."""
+        """An empty file that exists once the node has dropped a corrupt block."""
         return self.path / "had-corruption"
 
     @property
     def knowledge_file(self) -> Path:
-        """The newest cluster map and counters that this node has heard of."""
+        """The file with the newest cluster map and counters that this node has received."""
         return self.path / "cluster-map"
 
     @property
     def witness_file(self) -> Path:
-        """The newest position of the metadata log that this node has heard of."""
+        """The file with the newest metadata log position that this node has received."""
         return self.path / "metadata-position"
 
     @property
     def scrubbed_file(self) -> Path:
-        """Empty; as old as the last pass that read every block."""
+        """An empty file whose modification time is that of the last complete scrub."""
         return self.path / "scrubbed"
 
     def __enter__(self) -> Self:
@@ -161,13 +161,13 @@ class DataDirectory:
         )
 
     def set_identity_aside(self, identity: Identity) -> Path:
-        """Forgets `identity`, which the cluster removed; returns the file that remembers it."""
+        """Renames the identity file of a node that was removed, and returns the new path."""
         aside = self.path / f"identity-removed-{identity.node}.json"
         self.identity_file.replace(aside)
         return aside
 
     def store_identity(self, identity: Identity) -> None:
-        """Keeps `identity` durably."""
+        """Writes `identity` to the identity file durably."""
         form = {
             "version": _FORM_VERSION,
             "node": identity.node,

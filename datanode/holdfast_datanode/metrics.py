@@ -65,10 +65,10 @@ WORKER_METRICS = {
     "passes": _per_worker("passes", "counter", "Completed passes over all blocks"),
     "last_pass_s": _per_worker("last_pass_seconds", "gauge", "Duration of the last completed pass"),
 }
-"""By the key in `Job.status`."""
+"""The metrics of background workers, by their key in `Job.status`."""
 
 TENANTS_MAX = 256
-"""Tenants with series of their own: those with the most requests."""
+"""The most tenants that get their own series. Those with the most requests are chosen."""
 _TENANT_COUNTERS = {
     "requests": "Requests of the tenant",
     "read_bytes": "Payload that it read, on any transport",
@@ -282,8 +282,8 @@ def _tenant_values(
 
 
 def _buckets(counts: Sequence[int]) -> Histogram:
-    """`counts[i]` is the number of durations below 2^(i+1) microseconds that are in no earlier
-    bucket; the last bucket has no upper bound."""
+    """Converts log2 latency counts to a histogram. Bucket i ends at 2^(i+1) microseconds, and the
+    last bucket has no upper bound."""
     bounds = [str(2**exponent / 1e6) for exponent in range(1, len(counts))]
     return Histogram(list(zip([*bounds, "+Inf"], accumulate(counts), strict=True)))
 

@@ -92,7 +92,7 @@ def _apply(node: holdfast_native.Node, credentials: _Credentials) -> _Credential
     if credentials.certificate is not None:
         node.set_certificate(credentials.certificate)
     if credentials.authorities is not None:
-        # A CA that only gRPC can use is no fault until a peer requires TLS, and is reported then.
+        # If only gRPC can use this CA, the error is reported when a peer first requires TLS.
         with contextlib.suppress(ValueError):
             node.set_node_ca(credentials.authorities)
     return credentials

@@ -17,7 +17,7 @@ from holdfast_kvstore.security.bearer import ADMIN_TOKEN
 
 
 class Backend:
-    """Its methods block. They raise the cluster's errors."""
+    """The console's access to the cluster. Its methods block, and raise the cluster's errors."""
 
     def __init__(self, upstream: Upstream, clients: ClientCache, sessions: Sessions) -> None:
         self._upstream = upstream
@@ -28,7 +28,7 @@ class Backend:
         """Starts a session if the cluster accepts the key."""
         key = arguments.text("key").strip()
         if not key.startswith("hf") or not is_well_formed(key):
-            # It may be the cluster secret, which is not sent on.
+            # The input may be the cluster secret, which must not be forwarded.
             raise InvalidArgument(
                 "this is not an admin token, an API key or an access key's token, which all start "
                 "with 'hf'"
@@ -52,7 +52,7 @@ class Backend:
                 gateway_token=upstream.token,
             )
             cleanup.callback(admin.close)
-            admin.status()  # It needs no leader, so an operator can log in during an outage.
+            admin.status()  # This call needs no leader, so operators can log in during an outage.
             cleanup.pop_all()
         return Session(Role.OPERATOR, "", token, admin)
 

@@ -22,7 +22,7 @@ SECURITY_HEADERS = {
     "Cross-Origin-Resource-Policy": "same-origin",
     "Cache-Control": "no-store",
 }
-"""Of every response."""
+"""The headers of every response."""
 _TYPES = {
     "html": "text/html; charset=utf-8",
     "css": "text/css; charset=utf-8",
@@ -74,7 +74,7 @@ def session_cookie(exchange: Exchange, value: str) -> dict[str, str]:
 
 
 def _cookie_name(exchange: Exchange) -> str:
-    """Browsers share cookies between ports, and one host may run the consoles of two clusters."""
+    """Includes the port, because browsers share cookies between the consoles of one host."""
     try:
         port = urlsplit(f"//{exchange.headers.get('host', '')}").port
     except ValueError:

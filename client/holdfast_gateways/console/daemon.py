@@ -1,4 +1,4 @@
-"""The web console: takes each request through the origin check and its session."""
+"""The web console's server, which checks the origin and the session of each request."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ _CALLS_PER_OWNER_MAX = 32
 _LOGINS = "(logins)"
 """The owner of requests that have no session yet."""
 _SIGN_ONS = "(sign-ons)"
-"""They have slots of their own, so that a slow issuer keeps nobody from logging in with a key."""
+"""Sign-ons have their own call slots, so that a slow issuer cannot block logins with a key."""
 _WITHOUT_SESSION = ("POST login", "GET sign-on", "POST sign-on", "POST sign-on/finish")
 _DOWNLOAD = "/download/"
 _UPLOAD = "POST file/upload"
@@ -79,7 +79,7 @@ class Console(HttpGateway):
         self.running.callback(self._sessions.end_all)
 
     def sweep(self) -> None:
-        """Also ends the sessions that have expired."""
+        """Ends the sessions that have expired, and then runs the gateway's own sweep."""
         self._sessions.sweep()
         super().sweep()
 
@@ -133,7 +133,7 @@ class Console(HttpGateway):
     def _report(
         self, exchange: Exchange, operation: str, session: Session | None, error: HoldfastError
     ) -> None:
-        """Audits what the console refuses by itself. The cluster records all other refusals."""
+        """Audits a request that the console itself refused. The cluster audits its own refusals."""
         refusal = Refusal(exchange.host, action=operation, reason=error.message)
         if session is not None:
             key_id = (session.access_key or {}).get("id", "")
@@ -199,7 +199,7 @@ class Console(HttpGateway):
         return Response(200, browser.download_headers(link["path"], file.entry.size), pieces())
 
     async def _upload(self, record: Record, session: Session) -> Response:
-        """The file appears only when it is closed, so a failure before that changes nothing."""
+        """Stores the request's body as a file, which appears only if the whole upload succeeds."""
         exchange = record.exchange
         if (size := exchange.headers.get("content-length")) is None:
             raise InvalidArgument("an upload needs the header Content-Length")
@@ -222,7 +222,7 @@ class Console(HttpGateway):
         return _json(200, {})
 
     def _keep_alive(self, session: Session) -> None:
-        """A transfer counts as a use of its session, and ends with it."""
+        """Keeps a session alive during a transfer. Raises Unauthenticated if it has ended."""
         if self._sessions.find(session.id) is None:
             raise Unauthenticated("the session has ended")
         self._sessions.touch(session)
@@ -233,7 +233,7 @@ async def _in_thread(function: Callable[[], _Result]) -> _Result:
 
 
 def _operation_of(exchange: Exchange) -> str:
-    """Returns one of a fixed set of names, which also serves as a label of metrics."""
+    """Returns the request's operation, from a fixed set of names that also label metrics."""
     if exchange.method == "GET" and exchange.path.startswith(_DOWNLOAD):
         return "download"
     name = f"{exchange.method} {exchange.path.removeprefix('/api/')}"
@@ -241,7 +241,7 @@ def _operation_of(exchange: Exchange) -> str:
 
 
 def _refusal(exchange: Exchange, operation: str, session: Session | None) -> HoldfastError | None:
-    """Returns why the request may not proceed. Only a login proceeds without a session."""
+    """Returns the error that refuses the request, or None. Only logins need no session."""
     if not browser.is_own_origin(exchange):
         return PermissionDenied("the console does not take requests from other sites")
     if operation in _WITHOUT_SESSION:
@@ -263,7 +263,7 @@ async def _arguments(record: Record) -> Arguments:
     exchange = record.exchange
     if exchange.method == "GET":
         return Arguments(dict(parse_qsl(exchange.query)))
-    # A form cannot send this type, and a script of another origin would need permission first.
+    # Requiring JSON stops CSRF: forms cannot send it, and foreign scripts need a CORS preflight.
     if exchange.headers.get("content-type", "").partition(";")[0].strip() != "application/json":
         raise InvalidArgument("the request's Content-Type must be application/json")
     body = await record.body(_BODY_BYTES_MAX)

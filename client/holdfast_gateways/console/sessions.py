@@ -33,11 +33,11 @@ class SessionLimits:
     idle_s: float = 1800.0
     """A session ends after this long without a request."""
     life_s: float = 12 * 3600.0
-    """And in any case after this long."""
+    """A session ends this long after the login, even if it is in use."""
     per_owner_max: int = 64
-    """Sessions of one tenant, or of all operators. A further one ends the least recently used."""
+    """The most sessions of a tenant, or of all operators. Beyond it, the idlest one ends."""
     total_max: int = 4096
-    """Beyond it, the owner with the most sessions loses one."""
+    """The most sessions in all. Above this number, the owner with the most sessions loses one."""
 
 
 def _new_token() -> str:
@@ -60,7 +60,7 @@ class Session:
     started_at_s: float = 0.0
     used_at_s: float = 0.0
     links: dict[str, tuple[float, dict[str, str]]] = field(default_factory=dict, repr=False)
-    """By the token of a download link: when it was made, and the file that it stands for."""
+    """Maps the token of each download link to its creation time and its file."""
 
 
 class Sessions:
@@ -114,7 +114,7 @@ class Sessions:
         return found[1]
 
     def end(self, session: Session) -> None:
-        """Ends a session, unless it has ended."""
+        """Ends a session. Does nothing if it has already ended."""
         with self._lock:
             was_open = self._sessions.pop(session.id, None) is not None
         if was_open and session.admin is not None:

@@ -41,7 +41,7 @@ class SignOnConfig:
 
 
 class SignOn:
-    """Its methods block. Raises ConfigInvalid."""
+    """An OIDC client whose methods block. The constructor raises ConfigInvalid."""
 
     def __init__(self, config: SignOnConfig) -> None:
         if not (config.issuer and config.client_id):
@@ -67,7 +67,7 @@ class SignOn:
         query = {
             "response_type": "code",
             "client_id": self.config.client_id,
-            "redirect_uri": arguments.text("redirect_uri"),  # The issuer knows the permitted ones.
+            "redirect_uri": arguments.text("redirect_uri"),  # The issuer validates this URI.
             "scope": " ".join(sorted({"openid", *self.config.scopes.replace(",", " ").split()})),
             "state": _hash(f"state {verifier}"),
             "nonce": _hash(f"nonce {verifier}"),

@@ -21,7 +21,7 @@ _OWNER_MAX = 2**31 - 1
 
 
 class Claims:
-    """It keeps no state, and a repeated call completes one that was interrupted."""
+    """Manages the volumes of claims. It is stateless: a retry completes an interrupted call."""
 
     def __init__(self, cluster: Cluster, driver: str) -> None:
         self._cluster = cluster
@@ -122,7 +122,7 @@ def _is_within(quota_bytes: int, wanted: pb.CapacityRange) -> bool:
 
 
 def _root_attributes(parameters: Mapping[str, str]) -> tuple[int, int, int]:
-    """By default any user can write to a new volume, as to an emptyDir."""
+    """Returns the root's mode, uid and gid. By default anyone can write, as in an emptyDir."""
     mode = parameters.get("mode", "0777")
     if not re.fullmatch("[0-7]{3,4}", mode):
         raise InvalidArgument(f"the parameter mode is {shortened(mode)}: write it as in '0770'")

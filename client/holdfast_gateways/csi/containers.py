@@ -1,7 +1,7 @@
-"""Brings a new mount to where the kubelet and the containers have copies of a dead one.
+"""Replaces the copies of a dead mount that the kubelet and containers hold with a new mount.
 
 A container has its own mount namespace, which no later mount on the node reaches. The kubelet also
-binds each `subPath` to a directory of its own, and starts no container while that is dead.
+binds each `subPath` to a directory of its own, and starts no container while that bind is dead.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class _Mount(NamedTuple):
     options: list[str]
     source: bytes
     is_volume: bool
-    """Whether root has mounted it as one. Any user can give a mount the same source."""
+    """Whether this is a Holdfast mount made by root. The source alone can be forged by any user."""
 
     @property
     def label(self) -> str:
@@ -47,7 +47,7 @@ class _Mount(NamedTuple):
 
 
 class ScanSchedule:
-    """Scans are due each second, and all the time while a container is starting."""
+    """Schedules a scan of mounts every second, and continuously while a container starts."""
 
     def __init__(self) -> None:
         self._at_s = -math.inf
@@ -56,7 +56,7 @@ class ScanSchedule:
         """The mount namespace of each process, at the last two regular scans."""
 
     def is_due(self) -> bool:
-        """Takes little time, so that it can be called often."""
+        """Returns whether a scan is due. The check is cheap, so it can be called often."""
         processes = {name for name in os.listdir("/proc") if name.isdigit()}  # noqa: PTH208
         if time.monotonic() > self._at_s + _SCAN_INTERVAL_S:
             self._at_s = time.monotonic()
@@ -89,9 +89,9 @@ def renewable_namespaces() -> dict[str, set[int]]:
 
 
 def renew_copies(point: MountPoint, label: str, renewable: set[int]) -> None:
-    """Replaces the copies of earlier mounts at `point` with ones of the mount that is there now.
+    """Replaces the copies of earlier mounts at `point` with copies of the current mount.
 
-    `renewable` is the last answer of `renewable_namespaces` for the earlier mount.
+    `renewable` is the last result of `renewable_namespaces` for the earlier mount.
     """
     own = _mounts(_SELF)
     here = [it for it in own if it.point == bytes(point.path)]
@@ -110,7 +110,7 @@ def renew_copies(point: MountPoint, label: str, renewable: set[int]) -> None:
     if not live:
         return
     with opened(os.open(point.path, os.O_PATH)) as volume:
-        # `detach` propagates to the kubelet, which would remove only one of two stacked mounts.
+        # Detach first. That reaches the kubelet, which would remove only one of two stacked mounts.
         for mount in stale(own):
             with suppress(OSError):  # The kubelet may have removed it.
                 detach(mount.point)
@@ -132,7 +132,8 @@ def _renew(volume: int, process: Path, mount: _Mount, *, is_detached: bool) -> N
             opened(os.open(process / "root", os.O_PATH)) as root,
             opened(linux.open_beneath(root, mount.point)) as target,
         ):
-            # The container may have renamed a directory on the way since its table was read.
+            # Check the mount id, as the container may have renamed a parent since we read its
+            # table.
             if is_detached or f"mnt_id:\t{mount.id}\n" in (_SELF / f"fdinfo/{target}").read_text():
                 linux.bind(source, target, namespace, mount.options)
     except OSError as error:
@@ -140,7 +141,7 @@ def _renew(volume: int, process: Path, mount: _Mount, *, is_detached: bool) -> N
 
 
 def _is_sub_path(mount: _Mount, point: MountPoint) -> bool:
-    """Finds the kubelet's copies of a mount of release 0.3.0, which has no label."""
+    """Returns whether `mount` is a `subPath` of `point`. Mounts of 0.3.0 have no label."""
     pod, _, volume = bytes(point.path.parent).rpartition(b"/volumes/kubernetes.io~csi/")
     return mount.is_volume and mount.point.startswith(b"%b/volume-subpaths/%b/" % (pod, volume))
 
@@ -162,8 +163,8 @@ def _nesting(mounts: list[_Mount]) -> set[str]:
 
 
 def _other_namespaces() -> Iterator[tuple[int, Path, list[_Mount]]]:
-    """Yields the number of each, a process in it, and its mounts. Those of other user namespaces
-    are left out, because their processes could lift the restrictions of a mount that is added."""
+    """Yields the inode number, a process and the mounts of each other mount namespace. Those of
+    other user namespaces yield no mounts, as they could lift a new mount's restrictions."""
     seen, users = {(_SELF / "ns/mnt").stat().st_ino}, (_SELF / "ns/user").stat().st_ino
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError), opened(os.open(process / "ns/mnt", os.O_RDONLY)) as namespace:
@@ -176,7 +177,7 @@ def _other_namespaces() -> Iterator[tuple[int, Path, list[_Mount]]]:
 
 
 def _mounts(process: Path) -> list[_Mount]:
-    """Returns nothing if the table has no volume and no guard, as most have."""
+    """Returns a process's mounts, or none in the common case of no volume and no guard."""
     table = (process / "mountinfo").read_bytes()
     return [_parsed(line) for line in table.splitlines()] if b" holdfast" in table else []
 

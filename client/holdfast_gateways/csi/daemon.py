@@ -1,4 +1,4 @@
-"""Puts together each of the driver's three processes, and runs it until it gets a signal."""
+"""Assembles each of the CSI driver's three processes, and runs it until it gets a signal."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def run_controller(cluster: Cluster, driver: str, socket: Path) -> None:
 
 
 def run_node(cluster: Cluster, driver: str, socket: Path, name: str, mounter: Path) -> None:
-    """Serves the kubelet of the node `name`, with the help of the mounter at a socket."""
+    """Serves the kubelet of the node `name`. `mounter` is the path of the mounter's socket."""
     configure_logging()
     lock_socket(socket)
     keys, jobs = MountKeys(cluster, name, Path(f"{mounter}.id")), Jobs()
@@ -83,9 +83,9 @@ def run_node(cluster: Cluster, driver: str, socket: Path, name: str, mounter: Pa
 def run_mounter(
     connection: Sequence[str], socket: Path, handover_s: float = 0.0, ready_file: Path | None = None
 ) -> None:
-    """Serves the node plugin. At a signal, a successor has `handover_s` to take the mounts over.
+    """Serves the node plugin. After a signal, a successor has `handover_s` to take the mounts over.
 
-    Those that are left then commit their changes, and end. See `Succession`.
+    The remaining mounts then commit their changes and exit. See `Succession`.
     """
     configure_logging()
     mounter = Mounter(connection, socket)

@@ -1,4 +1,4 @@
-"""Calls that Python lacks: shared locks that can be tested, and Linux 5.12's copies of mounts."""
+"""Linux calls that Python lacks: testable shared locks, and the mount API of Linux 5.12."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _FLOCK = struct.Struct("hhqqi4x")
 
 @contextmanager
 def opened(descriptor: int) -> Iterator[int]:
-    """Closes a descriptor at the end."""
+    """Yields a descriptor, and closes it when the context ends."""
     try:
         yield descriptor
     finally:
@@ -56,15 +56,15 @@ def open_beneath(directory: int, path: bytes) -> int:
 def bind(source: int, target: int, namespace: int, options: Iterable[str]) -> None:
     """Mounts `source` at `target` in a mount namespace, with the restrictions among `options`.
 
-    It takes the place of a mount at `target` atomically. Before Linux 6.5 it covers that instead,
-    which fails if its root looks deleted. What is later mounted inside does not propagate back.
+    An existing mount at `target` is replaced atomically. Before Linux 6.5 it is covered instead,
+    which fails if its root looks deleted. Later mounts inside the new one do not propagate back.
     """
     flags = _OPEN_TREE_CLONE | _AT_EMPTY_PATH | os.O_CLOEXEC
     with opened(_system_call(_OPEN_TREE, source, b"", flags)) as copy:
         restrictions = sum(_RESTRICTIONS.get(option, 0) for option in options)
         attributes = struct.pack("QQQQ", restrictions, 0, _MS_PRIVATE, 0)
         _system_call(_MOUNT_SETATTR, copy, b"", _AT_EMPTY_PATH, attributes, len(attributes))
-        with ThreadPoolExecutor(1) as thread:  # It stays in that namespace, and so must end.
+        with ThreadPoolExecutor(1) as thread:  # The thread joins the namespace for good.
             thread.submit(_attach, copy, target, namespace).result()
 
 

@@ -1,4 +1,4 @@
-"""The access keys of mounts. Their descriptions are the only record, so no crash can lose one."""
+"""The access keys of mounts. A key's description is its only record, so no crash can leak it."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ _NODE_CHARACTERS_MAX = 160
 
 
 class MountKeys:
-    """The keys of one node.
+    """The access keys of one Kubernetes node's mounts.
 
-    A random id in `id_file` tells nodes of equal names apart, and the name those whose disks are
-    copies of one image.
+    A node is identified by a random id in `id_file` together with its name, because names can
+    repeat, and so can the ids of nodes whose disks are copies of one image.
     """
 
     def __init__(self, cluster: Cluster, node: str, id_file: Path) -> None:
@@ -57,6 +57,6 @@ def revoke(cluster: Cluster, keys: Iterable[AccessKey]) -> None:
 
 
 def revoke_keys_of_volume(cluster: Cluster, name: str) -> None:
-    """Revokes the keys of a volume's mounts, which nodes that never came back have left."""
+    """Revokes the keys of a volume's mounts, including those left by nodes that never returned."""
     of_mounts = (it for it in cluster.keys.list() if it.description.startswith(_MARK))
     revoke(cluster, (it for it in of_mounts if it.volumes == (name,)))

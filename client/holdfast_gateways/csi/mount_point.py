@@ -26,7 +26,7 @@ MountTable = defaultdict[bytes, list[bytes]]
 
 
 def mount_table() -> MountTable:
-    """Reads the kernel's table. Unlike `stat`, that cannot hang on a mount."""
+    """Reads the kernel's mount table. Unlike `stat`, this cannot hang on a stuck mount."""
     table: MountTable = defaultdict(list)
     for line in Path("/proc/self/mounts").read_bytes().splitlines():
         source, path, _ = line.split(b" ", 2)
@@ -46,7 +46,7 @@ def detach(path: bytes) -> None:
 
 
 class MountPoint:
-    """One such directory, which need not exist."""
+    """The directory at which one volume is mounted for a pod. It need not exist yet."""
 
     def __init__(self, path: str) -> None:
         self.path = Path(path).parent.resolve() / Path(path).name
@@ -56,7 +56,7 @@ class MountPoint:
         return any(source.startswith(b"holdfast://") for source in table[bytes(self.path)])
 
     def has_guard(self, table: MountTable) -> bool:
-        """Returns whether it is still prepared for a pod. It is not after a reboot."""
+        """Returns whether the guard is mounted here. It is gone after a reboot."""
         return GUARD in table[bytes(self.path)]
 
     def create(self) -> bool:
@@ -64,8 +64,8 @@ class MountPoint:
         if self._is_guarded():
             return False
         self.path.mkdir(exist_ok=True)
-        # The file system is read-only, but not its mount. So a container's copy shows whether the
-        # pod has asked for "ro".
+        # Make the file system read-only but leave the mount writable, so that a container's copy
+        # has the flag "ro" only if the pod has asked for it.
         for flags in map(ctypes.c_ulong, (0, _MS_REMOUNT | _MS_RDONLY, _MS_REMOUNT | _MS_BIND)):
             self._check(_LIBC.mount(GUARD, bytes(self.path), b"tmpfs", flags, b"size=4k,mode=0"))
         return True

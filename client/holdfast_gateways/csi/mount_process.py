@@ -21,7 +21,7 @@ from holdfast_gateways.csi.records import Record
 from holdfast_proto import csi_pb2 as pb
 
 FLUSH_XATTR = "security.holdfast.flush"
-"""A mount that is asked for it commits its changes, and then responds with EOPNOTSUPP."""
+"""Reading this attribute makes a mount commit its changes, and then fail with EOPNOTSUPP."""
 _LOG = structlog.get_logger("csi")
 _HOLDFAST = (sys.executable, "-m", "holdfast")
 _START_S, _FLUSH_S, _KILL_S = 90.0, 20.0, 10.0
@@ -29,7 +29,7 @@ _LINE_CHARACTERS_MAX, _ERROR_CHARACTERS_MAX, _ERROR_LINES_MAX = 1 << 20, 1000, 5
 
 
 class MountProcess:
-    """It takes over from a process that serves the same path. Its log joins the mounter's."""
+    """A mount process. It takes over any mount at its path, and its log joins the mounter's."""
 
     def __init__(self, request: pb.MountRequest, connection: Sequence[str], record: Record) -> None:
         self.info = request.mount
@@ -67,8 +67,8 @@ class MountProcess:
             raise Unavailable(f"cannot mount volume {self.info.volume_id!r}: {reason}")
 
     def unmount(self) -> None:
-        """Commits and unmounts. It raises, and the mount stays, while changes may be waiting."""
-        # A mount reports a loss only once, so a retry waits for the flush of the attempt before.
+        """Commits and unmounts. Raises, and keeps the mount, if changes may be uncommitted."""
+        # A mount reports a loss only once, so a retry waits for the previous attempt's flush.
         if self._flushed is None:
             self._flushed = Future()
             Thread(target=self._flush, args=[self._flushed], daemon=True).start()
@@ -100,7 +100,7 @@ class MountProcess:
             outcome.set_result(error.errno or 0)
 
     def wait_for_exit(self, wait_s: float) -> str:
-        """Returns why the process has failed, or an empty text. Raises Unavailable if it runs."""
+        """Returns why the process failed, or "". Raises Unavailable if it is still running."""
         try:
             status = self.child.wait(wait_s)
         except subprocess.TimeoutExpired:

@@ -21,16 +21,17 @@ from holdfast_proto import csi_pb2 as pb
 
 _LOG = structlog.get_logger("csi")
 CLOSE_S = 610.0
-"""Longer than the longest `timeout` of a mount."""
+"""How long mounts get to commit and exit. It exceeds the longest `timeout` of a mount."""
 _MOUNTS_MAX = 1024
 _EXIT_S = 15.0
 _DIED_IN_HANDOVER = "its process ended before it had handed the mount over"
 
 
 class Mounter:
-    """`connection` has the options with which mounts reach the cluster, except for their keys.
+    """Starts and stops a node's mount processes, while the caller holds the lock of `socket`.
 
-    It serves while the caller has the lock of `socket`. The node plugin renews the due mounts.
+    `connection` has the options with which mounts reach the cluster, except for their keys. The
+    node plugin renews the mounts that `list` reports as due.
     """
 
     def __init__(self, connection: Sequence[str], socket: Path) -> None:
@@ -38,13 +39,13 @@ class Mounter:
         self._socket = socket
         self._in_flight, self._scans = InFlight(), containers.ScanSchedule()
         self._starting = Lock()
-        """A listing waits for a process that is being started, because its key is in use."""
+        """Makes `list` wait for a process that is being started, whose key must not look unused."""
         self._processes: dict[str, MountProcess] = {}
         self._recorded: dict[str, pb.MountInfo] = {}
         """By path: each mount that has worked, and that the kubelet has not asked to remove."""
 
     def load(self) -> None:
-        """Learns what other mounters have left. Call it after each acquisition of the lock."""
+        """Reads the records that other mounters have left. Call it after taking the lock."""
         self.forget_ended()
         self._recorded, table = {}, mount_table()
         for info in read_records(self._socket):
@@ -54,7 +55,7 @@ class Mounter:
                 self._record(info.path).delete()
 
     def mount(self, request: pb.MountRequest) -> pb.Empty:
-        """Starts a mount, and returns once it works. It then reports an earlier failure, once."""
+        """Starts a mount and waits until it works. Then raises any unreported earlier failure."""
         path = request.mount.path
         with self._in_flight.exclusive(path):
             if request.is_renewal and path not in self._recorded:
@@ -86,7 +87,7 @@ class Mounter:
                 point.detach_volume()
             elif not record.is_served():
                 self._note_loss(path, _DIED_IN_HANDOVER)
-            if is_new:  # Otherwise a pod is running, which needs the guard.
+            if is_new:  # An older guard stays, because a running pod needs it.
                 point.remove()
                 record.delete()
             raise
@@ -142,7 +143,7 @@ class Mounter:
         return listed
 
     def scan_containers(self) -> None:
-        """Notes which containers can get a new mount if the present one dies. Call it often."""
+        """Records which containers can get a new mount if the current one dies. Call it often."""
         if not (self._recorded and self._scans.is_due()):
             return
         found = containers.renewable_namespaces()
@@ -151,23 +152,24 @@ class Mounter:
                 record.set_renewable(found[record.label])
 
     def has_inherited_mounts(self) -> bool:
-        """Returns whether a process of another mounter still serves one."""
+        """Returns whether any mount is still served by a process of another mounter."""
         own = {path for path, it in self._processes.copy().items() if it.has_mounted}
         return any(self._record(path).is_served() for path in self._recorded.keys() - own)
 
     def forget_ended(self) -> None:
-        """Leaves the mounts whose process has ended to the mounter that has had the lock since."""
+        """Forgets the processes that have exited. Their mounts now belong to another mounter."""
         self._processes = {at: it for at, it in self._processes.items() if it.child.poll() is None}
 
     def has_processes(self) -> bool:
-        """Returns whether one of its own mount processes runs."""
+        """Returns whether any of this mounter's own mount processes is running."""
         return any(it.child.poll() is None for it in self._processes.copy().values())
 
     def close(self) -> None:
-        """Has every mount commit and end, before the container's exit would kill it."""
+        """Makes every mount commit and exit, before the container's exit would kill it."""
         end_s, marked = time.monotonic() + CLOSE_S, set()
         for path, process in self._processes.items():
-            # A stopped mount unmounts first, and leaves no other sign for the next mounter.
+            # Mark a loss in advance. A stopped mount unmounts before it commits, so nothing else
+            # would show the next mounter that it failed.
             with suppress(OSError):  # A full disk must not keep a mount from committing.
                 self._record(path).loss_mark.touch(exist_ok=False)
                 marked.add(path)
@@ -193,7 +195,7 @@ class Mounter:
         return process
 
     def _end_process(self, path: str) -> str:
-        """Clears away a mount that no longer serves. Returns why it has failed, if it has."""
+        """Ends a mount's process and detaches the mount. Returns why it failed, or ""."""
         failure = ""
         if process := self._processes.get(path):
             process.child.terminate()  # Another container may still have a copy of its mount.

@@ -1,4 +1,4 @@
-"""Names the volumes that the driver makes, so that it can tell them from all others."""
+"""Names the volumes that the driver creates, so that it can recognize them later."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ def digest(text: str, digits: int) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Names:
-    """A name ends with a checksum, so the command that creates a volume also marks it.
+    """The driver's volume names. Each ends with a checksum that marks the volume as its own.
 
-    The form must never change, or the driver would disown the volumes of earlier releases.
+    The format must never change, or the driver would disown the volumes of earlier releases.
     """
 
     driver: str

@@ -1,4 +1,4 @@
-"""The node plugin. It issues keys and has the mounter mount, so it can be killed at any time."""
+"""The node plugin. It only issues keys and calls the mounter, so it can be killed at any time."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ Response = TypeVar("Response")
 _CHANGE_S, _LIST_S = 110.0, 20.0
 """Deadlines of calls to the mounter. The kubelet waits for two minutes."""
 _STARTS_MAX, _TURN_S = 8, 60.0
-"""A start takes seconds of a core, so too many at once would all miss their deadline."""
+"""Concurrent starts are limited, since each takes seconds of CPU and all could time out."""
 _RENEWAL_S = 30.0
 """How long a call of the kubelet waits for the renewal of its mount."""
 _UNLIMITED_BYTES, _UNLIMITED_FILES = 1 << 50, 1 << 32
 
 
 class Node:
-    """The methods that the kubelet calls."""
+    """The CSI Node service, which the kubelet calls."""
 
     def __init__(self, cluster: Cluster, keys: MountKeys, mounter: MounterStub) -> None:
         self._cluster = cluster
@@ -70,7 +70,7 @@ class Node:
         return pb.Empty()
 
     def _is_published(self, wanted: pb.MountInfo) -> bool:
-        """The group is not compared, because an earlier release has mounted without it."""
+        """Returns whether `wanted` is mounted. It ignores the group, which old releases omit."""
         for mount in self._list().mounts:
             if mount.path == wanted.path and mount.is_ready:
                 if (mount.volume_id, mount.arguments) != (wanted.volume_id, wanted.arguments):
@@ -96,9 +96,9 @@ class Node:
                 self.revoke_unused_keys(mount.path)
 
     def renew_due(self) -> None:
-        """Has the mounter replace the mounts that have died, and take over its predecessor's.
+        """Asks the mounter to replace the mounts that have died, and take over its predecessor's.
 
-        Each needs a new key, which only this process can issue.
+        Each of these mounts needs a new key, which only this process can issue.
         """
         with suppress(StatusError):  # The mounter is not running.
             self._renewals.start(self._list().due)
@@ -139,8 +139,9 @@ class Node:
         return stats
 
     def revoke_unused_keys(self, own_path: str = "") -> None:
-        """Revokes this node's keys that no process has, and that no other call is handing over."""
-        # The order matters: a listed key whose call has ended is known to the mounter by then.
+        """Revokes this node's keys that no mount uses, and that no other call is about to use."""
+        # Read the keys, then the calls, then the mounts. If the call that created a listed key has
+        # ended, the mounter already knows that key.
         keys = self._keys.list()
         pending = {self._keys.description(it) for it in self._in_flight.names() - {own_path}}
         used = {mount.key_id for mount in self._list().mounts}

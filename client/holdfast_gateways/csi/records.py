@@ -1,4 +1,4 @@
-"""What a mounter keeps on the node's disk, so that the next one can take its mounts over."""
+"""The records that a mounter keeps on disk, so that its successor can take its mounts over."""
 
 from __future__ import annotations
 
@@ -37,10 +37,10 @@ class Record:
         self.handover_socket = self._file.with_suffix(".sock")
         self._renewable = self._file.with_suffix(".renewable")
         self.loss_mark = Path(f"{socket}.lost-{digest(path, 32)}")
-        """Exists until the kubelet is told of a failure. It has the reason, or is empty."""
+        """Exists until a failure is reported to the kubelet. It holds the reason, if known."""
 
     def lock(self) -> int:
-        """Returns a descriptor for the mount's process. `is_served` holds while it is open."""
+        """Returns a locked descriptor for the mount's process. `is_served` tests this lock."""
         self._file.parent.mkdir(0o700, exist_ok=True)
         return hold(self._file)
 
@@ -54,7 +54,7 @@ class Record:
             file.truncate(file.write(info.SerializeToString()))
 
     def renewable(self) -> set[int]:
-        """Returns what `set_renewable` has stored."""
+        """Returns the mount namespaces that `set_renewable` has stored."""
         with suppress(FileNotFoundError, ValueError):
             return set(map(int, self._renewable.read_text().split()))
         return set()
@@ -65,7 +65,7 @@ class Record:
             self._renewable.write_text(" ".join(map(str, namespaces)))
 
     def take_loss(self) -> str:
-        """Returns the reason of a failure, once, or an empty text."""
+        """Removes the mark of a loss and returns its reason, or "" if there is no mark."""
         with suppress(FileNotFoundError):
             reason = self.loss_mark.read_text(errors="replace") or _STOPPED
             self.loss_mark.unlink()
@@ -73,6 +73,6 @@ class Record:
         return ""
 
     def delete(self) -> None:
-        """Deletes all but the mark of a loss."""
+        """Deletes the record's files, except for the mark of a loss."""
         for file in (self._file, self.handover_socket, self._renewable):
             file.unlink(missing_ok=True)

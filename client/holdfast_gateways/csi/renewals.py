@@ -34,10 +34,10 @@ class Renewals:
         self._renew = renew
         self._threads = ThreadPoolExecutor(threads, "holdfast-renewal")
         self._attempts: dict[str, _Attempt] = {}
-        """The last one, by path."""
+        """The latest attempt for each mount path."""
 
     def start(self, due: Iterable[pb.MountInfo]) -> None:
-        """Starts those renewals whose turn it is. Only one thread calls it."""
+        """Starts the renewals whose backoff has passed. Only one thread may call this method."""
         now_s = monotonic()
         for path, attempt in list(self._attempts.items()):
             if attempt.outcome.done() and now_s - attempt.began_at_s > _FORGET_S:
@@ -52,7 +52,7 @@ class Renewals:
                 self._attempts[mount.path] = _Attempt(outcome, retries, now_s)
 
     def close(self) -> None:
-        """Cancels those that have not begun."""
+        """Cancels the renewals that have not begun."""
         self._threads.shutdown(wait=False, cancel_futures=True)
 
     def _run(self, mount: pb.MountInfo) -> None:

@@ -69,7 +69,7 @@ def mount_arguments(capability: pb.VolumeCapability, *, read_only: bool = False)
         elif option in _SWITCHES:
             arguments[option] = _SWITCHES[option]
         elif option not in _IMPLIED:
-            raise InvalidArgument(  # It omits the value, which might be a secret.
+            raise InvalidArgument(  # The value is omitted, as it might be a secret.
                 f"the mount option {shortened(option.partition('=')[0])} is not valid: use ro, "
                 "write-back, uid=NUMBER, gid=NUMBER, timeout=TIME, lock-lease=TIME, "
                 "name-cache=TIME or memory=SIZE, with a TIME from 1s to 10m and a SIZE from 256MiB"

@@ -41,7 +41,7 @@ class StatusError(Exception):
 
 
 class InFlight:
-    """The volumes or paths that calls are working on. A retry can overtake its first attempt."""
+    """The volumes or paths that calls are working on, so that retries do not run alongside."""
 
     def __init__(self) -> None:
         self._lock = Condition()
@@ -49,7 +49,7 @@ class InFlight:
 
     @contextmanager
     def exclusive(self, name: str, wait_s: float = 0.0) -> Iterator[None]:
-        """Refuses a call while another works on `name`, after `wait_s`. Kubernetes repeats it."""
+        """Reserves `name`. If it stays busy for `wait_s`, aborts the call. Kubernetes retries."""
         with self._lock:
             if not self._lock.wait_for(lambda: name not in self._names, wait_s):
                 raise StatusError(grpc.StatusCode.ABORTED, f"another call is working on {name}")
@@ -62,7 +62,7 @@ class InFlight:
                 self._lock.notify_all()
 
     def names(self) -> set[str]:
-        """Returns what is being worked on now."""
+        """Returns the names that are reserved now."""
         with self._lock:
             return set(self._names)
 
@@ -74,7 +74,7 @@ def capabilities(*numbers: int) -> pb.Capabilities:
 
 
 def identity_methods(driver: str) -> Methods:
-    """Returns the Identity service. `Probe` ignores the cluster, which a restart cannot repair."""
+    """Returns the Identity service. `Probe` ignores the cluster: a restart would not fix it."""
     features = capabilities(_CONTROLLER_SERVICE)
     features.capabilities.add().volume_expansion.type = _ONLINE_EXPANSION
     return {
@@ -106,13 +106,13 @@ def serve(socket: Path, services: Mapping[str, Methods]) -> None:
         suppress(KeyboardInterrupt),
         signals.interruptible(),
     ):
-        while True:  # A signal that reaches another thread does not end a sleep.
+        while True:  # Poll, since a signal in another thread does not interrupt a sleep.
             time.sleep(_SIGNAL_POLL_S)
 
 
 @contextmanager
 def serving(socket: Path, services: Mapping[str, Methods]) -> Iterator[None]:
-    """Serves in this context, at whose end all calls have ended. Only this user can connect."""
+    """Serves this user alone while the context is open. Leaving it waits for running calls."""
     handlers = [_handler_of(name, methods) for name, methods in services.items()]
     os.umask(0o077)
     with ThreadPoolExecutor(_CALLS_MAX) as threads:

@@ -29,7 +29,7 @@ _PAGE_MAX = 1000
 
 
 class Snapshots:
-    """It keeps no state, and a repeated call completes one that was interrupted."""
+    """Manages VolumeSnapshots. It is stateless: a retry completes an interrupted call."""
 
     def __init__(self, cluster: Cluster, driver: str) -> None:
         self._cluster = cluster

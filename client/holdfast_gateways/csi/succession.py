@@ -1,8 +1,8 @@
-"""How one mounter follows another on a node, while both run.
+"""The handover from one mounter to the next on a node, while both run.
 
-The one that serves has the lock of the socket. It gives that up as soon as a new one waits, and
-stands by with the mounts that it still has. So Kubernetes stops it only once the new one has taken
-them all, and it can serve again if the new one goes instead.
+The serving mounter holds the lock of the socket. It releases the lock as soon as a new mounter
+waits, and stands by with its remaining mounts. Kubernetes stops it only after the new one has taken
+them all, and it can serve again if the new one exits instead.
 """
 
 from __future__ import annotations
@@ -25,9 +25,10 @@ _POLL_S = 0.1
 
 
 class Succession:
-    """After a signal, other mounters have `handover_s` for the mounts. With 0, none takes over.
+    """Decides when this mounter serves, stands by and exits.
 
-    `ready_file` exists from when this one serves, and no earlier one has a mount left.
+    After a signal, other mounters have `handover_s` to take the mounts; 0 disables handovers.
+    `ready_file` is created once this mounter serves and no earlier one has a mount left.
     """
 
     def __init__(
@@ -37,11 +38,11 @@ class Succession:
         self._waiting, self._standing_by = Path(f"{socket}.next"), Path(f"{socket}.standby")
         self._handover_s, self._ready_file = handover_s, ready_file
         self._end_s = math.inf
-        """When the mounts must end, once there has been a signal."""
+        """The time at which the mounts must end. It is infinite until a signal arrives."""
         self._lock = -1
 
     def begin(self) -> None:
-        """Returns with the lock, and takes the signals from then on. Raises FailedPrecondition."""
+        """Acquires the socket's lock and installs signal handlers. Raises FailedPrecondition."""
         if self._ready_file is not None:
             self._ready_file.unlink(missing_ok=True)
         if self._handover_s:
@@ -56,7 +57,7 @@ class Succession:
                 signal.signal(number, self._note_signal)
 
     def wait_while_serving(self) -> None:
-        """Returns when another mounter is to serve, or when this one is to end."""
+        """Blocks until another mounter should serve, or until this one should exit."""
         while not (self._has_successor() or self._is_over()):
             if self._ready_file is not None and not self._mounter.has_inherited_mounts():
                 self._ready_file.touch()
@@ -64,7 +65,7 @@ class Succession:
             time.sleep(_POLL_S)
 
     def stand_by(self) -> bool:
-        """Lets another mounter serve. Returns True with the lock, or False if this one must end."""
+        """Lets another mounter serve. Returns True if the lock is regained, or False to exit."""
         if self._is_over():
             return False
         _LOG.info("standing by, while another mounter takes the mounts over")

@@ -30,12 +30,12 @@ _XATTR_PREFIXES = (b"user.", b"trusted.")
 _FLUSH_XATTR = FLUSH_XATTR.encode()
 _BLOCK_BYTES = 4096
 _SIZE = 6
-"""Its index in a `Stat`."""
+"""The index of the size in a `Stat`."""
 _UNLIMITED_BYTES, _UNLIMITED_FILES = 1 << 50, 1 << 32
 
 
 class Attributes:
-    """Attributes are exact under a lease, and otherwise at most 1.5 s old."""
+    """The attribute operations. Results are exact under a subtree lease, or up to 1.5 s old."""
 
     OPERATIONS = "getattr setattr readlink statfs getxattr listxattr setxattr removexattr"
 
@@ -53,10 +53,10 @@ class Attributes:
         return stat, self._valid_s(node), name_s
 
     def reply_to_read(self, node: Node, name_s: float) -> EntryReply:
-        """As `reply`, for a lookup or a listing.
+        """Returns the node's attributes for a lookup or a listing, and drops outdated pages first.
 
-        The kernel takes a new size before it drops its pages. A reader of the open file could then
-        pass the old end in an old page. After a drop, it ignores the attributes in the reply.
+        The kernel applies a new size before it drops its pages, so a reader could read past the old
+        end in an old page. After the explicit drop, the kernel ignores the reply's attributes.
         """
         if not node.has_outdated_pages:
             return self.reply(node, name_s)
@@ -95,7 +95,7 @@ class Attributes:
         return self._mount.kernel.limit_walks(node, valid_s) if node.entry.is_dir else valid_s
 
     def getattr(self, request: FuseRequest, node: Node) -> EntryReply:
-        """Returns attributes. The kernel asks for those of a directory before it walks through."""
+        """Returns attributes. The kernel asks for a directory's before it resolves a name there."""
         if node.entry.is_dir:
             self._mount.kernel.check_names(node)
         self._refresh(node, is_replying=True)
@@ -106,7 +106,7 @@ class Attributes:
         return stat, 0.0, 0.0
 
     def _refresh(self, node: Node, *, is_replying: bool = False) -> None:
-        """Makes a node's attributes recent. One that is gone keeps those that it had."""
+        """Refetches a node's attributes unless they are recent. A deleted node keeps its last."""
         mount = self._mount
         if mount.is_recent(node):
             return
@@ -117,7 +117,7 @@ class Attributes:
         try:
             mount.tree.record(node, mount.calls.on(mount.posix.stat, node), since_s)
         except OSError:
-            if mount.name_cache_s:  # The kernel may have come by an outdated name.
+            if mount.name_cache_s:  # The kernel may have used an outdated cached name.
                 raise
 
     def setattr(
@@ -133,7 +133,7 @@ class Attributes:
         mtime_ns: int | None,
         clears_set_ids: bool,
     ) -> EntryReply:
-        """The changes to a file that is being written wait for its next commit."""
+        """Changes attributes. For a file that is being written, they join its next commit."""
         file, ids = self._files.find(node), self._mount.ownership.changed(mode, uid, gid)
         if clears_set_ids and mode is None:
             old = (file.attributes() if file else node.entry).mode
@@ -151,7 +151,7 @@ class Attributes:
             if size is not None:
                 self._files.truncate(file, size)
             file.set_attributes(attributes)
-            if self._files.find(node) is not file:  # its last handle has just been released
+            if self._files.find(node) is not file:  # Its last handle has just been released.
                 file.commit()
         else:
             self._store(node, **attributes)
@@ -181,12 +181,12 @@ class Attributes:
         if file is None:
             mount.calls.on(store, node)
         else:
-            file.commit()  # or else it would overwrite these with earlier attributes
+            file.commit()  # A later commit would overwrite the new attributes with older ones.
             mount.calls.on_open(store, node)
             node.check_version()
 
     def readlink(self, _: FuseRequest, node: Node) -> bytes:
-        """A link that has been replaced since its lookup is followed as that has found it."""
+        """Returns a link's target. If the link was replaced since its lookup, the old target."""
         mount = self._mount
         try:
             entry = mount.calls.on(mount.posix.stat, node)
@@ -197,7 +197,7 @@ class Attributes:
         return entry.checked_target(mount.tree.prefix).encode()
 
     def statfs(self, _: FuseRequest, __: Node) -> tuple[int, int, int, int, int, int]:
-        """The size of the file system is the volume's quota."""
+        """Returns the usage of the file system, whose size is the volume's quota."""
         with contextlib.suppress(QuotaExceeded, StorageFull):
             self._mount.posix.flush()
         info = self._mount.headroom.read()
@@ -210,7 +210,7 @@ class Attributes:
     # ------------------------------------------------------------------------ extended attributes
 
     def getxattr(self, _: FuseRequest, node: Node, name: bytes, size: int) -> bytes | int:
-        """Returns a value, or its length if `size` is 0."""
+        """Returns an extended attribute's value, or its length if `size` is 0."""
         if name == _FLUSH_XATTR:
             self._mount.posix.flush()
             self._mount.losses.report()
@@ -221,19 +221,19 @@ class Attributes:
         return _fitted(value, size)
 
     def listxattr(self, request: FuseRequest, node: Node, size: int) -> bytes | int:
-        """Returns the names, or their length if `size` is 0."""
+        """Returns the extended attributes' names, or their total length if `size` is 0."""
         self._refresh(node)
         shown = _XATTR_PREFIXES[:1] if request.uid else _XATTR_PREFIXES
         names = sorted(name.encode() for name in node.entry.xattrs)
         return _fitted(b"".join(name + b"\0" for name in names if name.startswith(shown)), size)
 
     def setxattr(self, _: FuseRequest, node: Node, name: bytes, value: bytes, flags: int) -> None:
-        """Sets a value."""
+        """Sets an extended attribute."""
         exist = {os.XATTR_CREATE: False, os.XATTR_REPLACE: True}.get(flags)
         self._store(node, xattrs={_xattr_name(name): value}, xattrs_exist=exist)
 
     def removexattr(self, _: FuseRequest, node: Node, name: bytes) -> None:
-        """Removes a value."""
+        """Removes an extended attribute."""
         self._store(node, xattrs={_xattr_name(name): None}, xattrs_exist=True)
 
 

@@ -18,12 +18,12 @@ from holdfast_gateways.fuse.tree import Name, Node, Tree
 T = TypeVar("T")
 _ATTEMPTS_MAX = 16
 _SETTLE_S = 600.0
-"""Longer than any call to the cluster."""
+"""The longest wait for running removals. It exceeds the deadline of any call to the cluster."""
 
 
 class Calls:
-    """Thread-safe. The cluster follows what others have moved. A call is repeated only if the mount
-    itself has learned better meanwhile."""
+    """Calls the cluster for inodes, and is thread-safe. The cluster finds entries that others have
+    moved, so a stale call is retried only if the mount's own reference to a target has changed."""
 
     def __init__(self, posix: Posix, tree: Tree, resets: Resets) -> None:
         self._posix = posix
@@ -50,7 +50,7 @@ class Calls:
         raise failure(errno.ESTALE)
 
     def on_open(self, call: Callable[[EntryRef], T], node: Node) -> T:
-        """As `on`, for an open file, which may only have names left that the mount never saw."""
+        """Like `on`, but falls back to the inode number, as an open file may have unseen names."""
         with suppress(OSError):
             return self.on(call, node)
         try:
@@ -60,9 +60,9 @@ class Calls:
 
     @contextmanager
     def removing(self) -> Iterator[None]:
-        """Covers a call that removes a name, and the update of the tree that follows it.
+        """Wraps a call that removes a name, and the update of the tree that follows it.
 
-        In between, other calls miss the name, and must not conclude that the file is lost.
+        Calls that miss the name in between wait for the update, instead of reporting a lost file.
         """
         self._removals.add(token := object())
         try:
@@ -80,7 +80,7 @@ class Calls:
             running = self._removals.copy()
             self._settled.wait_for(lambda: running.isdisjoint(self._removals), _SETTLE_S)
         tree, since_s = self._tree, monotonic()
-        if tree.prefix:  # The mount is of a path, whichever directory has it.
+        if tree.prefix:  # The root is whichever directory now has the mounted path.
             with suppress(NotFound):
                 tree.replace_root(self._posix.stat(FileRef(tree.prefix)), since_s)
         for target in targets:

@@ -26,8 +26,8 @@ class MountConfig:
     name_cache_s: float = 0.0
     ownership: Ownership = field(default_factory=Ownership)
     replaces: bool = False
-    """Whether it takes over from the process that serves a mount at `mount_point`, if one does."""
+    """Whether this process takes over an existing mount at `mount_point` from its process."""
     handover_socket: Path | None = None
-    """For a successor in another network namespace."""
+    """The path of a Unix socket through which a successor in another network namespace connects."""
     label: str = ""
-    """Follows the source in the kernel's mount table."""
+    """A text that is appended to the source in the kernel's mount table."""

@@ -1,4 +1,4 @@
-"""A mount's connection to the kernel, with all that a successor takes over beside the state."""
+"""A mount's connection to the kernel, and the descriptors that a successor takes over with it."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ class Connection:
     covered_directory: int | None
     """The descriptor from `mount_points.hold`."""
     listener: socket.socket | None
-    """Where a successor connects."""
+    """The socket to which a successor connects."""
 
     def unmount(self) -> None:
-        """Detaches the mount, unless somebody else has."""
+        """Detaches the mount, unless another process already has."""
         with contextlib.suppress(OSError, HoldfastError):
             self.session.unmount()
-            # In this order: once the connection has ended, a new mount can get its device number.
+            # Check the connection last: once it has ended, a new mount can reuse its device number.
             if mount_points.find(self.mounted.path) == self.mounted and not self._has_ended():
                 mount_points.detach(self.mounted)
 

@@ -21,7 +21,7 @@ class StoredContent:
         self.stored_bytes = self.size - pinned.info.hole_bytes
 
     def read(self, start: int, end: int) -> memoryview | bytes:
-        """Returns a range, which is cut short at the end."""
+        """Returns the bytes of a range, up to the end of the file."""
         return self._cache.read(self.pinned, start, end)
 
     def ranges(self) -> list[tuple[int, int]]:
@@ -29,13 +29,13 @@ class StoredContent:
         return self.pinned.stored_ranges()
 
     def close(self) -> None:
-        """Reads that are running may finish, because unused data is kept for a grace period."""
+        """Unpins the file. Running reads can finish, as unused data is kept for a grace period."""
         self._cache.drop(self.pinned)
         self.pinned.close()
 
 
 class LocalContent:
-    """A temporary file that takes over from an unlinked one, which the cluster no longer has."""
+    """A temporary local copy of an open file that was unlinked from the cluster."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
@@ -57,15 +57,15 @@ class LocalContent:
         return self._file.fileno()
 
     def read(self, start: int, end: int) -> bytes:
-        """Returns a range, which is cut short at the end."""
+        """Returns the bytes of a range, up to the end of the file."""
         return os.pread(self._file.fileno(), end - start, start)
 
     def ranges(self) -> list[tuple[int, int]]:
-        """Holes are not tracked."""
+        """Returns the whole file as one range, because holes are not tracked."""
         return [(0, self.size)]
 
     def apply(self, overlay: Overlay) -> None:
-        """Makes changes."""
+        """Writes an overlay's changes to the temporary file."""
         size = overlay.size(self.size)
         if overlay.cut is not None:
             self._file.truncate(min(self.size, overlay.cut))
@@ -79,7 +79,7 @@ class LocalContent:
         self.size = self.stored_bytes = size
 
     def close(self) -> None:
-        """Frees the space."""
+        """Closes the temporary file, which frees its space."""
         self._file.close()
 
     def _write(self, offset: int, data: memoryview | bytes | bytearray) -> None:

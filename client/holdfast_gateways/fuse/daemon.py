@@ -1,4 +1,4 @@
-"""Serves one mount as the job of a process."""
+"""The main loop of a process that serves one mount."""
 
 from __future__ import annotations
 
@@ -45,15 +45,15 @@ _READ_AHEAD_BYTES = 256 << 10
 _BACKGROUND_REQUESTS_MAX = 12
 _TICK_S = 0.25
 _YOUNG_OBJECTS_MAX = 20_000
-"""Most of what a mount allocates stays in its caches, so frequent collections find little."""
+"""The garbage collector's threshold. It is high, as most objects live on in the mount's caches."""
 _NO_INODE = 2**63
 _HANDOVER_FORMAT = 1
 
 
 def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None]) -> None:
-    """Mounts, and serves until it is unmounted, is handed over, or gets a signal.
+    """Mounts the volume, and serves it until an unmount, a handover or a signal.
 
-    `on_ready` is told whether the mount is read-only. The process must exit when this returns.
+    `on_ready` receives whether the mount is read-only. The process must exit when this returns.
     """
     configure_logging()
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)  # Each unlinked file may need one.
@@ -88,7 +88,7 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
         _catch_signals(wake)
         try:
             metrics.start()
-        except HoldfastError as error:  # Programs depend on this process by now.
+        except HoldfastError as error:  # Carry on: this process already serves the mount.
             _LOG.error("cannot serve metrics", error=str(error))
     else:
         metrics.start()
@@ -140,7 +140,7 @@ def _open(volume: Volume, config: MountConfig) -> tuple[MountedVolume, pb.Terms]
     read_only = config.read_only or volume.is_snapshot or not _may_write(volume, config.prefix)
     if root.is_implicit and not read_only:
         with contextlib.suppress(StorageFull, QuotaExceeded, PermissionDenied):
-            # It then stays when its last object is deleted.
+            # An explicit directory stays when its last object is deleted.
             volume.mkdir(config.prefix, exist_ok=True)
     mount = MountedVolume(
         volume,
@@ -162,7 +162,7 @@ def _open(volume: Volume, config: MountConfig) -> tuple[MountedVolume, pb.Terms]
 
 
 def _repeat(name: str, work: Callable[[], None]) -> None:
-    """Gives regular work that may wait a thread of its own."""
+    """Calls `work` at every tick, in its own thread because it may block."""
 
     def run() -> None:
         while True:
@@ -182,7 +182,7 @@ def _root(volume: Volume, prefix: str) -> FileStat:
 
 
 def _may_write(volume: Volume, prefix: str) -> bool:
-    """Tries a change that its guard refuses, unless the key's permissions do so first."""
+    """Tests the key's right to write with a harmless change to an inode that cannot exist."""
     if any(it != prefix and it.startswith(prefix) for it in volume.permitted_prefixes("create")):
         return True
     try:
@@ -195,14 +195,14 @@ def _may_write(volume: Volume, prefix: str) -> bool:
 
 
 def _ignore_signals() -> None:
-    """It is too late to stop a handover, and whoever tries does not mean to end the mount."""
+    """Ignores stop signals, so that a late attempt to cancel a handover cannot end the mount."""
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         if number == signal.SIGTERM or signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, lambda *_: None)
 
 
 def _catch_signals(pipe: int) -> None:
-    """Has each signal write a byte to a pipe, whichever thread it is delivered to."""
+    """Makes each signal write a byte to `pipe`, whichever thread it is delivered to."""
     signal.set_wakeup_fd(pipe)
     _ignore_signals()
 

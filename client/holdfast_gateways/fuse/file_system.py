@@ -1,4 +1,4 @@
-"""Puts the parts of a mount together, and routes the kernel's requests to them."""
+"""Assembles the parts of a mount, and routes the kernel's requests to them."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from holdfast_proto import handover_pb2 as pb
 
 _LOG = structlog.get_logger("mount")
 _LOGGED = (errno.EIO, errno.EACCES, errno.EDQUOT, errno.ENOSPC)
-"""The errors whose number does not tell the user enough."""
+"""The errors that are logged, because the errno alone does not explain them to the user."""
 _BEFORE_WRITES = b"security.capability"
 """The kernel asks for this attribute before the first write to a file."""
 _KEY_CHECK_S = 2.0
@@ -38,9 +38,9 @@ _READING = ("lookup", "getattr", "read", "readlink", "opendir", "readdirplus", "
 
 
 class FileSystem:
-    """A handler gets the request, its node and its other arguments, and returns the reply.
+    """Dispatches each request to the part of the mount that lists it in `OPERATIONS`.
 
-    Each part of the mount names its handlers in `OPERATIONS`.
+    A handler gets the request, its node and its other arguments, and returns the reply.
     """
 
     OPERATIONS = "flush release"
@@ -92,7 +92,7 @@ class FileSystem:
             self._locks.release_process(node, owner)
 
     def release(self, request: FuseRequest, node: Node, handle: int, _: int | None) -> None:
-        """Serves the end of an open file description, and of its locks."""
+        """Serves the last close of an open file description, which also releases its locks."""
         self._requests.wait_for_abandoned(request, node)
         try:
             self._locks.release_handle(node, handle)
@@ -100,7 +100,7 @@ class FileSystem:
             self._files.release(handle)
 
     def tick(self) -> None:
-        """Does what is due. Call it a few times a second."""
+        """Runs the periodic work of the mount's parts. Call it a few times a second."""
         self._files.expire()
         self._mount.pins.expire()
         self._mount.kernel.repeat_expiries()
@@ -108,9 +108,9 @@ class FileSystem:
             self._locks.interrupt(request_id)
 
     def check_key(self) -> None:
-        """Stops the reads of open files while the cluster refuses the key. It may wait long.
+        """Blocks reads of open files while the cluster refuses the key. This call may be slow.
 
-        The data nodes and the kernel's cache would go on serving them. A lease checks the key too.
+        Data nodes and the page cache would keep serving them. A subtree lease also proves the key.
         """
         mount, files = self._mount, self._files
         is_due = monotonic() - self._key_checked_at_s > _KEY_CHECK_S
@@ -133,8 +133,8 @@ class FileSystem:
             return
 
     def _is_needless(self, opened: Open) -> bool:
-        """A child closes what it has inherited when it starts a program. It need not wait through
-        an outage for its parent's writes, least of all if it is to end that outage."""
+        """Returns whether this is a `flush` by a process that has not written the file, such as a
+        child closing inherited descriptors. It need not wait out an outage, which it may fix."""
         file = self._files.find(opened.node) if opened.operation == "flush" else None
         writers = file.writers() if file else set()
         return bool(writers) and is_another_process(opened.request.pid, writers)
@@ -153,17 +153,17 @@ class FileSystem:
             raise Unavailable(f"changes are lost ({error.strerror}): the log names them") from None
 
     def settle(self) -> None:
-        """Commits while requests go on, and takes no more leases until `resume`."""
+        """Commits while requests continue, and takes no new subtree leases until `resume`."""
         self._files.settle_all()
         self._mount.posix.close()
 
     def pause(self) -> None:
-        """Has the threads stop at their next chance. See `Requests.pause`."""
+        """Asks the serving threads to stop at their next chance. See `Requests.pause`."""
         self._requests.pause()
         self._locks.pause()
 
     def is_paused(self) -> bool:
-        """Returns whether all have stopped, and nothing rests on a lease."""
+        """Returns whether all threads have stopped, and the mount holds no subtree lease."""
         is_leased = self._mount.posix.quiet_since_s() < inf
         return self._requests.is_paused() and self._locks.is_paused() and not is_leased
 
@@ -175,7 +175,7 @@ class FileSystem:
 
     def save(self, state: pb.MountState, descriptors: list[int]) -> None:
         """Commits, and describes a paused mount for a successor."""
-        self._files.save(state, descriptors)  # First, because a commit changes the rest.
+        self._files.save(state, descriptors)  # Save files first: their commits change other state.
         save_tree(self._tree, state)
         self._listings.save(state)
         self._locks.save(state)
@@ -219,9 +219,9 @@ class FileSystem:
             self._metrics.observe(operation, code, seconds, is_fault=number == errno.EIO)
 
     def _undo(self, abandoned: Open, value: Any) -> None:
-        """Takes back the handles and lookups of a reply that the kernel will never get."""
+        """Releases the handles and lookup counts in a reply that the kernel will never get."""
         operation, entries = abandoned.operation, []
-        if operation not in _READING:  # The kernel takes the change to have failed.
+        if operation not in _READING:  # The kernel believes that the change has failed.
             self._mount.doubt_everything()
         if value is None:
             return

@@ -34,12 +34,12 @@ class _Handle:
     file: OpenFile
     is_writer: bool
     is_direct: bool
-    """Whether it bypasses the page cache. That would cut an append at the ends of pages, and keep
-    it at an offset which the appends of other mounts may take."""
+    """Whether the handle bypasses the page cache, which would split an append at page boundaries,
+    and cache it at an offset that another mount's append may take."""
     generation: int
-    """Of the content when it was opened."""
+    """The generation of the file's content when the handle was opened."""
     failures: int
-    """The file's failed commits that need not be reported."""
+    """How many of the file's failed commits this handle need not report."""
 
 
 class Files:
@@ -54,7 +54,7 @@ class Files:
         self._handles: dict[int, _Handle] = {}
         self._numbers = itertools.count(1)
         self._written_bytes = 0
-        """Since the memory of all files was last added up."""
+        """The bytes written since `_limit_memory` last added up the memory of all files."""
         self._writers = ThreadPoolExecutor(_WRITERS, "holdfast-write-back")
         self._dirty_s_max = _WRITE_BACK_DIRTY_S_MAX if mount.write_back else _DIRTY_S_MAX
         mount.buffered_bytes = lambda: sum(it.growth_bytes for it in list(self._files.values()))
@@ -77,7 +77,7 @@ class Files:
     # ------------------------------------------------------------------------ opening
 
     def open(self, _: FuseRequest, node: Node, flags: int, clears_set_ids: bool) -> tuple[int, int]:
-        """Asks the cluster unless the mount has a lease, which gives close-to-open consistency."""
+        """Opens a file. Without a subtree lease it asks the cluster (close-to-open consistency)."""
         mount, since_s = self._mount, monotonic()
         pinned: PinnedFile[FileStat] | None
         try:
@@ -85,13 +85,13 @@ class Files:
         except OSError:
             mount.pins.note_replaced(node)
             pinned, since_s = mount.pins.take(node)
-            if pinned is None and not node.is_deleted:  # or else it is reopened through /proc
+            if pinned is None and not node.is_deleted:  # Deleted files can reopen via /proc.
                 raise
         is_writer = flags & (os.O_ACCMODE | os.O_TRUNC) != os.O_RDONLY
         writable = mount.volume.permitted_prefixes("write") if is_writer else ("",)
         if pinned is not None and not pinned.info.path.startswith(writable):
             pinned.close()
-            raise failure(errno.EACCES)  # The cluster's refusal would only come with the close.
+            raise failure(errno.EACCES)  # The cluster itself would refuse only at the close.
         opened = self.add_handle(node, pinned, since_s, flags)
         if clears_set_ids:
             self._files[node].clear_set_ids()
@@ -123,7 +123,7 @@ class Files:
         return number, protocol.FOPEN_KEEP_CACHE * is_cached | protocol.FOPEN_DIRECT_IO * is_direct
 
     def _handle(self, number: int) -> _Handle:
-        """The use of a handle shows that its open has ended, and with it the drop of old pages."""
+        """Returns a handle. Its use proves that the kernel dropped the old pages at the open."""
         handle = self._handles[number]
         node = handle.file.node
         node.cached_generation = max(node.cached_generation, handle.generation)
@@ -134,7 +134,7 @@ class Files:
     def read(
         self, _: FuseRequest, __: Node, number: int, offset: int, length: int
     ) -> memoryview | bytes | bytearray:
-        """Reads. Before a direct read, the kernel does not ask whether the file has grown."""
+        """Returns data. Direct reads refresh the size first, because the kernel does not."""
         handle = self._handle(number)
         if self.is_denied:
             raise failure(errno.EACCES)
@@ -173,23 +173,22 @@ class Files:
         return len(data)
 
     def truncate(self, file: OpenFile, size: int) -> None:
-        """Sets the size of a file."""
         self._grow(file, size - file.size, lambda: file.truncate(size))
         if not size:
             self._mount.losses.clear(file.node.number)
 
     def _grow(self, file: OpenFile, nbytes: int, change: Callable[[], None]) -> None:
-        """Makes a change. If it may not fit, it is committed at once, so that its caller hears."""
+        """Makes a change that adds `nbytes`. If it may not fit, it commits at once to find out."""
         headroom = self._mount.headroom
         if nbytes > 0 and file.node.is_deleted:
             self._check_unlinked(file, nbytes)
         if not file.dirty_since_s and nbytes + file.size > 0 and headroom.is_versioned():
-            nbytes += file.size  # The present content may stay as a version.
+            nbytes += file.size  # The current content may be kept as a version.
         if nbytes <= 0 or file.node.is_deleted or headroom.claim(nbytes):
             change()
             return
         failures = file.failures
-        for each in list(self._files.values()):  # What was accepted has the first right to space.
+        for each in list(self._files.values()):  # Changes that were accepted get space first.
             if each is not file or each.held_bytes:
                 each.commit()
         if file.failures == failures:
@@ -199,7 +198,7 @@ class Files:
         self._check(file, failures)
 
     def _check_unlinked(self, file: OpenFile, nbytes: int) -> None:
-        """Unlinked files take this machine's disk, and the cluster cannot count them."""
+        """Raises EDQUOT if unlinked files, which are on the local disk, would exceed the quota."""
         local = (it for it in list(self._files.values()) if it is file or it.is_local)
         if nbytes + sum(it.size for it in local) > self._mount.headroom.quota_bytes():
             raise failure(errno.EDQUOT)
@@ -240,9 +239,9 @@ class Files:
     # ------------------------------------------------------------------------ committing
 
     def flush(self, number: int) -> None:
-        """Commits for `close`.
+        """Commits a handle's file when a descriptor is closed.
 
-        A failure stays reportable, because this may be the close of a copy in a child process.
+        A failure is not marked as reported, because a child may be closing an inherited copy.
         """
         handle = self._handle(number)
         if handle.is_writer:
@@ -269,7 +268,7 @@ class Files:
             losses.clear(node.number)
 
     def release(self, number: int) -> None:
-        """Ends a handle. Writes through a memory map may have come after its `flush`."""
+        """Closes a handle. It commits again, as writes through a memory map can follow `flush`."""
         handle = self._handles.pop(number)
         file, node = handle.file, handle.file.node
         if handle.is_writer:
@@ -281,27 +280,26 @@ class Files:
             if node.handles:
                 return
             del self._files[node]
-        file.commit()  # attributes may have been deferred meanwhile
+        file.commit()  # Attributes may have been deferred since the commit above.
         file.close()
 
     def commit_all(self) -> None:
-        """Commits the changes of all files."""
         for file in list(self._files.values()):
             file.commit()
 
     def expire(self) -> None:
-        """Starts the commit of changes that have waited for long. Call it regularly."""
+        """Starts to commit the changes that have been dirty for too long. Call it regularly."""
         now_s = monotonic()
         for file in list(self._files.values()):
             node, age_s = file.node, now_s - (file.dirty_since_s or now_s)
             if age_s > self._dirty_s_max and not node.is_deleted:
                 file.write_back(self._writers, wait=False)
-            if node.is_lasting:  # No walk through a directory precedes the calls on a descriptor.
+            if node.is_lasting:  # Calls on a descriptor skip the path walk that revalidates.
                 node.is_lasting = False
                 self._mount.kernel.drop_attributes(node)
 
     def _limit_memory(self, file: OpenFile, written_bytes: int) -> None:
-        """Beyond the budget of all files, a write waits for the commit of the largest one."""
+        """Starts background commits. Over the memory budget, it waits for the largest files."""
         if file.pending_bytes >= _COMMIT_BYTES:
             file.write_back(self._writers, wait=True)
         self._written_bytes += max(written_bytes, 4096)
@@ -317,7 +315,7 @@ class Files:
             largest.commit()
 
     def _check(self, file: OpenFile, known_failures: int) -> None:
-        """Raises if a further commit of the file has failed."""
+        """Raises if the file has had a failed commit beyond `known_failures`."""
         if file.failures != known_failures:
             if sees_results(CALLER.get()):
                 self._mount.losses.note_seen(file.node.number)
@@ -326,7 +324,7 @@ class Files:
     # ------------------------------------------------------------------------ handing over
 
     def settle_all(self) -> None:
-        """Leaves no change of any file in memory, unless it is made meanwhile."""
+        """Moves the changes of all files out of memory. Concurrent changes may remain."""
         for file in list(self._files.values()):
             file.settle()
 

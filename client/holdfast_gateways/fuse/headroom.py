@@ -1,4 +1,4 @@
-"""Tells whether the quotas have room for a change, before that is committed."""
+"""Estimates whether the quotas have room for a change before it is committed."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ _AGE_S_MAX = 0.5
 _RECHECK_S = 0.02
 """A claim that does not fit is checked against usage that is at most this old."""
 _FULL_S = 5.0
-"""For how long nothing fits after the cluster has refused a commit for lack of space."""
+"""How long claims are refused after the cluster has refused a commit for lack of space."""
 
 
 class Headroom:
-    """Thread-safe. Claims overestimate, and are corrected whenever the usage is read.
+    """Tracks the free space. Thread-safe. Claims overestimate until the usage is next read.
 
     Args:
         volume: The mounted volume.
@@ -42,7 +42,7 @@ class Headroom:
         self._is_versioned = False
 
     def is_versioned(self) -> bool:
-        """Returns whether a change may keep what it replaces, and a quota counts that."""
+        """Returns whether replaced content may be kept as a version that counts to a quota."""
         if self._is_unlimited():
             return False
         with self._lock:
@@ -60,7 +60,7 @@ class Headroom:
             self._try_to_read()
 
     def claim(self, nbytes: int, files: int = 0, share: float = 1.0) -> bool:
-        """Returns whether all claims together take at most a share of the free space."""
+        """Reserves space. Returns False if all claims would exceed `share` of the free space."""
         if (now_s := monotonic()) < self._full_until_s:
             return False
         if self._is_unlimited():
@@ -77,7 +77,7 @@ class Headroom:
             return False
 
     def read(self) -> VolumeInfo:
-        """Returns the present usage."""
+        """Fetches and returns the volume's current usage."""
         with self._lock:
             return self._read()
 

@@ -1,4 +1,4 @@
-"""Replays the change log, to find out which inodes were removed, and where others have been."""
+"""Replays the change log to find the inodes that were removed, and the old paths of others."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ class Place:
 
     parent: Place | None
     inode: int = 0
-    """0 if the log does not say."""
+    """The inode number, or 0 if the log does not give it."""
     is_removed: bool = False
     children: dict[str, Place] = field(default_factory=dict)
     original: dict[str, Place] = field(default_factory=dict)
-    """What each name had at the start of the log. A directory's name ends with "/"."""
+    """The child that each name had at the start of the log. A directory's name ends with "/"."""
 
     def child(self, name: str) -> Place:
-        """Returns what has a name now."""
+        """Returns the child that has this name now, and creates it if it is not known yet."""
         if (child := self.children.get(name)) is None:
             child = self.children[name] = Place(self)
             self.original.setdefault(name, child)
         return child
 
     def is_gone(self) -> bool:
-        """Returns whether it was removed, alone or with a directory above it."""
+        """Returns whether this place, or a directory above it, was removed."""
         place = self
         while not place.is_removed and place.parent is not None:
             place = place.parent
@@ -38,7 +38,7 @@ class Place:
 
 
 class History:
-    """A file with several hard links is followed under one, and counts as removed with that."""
+    """The replayed log. A hard-linked file is tracked by one name, and is gone when that is."""
 
     def __init__(self) -> None:
         self.is_complete = False
@@ -48,7 +48,7 @@ class History:
         self._places: dict[int, Place] = {}
 
     def add(self, change: Change) -> None:
-        """Takes the next change."""
+        """Applies the next change of the log."""
         if not change.path:
             return
         directory, name = self._split(change.path)
@@ -64,7 +64,7 @@ class History:
             self._places[change.inode] = place
 
     def find(self, inode: int, directory: Place | None, path: str) -> Place:
-        """Returns the place of an inode that was seen at a path below a directory, or the root."""
+        """Returns the place of an inode that was seen at `path` in `directory` (or the root)."""
         if (place := self._places.get(inode)) is not None:
             return place
         place = directory or self._root

@@ -1,9 +1,9 @@
-"""Decides which names the kernel may cache, and tells it what it must forget.
+"""Decides which names the kernel may cache, and invalidates them.
 
-The kernel keeps a name for an hour, but only one that it got under a lease. Each walk through a
-directory needs that directory's attributes, which it keeps for a second at most, and never beyond
-the lease. When it asks for them again, the directory's names are expired first, unless nobody else
-has changed the subtree since they were granted. So an idle mount needs no lease.
+The kernel keeps a name for an hour, but only if it was granted under a subtree lease. Each path
+walk needs the directory's attributes, which the kernel keeps for at most a second, and never beyond
+the lease. When it asks for them again, the directory's names are expired first, unless no other
+client has changed the subtree since they were granted. So an idle mount needs no lease.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from holdfast_native import FuseSession
 ATTRIBUTES_S = 1.0
 """How long the kernel keeps the attributes of directories and open files, and an absent name."""
 LASTING_S = 3600.0
-"""How long it keeps what is expired explicitly, or cannot change."""
+"""How long the kernel keeps entries that the mount expires explicitly, or that cannot change."""
 _REPLY_S = 0.02
-"""The kernel counts from when it gets a reply."""
+"""The margin for a reply to reach the kernel, which starts its cache timeouts only then."""
 _EXPIRY_S = 5.0
-"""Expiry needs the directory's lock in the kernel, which the caller who waits may hold."""
+"""The longest wait for an expiry. It needs the directory's lock, which the caller may hold."""
 _UNEXPIRED_S = 0.2
-"""How long it keeps the name of a directory if that cannot be expired. A recall waits for it."""
+"""How long a kernel without expiry keeps a directory's name. A lease's recall waits this long."""
 _DROP_S = 0.2
 """How long a lookup waits for the kernel to free the old name of a moved directory."""
 _THREADS = 16
@@ -41,30 +41,30 @@ _Names = tuple[int, list[str]]
 
 @dataclass(slots=True)
 class _Grant:
-    """The names that the kernel has got for one directory."""
+    """The period in which the kernel was allowed to cache names of one directory."""
 
     first_s: float
     last_s: float
     walkable_until_s: float
-    """When the directory's attributes run out."""
+    """The time until which the kernel caches the directory's attributes."""
     expiry: Future[None] | None = None
 
 
 class KernelCache:
-    """Failures are ignored: they mean that the inode is forgotten, or the file system unmounted."""
+    """Manages the kernel's caches. Notifications fail harmlessly if the inode or mount is gone."""
 
     def __init__(self, tree: Tree, posix: CachedPosix) -> None:
         self._session: FuseSession | None = None
         self._can_expire = False
-        """An older kernel can only drop a name, which must not be that of a working directory."""
+        """Older kernels can only drop a name, which is unsafe for a working directory."""
         self._tree = tree
         self._posix = posix
         self._lock = Lock()
         self._grants: dict[Node, _Grant] = {}
         self._absent: deque[tuple[float, int, str]] = deque()
-        """The names that the kernel may take to be absent, each with when it was told."""
+        """The names that the kernel may have cached as absent, each with the time of the reply."""
         self._again: deque[tuple[float, _Names]] = deque()
-        """When to expire names once more, because their replies may have been overtaken."""
+        """Names to expire a second time, and when, as the first expiry may overtake a reply."""
         self._expirers = ThreadPoolExecutor(_THREADS, "holdfast-expiry")
 
     def start(self, session: FuseSession) -> None:
@@ -75,13 +75,13 @@ class KernelCache:
             self._can_expire = True
 
     def trusted_since_s(self) -> float:
-        """Returns the time from which on all that the mount has learned still holds."""
+        """Returns a time such that everything the mount has learned after it is still valid."""
         return max(self._posix.quiet_since_s(), self._tree.doubted_at_s)
 
     # ------------------------------------------------------------------------ granting
 
     def grant(self, directory: Node, since_s: float) -> bool:
-        """Returns whether the kernel may keep names that were read from a time on."""
+        """Returns whether the kernel may cache a directory's names that were read at `since_s`."""
         with self._lock:
             trusted_since_s, grant = self.trusted_since_s(), self._grants.get(directory)
             if since_s <= trusted_since_s:
@@ -98,7 +98,7 @@ class KernelCache:
             return True
 
     def grant_absent(self, name: Name, since_s: float) -> float:
-        """Returns for how long the kernel may keep that a name is absent."""
+        """Returns for how long the kernel may cache that a name does not exist."""
         with self._lock:
             now_s = monotonic()
             while self._absent and self._absent[0][0] < now_s - 2 * ATTRIBUTES_S:
@@ -127,13 +127,13 @@ class KernelCache:
         return max(0.0, min(_UNEXPIRED_S, self._posix.lease_left_s() - _REPLY_S))
 
     def may_be_outdated(self, directory: Node, since_s: float) -> bool:
-        """Returns whether names that are due to expire were in the kernel's reach after a time."""
+        """Returns whether the kernel could use a directory's outdated names after `since_s`."""
         if (grant := self._grants.get(directory)) is None:
             return False
         return grant.walkable_until_s > since_s and grant.first_s <= self.trusted_since_s()
 
     def note_move(self, old: Node, name: Name, since_s: float) -> None:
-        """The kernel moves a name from the directory `old` with the time that it was granted."""
+        """Expires a name that was renamed out of `old`, unless it may keep its cache timeout."""
         grant = self._grants.get(old)
         is_trusted = grant is not None and grant.first_s > self.trusted_since_s()
         moved = self._tree.child(name)
@@ -141,7 +141,7 @@ class KernelCache:
             self.expire_name(name)
 
     def doubt_inherited(self) -> None:
-        """Takes all names in the tree to be outdated, because a predecessor has granted them."""
+        """Marks all names in the tree as outdated, because a predecessor granted them."""
         for node in self._tree.nodes.values():
             if node.children:
                 self._grants[node] = _Grant(-inf, -inf, -inf)
@@ -168,9 +168,9 @@ class KernelCache:
                 raise failure(errno.ESTALE)
 
     def expire_walkable(self, *, is_waiting: bool) -> None:
-        """Expires the names that the kernel can use without asking. It must grant no more.
+        """Expires the names that the kernel can use without asking. Grants must have stopped.
 
-        The wait ends at the latest when the kernel must ask.
+        With `is_waiting`, it blocks until they are expired or the kernel must ask again anyway.
         """
         with self._lock:
             recent_s = monotonic() - _REPLY_S
@@ -189,26 +189,26 @@ class KernelCache:
             wait(expiries, ATTRIBUTES_S + _REPLY_S)
 
     def expire_name(self, name: Name) -> None:
-        """Has the kernel look a name up again, soon."""
+        """Expires a name in the background, so that the kernel looks it up again."""
         names = name[0].number, [name[1]]
         self._expirers.submit(self._send, [names])
         self._again.append((monotonic() + ATTRIBUTES_S, names))
 
     def drop_moved(self, name: Name) -> None:
-        """Has the kernel free the old name of a directory that another client has moved.
+        """Makes the kernel drop the old name of a directory that another client has moved.
 
-        It cannot move that name to another parent during a rename, which would fail with ESTALE.
+        During a rename, the kernel cannot move that name to its new parent, and fails with ESTALE.
         """
 
         def drop(session: FuseSession) -> None:
             with suppress(OSError):
                 session.invalidate_entry(name[0].number, name[1].encode())
 
-        if self._session is not None:  # The caller may hold the lock that this needs.
+        if self._session is not None:  # Use a thread: the caller may hold the directory's lock.
             wait([self._expirers.submit(drop, self._session)], _DROP_S)
 
     def repeat_expiries(self) -> None:
-        """Does what is due. Call it regularly."""
+        """Sends the second expiries that are due. Call it regularly."""
         due = []
         while self._again and self._again[0][0] < monotonic():
             due.append(self._again.popleft()[1])
@@ -243,15 +243,15 @@ class KernelCache:
     # ------------------------------------------------------------------------ inodes
 
     def drop_attributes(self, node: Node) -> None:
-        """Never blocks."""
+        """Invalidates the kernel's cached attributes of an inode. It never blocks."""
         self._drop(node, data=False)
 
     def drop_pages(self, node: Node) -> None:
-        """Waits for the file's reads and writes, so it must not be called while serving one."""
+        """Drops an inode's cached pages. Waits for its I/O, so never call it in a read or write."""
         self._drop(node, data=True)
 
     def drop_outdated_pages(self, node: Node) -> None:
-        """As `drop_pages`, if the content has changed without passing through them."""
+        """Calls `drop_pages` if the content has changed without passing through the page cache."""
         if node.cached_generation != (generation := node.generation):
             self.drop_pages(node)
             node.cached_generation = generation

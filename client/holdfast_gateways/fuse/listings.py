@@ -21,22 +21,22 @@ from holdfast_native import FuseRequest
 from holdfast_proto import handover_pb2 as pb
 
 _DOTS = 2
-"""The offset behind "." and ".."."""
+"""The directory offset that follows the entries "." and ".."."""
 _EMPTY_NAMES = 3
 """The offsets of an empty directory take as much memory as those of this many names."""
 
 
 @dataclass(slots=True)
 class _Offsets:
-    """An offset stands for the name after which a listing continues. So no entry is skipped or
-    repeated when others are added or removed, and any handle can go on from the kernel's cache."""
+    """A directory's offsets. Each stands for the name after which a listing continues, so changes
+    never skip or repeat an entry, and any handle can continue from the kernel's cache."""
 
     cached_at_s: float
-    """The time from which the kernel's cache was filled, unless it must not be kept."""
+    """When the kernel began to cache the listing, or -inf if it must not keep that cache."""
     count_max: int
     """At least this many of the latest offsets are kept."""
     names: list[str] = field(default_factory=list)
-    """From the offset `first` on. That of a directory ends with "/"."""
+    """The names of the offsets from `first` on. A directory's name ends with "/"."""
     first: int = _DOTS + 1
     by_name: dict[str, int] = field(default_factory=dict)
 
@@ -61,7 +61,7 @@ class _Offsets:
 
 @dataclass(slots=True)
 class _Page:
-    """The entries behind the name `after`, up to and with `until` unless that is None."""
+    """The entries after the name `after`, up to and including `until` unless that is None."""
 
     after: str
     until: str | None
@@ -74,7 +74,7 @@ class _Handle:
     directory: Node
     offsets: _Offsets
     is_cached: bool
-    """Whether it reads and fills the kernel's cache."""
+    """Whether this handle reads and fills the kernel's cache of the listing."""
     page: _Page | None = None
 
 
@@ -89,7 +89,7 @@ class Listings:
         self._handles: dict[int, _Handle] = {}
         self._open: dict[Node, _Offsets] = {}
         self._closed: LruCache[int, _Offsets] = LruCache(mount.budget.names_max)
-        """By the kernel's number: the offsets of the listings that it may have cached."""
+        """The offsets of closed listings that the kernel may still cache, by inode number."""
         self._numbers = itertools.count(1)
         mount.on_lease_end = self._drop_cached
 
@@ -104,7 +104,7 @@ class Listings:
         state.next_directory_handle = next(self._numbers)
 
     def restore(self, state: pb.MountState) -> None:
-        """Takes over those of a predecessor."""
+        """Takes over the open directories of a predecessor."""
         for saved in state.directories:
             node, first = self._mount.tree.nodes[saved.node], saved.first_offset
             by_name = {name: offset for offset, name in enumerate(saved.names, first)}
@@ -115,7 +115,7 @@ class Listings:
         self._numbers = itertools.count(state.next_directory_handle)
 
     def opendir(self, _: FuseRequest, node: Node) -> tuple[int, int]:
-        """Under a lease, the kernel answers from its cache if the directory is unchanged."""
+        """Opens a directory. Under a subtree lease, the kernel may reuse an unchanged listing."""
         mount, number = self._mount, next(self._numbers)
         with mount.tree.lock:
             offsets, is_stable = (
@@ -137,13 +137,12 @@ class Listings:
         return self._mount.volume.is_snapshot or self._mount.posix.lease_left_s() > 0
 
     def _drop_cached(self) -> None:
-        """A directory that stays open may be read again from its start."""
+        """Drops the cached listings of open directories, which could be read again."""
         for handle in list(self._handles.values()):
             if handle.is_cached:
                 self._mount.kernel.drop_pages(handle.directory)
 
     def releasedir(self, _: FuseRequest | None, node: Node, number: int) -> None:
-        """Ends a handle."""
         del self._handles[number]
         with self._mount.tree.lock:
             self._mount.tree.count_handle(node, -1)
@@ -187,7 +186,7 @@ class Listings:
         return found
 
     def _page_after(self, handle: _Handle, name: str) -> tuple[_Page, int]:
-        """Returns the first page with entries behind a name, or else the last, and their index."""
+        """Returns the first page with entries after `name` (or the last), and the first index."""
         while True:
             page = handle.page
             if page is None or name < page.after or (page.until is not None and name >= page.until):
@@ -217,7 +216,7 @@ class Listings:
             until = None if following is None else _last_component(following.decode())
             return _Page(after, until, entries, since_s)
 
-        # One that cannot be reached may have moved away, so it must not look empty.
+        # Errors propagate, so that a directory that has moved away does not look empty.
         return mount.calls.on(fetch, directory)
 
     def _is_shadowed(self, directory: FileStat, is_in_page: bool, is_listed: bool) -> bool:

@@ -25,7 +25,7 @@ from holdfast_proto import handover_pb2 as pb
 
 _LOG = structlog.get_logger("mount")
 _END = 1 << 63
-"""Behind the last byte that the kernel can lock."""
+"""The offset after the last byte that the kernel can lock."""
 _WAITERS_MAX = 1024
 _MUTEXES = 256
 _PAUSED_S = 60.0
@@ -36,15 +36,15 @@ Answer = Callable[[FuseRequest, str, Callable[[], object]], None]
 
 @dataclass(slots=True)
 class _Holdings:
-    """The locks that programs on this machine believe to have on one file."""
+    """The locks that programs on this machine believe they hold on one file."""
 
     session: LockSession
     ranges: dict[tuple[int, bool], list[tuple[int, int]]] = field(default_factory=dict)
-    """By owner and whether they are from `flock`."""
+    """The locked ranges, by owner and by whether the lock is from `flock`."""
     handles: dict[tuple[int, bool], int] = field(default_factory=dict)
-    """The handle through which each of them last locked."""
+    """The handle through which each owner last locked, with the same keys as `ranges`."""
     is_returned: bool = False
-    """Whether the cluster no longer has them, because the node is retired."""
+    """Whether the locks were already released in the cluster, because the node was retired."""
 
 
 @dataclass(slots=True)
@@ -60,11 +60,11 @@ class _Waiter:
 
 
 class Locks:
-    """A lock is a point of consistency, as in NFS: a file's changes are committed before its locks
-    change, and its cached data is checked when a lock is granted.
+    """The file lock operations. As in NFS, a file's changes are committed before its locks change,
+    and its cached data is revalidated when a lock is granted.
 
-    Once the session is lost, writes to its files and further locks on them fail with EIO, until
-    the programs have released what they believe to hold.
+    If the lock session is lost, writes to its files and further locks on them fail with EIO, until
+    the programs have released the locks that they believe they hold.
     """
 
     OPERATIONS = "getlk setlk flock"
@@ -80,7 +80,7 @@ class Locks:
         self._session: LockSession | None = None
         self._held: dict[Node, _Holdings] = {}
         self._waiters: dict[int, _Waiter] = {}
-        """By request."""
+        """The lock requests that are in progress, by request id."""
         self._is_paused = False
         mount.resets.on_retired = self._retire
 
@@ -89,7 +89,7 @@ class Locks:
     def getlk(
         self, _: FuseRequest, node: Node, owner: int, first: int, last: int, kind: int
     ) -> tuple[int, int, int, int]:
-        """Returns a lock that is in the way."""
+        """Returns a lock that conflicts with the given one, or F_UNLCK if there is none."""
         wanted = FileLock(_mode(kind), owner, first, last + 1)
         held = self._ask(node, wanted, test_only=True)[1]
         if held is None:
@@ -158,12 +158,12 @@ class Locks:
         self._wake_all()
 
     def resume(self) -> None:
-        """Lets the requests go on."""
+        """Lets the paused lock requests continue."""
         self._is_paused = False
         self._wake_all()
 
     def is_paused(self) -> bool:
-        """Returns whether no request is being worked on any more."""
+        """Returns whether all lock requests have paused."""
         return all(it.is_paused and not it.is_interrupted for it in list(self._waiters.values()))
 
     def save(self, state: pb.MountState) -> None:
@@ -202,7 +202,7 @@ class Locks:
     # ------------------------------------------------------------------------ acquiring
 
     def _change(self, waiter: _Waiter, is_unlock: bool) -> object:
-        """A thread of its own acquires, so that waiters never occupy the threads that serve."""
+        """Releases a lock, or acquires one in a new thread so that no serving thread waits."""
         request, wanted = waiter.request, waiter.wanted
         if is_unlock:
             self._unlock(waiter.node, wanted)
@@ -229,7 +229,7 @@ class Locks:
             waiter.wake.clear()
             if waiter.is_interrupted:
                 raise failure(errno.EINTR)
-            waiter.is_paused = False  # First, so that it never looks paused while it goes on.
+            waiter.is_paused = False  # Clear it before the check, so it never looks paused wrongly.
             if self._is_paused:
                 waiter.is_paused = True
                 waiter.wake.wait(_PAUSED_S)
@@ -241,7 +241,7 @@ class Locks:
                     break
             if not waiter.waits:
                 raise failure(errno.EAGAIN)
-            if wanted.is_flock:  # as on Linux, so that two upgrades do not wait for each other
+            if wanted.is_flock:  # As Linux does, to keep two upgrades from deadlocking.
                 self._unlock(node, wanted)
             waiter.wake.wait(next(pauses))
         try:
@@ -249,13 +249,13 @@ class Locks:
         except HoldfastError:
             self._unlock(node, wanted)
             raise
-        self._wake(node)  # it may have been a downgrade
+        self._wake(node)  # A downgrade may let other waiters proceed.
 
     def _mutex(self, node: Node, lock: FileLock) -> Lock:
-        """Keeps an owner's changes in the same order here and in the cluster.
+        """Returns the mutex that orders an owner's lock changes, here and in the cluster alike.
 
-        They overlap when threads share the owner, and when the kernel gives a new description the
-        owner of one whose release is still under way.
+        Changes overlap when threads share an owner, and when the kernel reuses the owner id of an
+        open file description whose release is still in progress.
         """
         return self._mutexes[hash((node, lock.owner)) % _MUTEXES]
 
@@ -282,7 +282,7 @@ class Locks:
     def _ask(
         self, node: Node, wanted: FileLock, *, test_only: bool
     ) -> tuple[LockSession, FileLock | None, FileStat | None]:
-        """Returns the session, a lock that is in the way, and the file unless it is deleted."""
+        """Requests a lock. Returns the session, any conflict, and the file unless deleted."""
         for _ in range(2):
             holdings = self._held.get(node)
             session = holdings.session if holdings else self._open_session()
@@ -295,7 +295,7 @@ class Locks:
             try:
                 try:
                     return session, *self._mount.calls.on_open(lock, node)
-                except OSError:  # It has no name, so it is deleted.
+                except OSError:  # The file has no name left, so address it by its inode.
                     if node.is_retired:
                         raise
                     return session, *lock(FileRef(self._mount.tree.prefix, node.entry.inode))
@@ -304,7 +304,7 @@ class Locks:
                 if holdings:
                     break
             except OutcomeUnknown:
-                self._note_lost(session)  # it may hold a lock that no program would release
+                self._note_lost(session)  # The session may hold a lock that nobody would release.
                 raise
         raise failure(errno.EIO)
 
@@ -326,7 +326,7 @@ class Locks:
     # ------------------------------------------------------------------------ releasing
 
     def _unlock(self, node: Node, released: FileLock, handle: int | None = None) -> None:
-        """With `handle`, the locks stay if their owner has since locked through another one."""
+        """Releases locks. With `handle`, they stay if their owner now uses another handle."""
         holdings, key = self._held.get(node), (released.owner, released.is_flock)
         if holdings is None or key not in holdings.ranges:
             return
@@ -354,11 +354,11 @@ class Locks:
     def _return(self, node: Node, holdings: _Holdings, released: FileLock) -> None:
         try:
             holdings.session.unlock(node.entry.inode, released)
-        except HoldfastError:  # Ending the session is the only other way to release it.
+        except HoldfastError:  # The only other way to release the lock is to end the session.
             self._note_lost(holdings.session)
 
     def _retire(self, node: Node) -> None:
-        """The file that returns under the same inode must be free."""
+        """Releases a retired node's locks, so that a restored file with its inode is unlocked."""
         if (holdings := self._held.get(node)) is not None:
             holdings.is_returned = True
             for owner, is_flock in list(holdings.ranges):

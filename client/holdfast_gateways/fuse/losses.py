@@ -1,4 +1,4 @@
-"""The files that lack changes which the mount had accepted."""
+"""Tracks the files that have lost changes which the mount had accepted."""
 
 from __future__ import annotations
 
@@ -10,24 +10,24 @@ from holdfast_proto import handover_pb2 as pb
 
 _FILES_MAX = 100_000
 _ANY = 0
-"""Stands for the whole mount where an inode is expected."""
+"""A placeholder inode number that stands for the whole mount."""
 
 
 class Losses:
-    """Thread-safe. It outlasts the handles, because many programs ignore a failed `close`.
+    """The lost changes of a mount, by the kernel's inode number. Thread-safe.
 
-    An inode is given by the kernel's number.
+    A loss outlasts the file's handles, because many programs ignore a failed `close`.
     """
 
     def __init__(self) -> None:
         self._incomplete: LruCache[int, int] = LruCache(_FILES_MAX)
-        """The error number, by inode."""
+        """The error number of each file that lacks changes, by inode."""
         self._unreported: LruCache[int, int] = LruCache(_FILES_MAX)
         self._unseen: dict[int, int] = {}
-        """Those of which no program has learnt, for example because the writer was killed."""
+        """The losses that no program has seen, for example because the writer was killed."""
 
     def add(self, inode: int, number: int) -> None:
-        """Notes a loss that the file's handles report, or else the end of the mount."""
+        """Records a loss for the file's handles to report, or else for the unmount."""
         self._incomplete.put(inode, number)
         if len(self._unseen) < _FILES_MAX:
             self._unseen[inode] = number
@@ -37,31 +37,31 @@ class Losses:
         self._unseen.pop(inode, None)
 
     def add_unreported(self, incomplete: set[int], number: int) -> None:
-        """Notes a loss that the next `fsync` reports, and the next one of each incomplete file."""
+        """Records a loss for the next `fsync` of any file, and of each incomplete file."""
         for inode in incomplete:
             self._incomplete.put(inode, number)
         for inode in (*incomplete, _ANY):
             self._unreported.put(inode, number)
 
     def check_complete(self, inode: int) -> None:
-        """Raises the error that has cost a file some of its changes."""
+        """Raises the error that made a file lose changes, if there was one."""
         if number := self._incomplete.peek(inode):
             raise failure(number)
 
     def report(self, inode: int = _ANY) -> None:
-        """Raises, once, a loss of this file, or any loss that nobody has been told of."""
+        """Raises an unreported loss of this file or of the mount. Each is raised only once."""
         own, other = self._unreported.pop(inode), self._unreported.pop(_ANY)
         if number := own or other:
             raise failure(number)
 
     def report_at_end(self) -> None:
-        """Raises any loss that nobody has been told of, also one that only handles report."""
+        """Raises any loss that is still unreported, including those that only handles report."""
         self.report()
         if numbers := list(self._unseen.values()):
             raise failure(numbers[0])
 
     def clear(self, inode: int) -> None:
-        """Notes that a file is as its writer wants it again."""
+        """Forgets a file's loss, because its writer has rewritten the file or synced it since."""
         self._incomplete.pop(inode)
         self._unreported.pop(inode)
         self._unseen.pop(inode, None)
@@ -73,7 +73,7 @@ class Losses:
             saved.update({inode: losses.peek(inode) or 0 for inode in losses.keys()})  # noqa: SIM118
 
     def restore(self, state: pb.MountState) -> None:
-        """Takes over those of a predecessor."""
+        """Takes over the losses of a predecessor."""
         self._unseen.update(state.unseen)
         for saved, losses in self._pairs(state):
             for inode, number in saved.items():

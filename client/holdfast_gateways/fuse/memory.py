@@ -12,20 +12,20 @@ from holdfast_kvstore.objects.limits import MOUNT_MEMORY_BYTES
 from holdfast_native import FuseSession
 
 _PROCESS_BYTES = 128 << 20
-"""For the interpreter, its threads and the data in transit."""
+"""The memory that is set aside for the interpreter, its threads and the data in transit."""
 _NODE_BYTES, _LISTED_NAME_BYTES = 1300, 200
 _PRUNED_AT_ONCE = 4096
 
 
 @dataclass(frozen=True, slots=True)
 class Budget:
-    """Four equal shares: read-ahead, buffered writes, `CachedPosix`, and the kernel's inodes."""
+    """A mount's memory, in equal shares for read-ahead, writes, `CachedPosix` and inodes."""
 
     total_bytes: int = MOUNT_MEMORY_BYTES
 
     @property
     def share_bytes(self) -> int:
-        """One of the shares."""
+        """The size of each of the four shares."""
         return (self.total_bytes - _PROCESS_BYTES) // 4
 
     @property
@@ -38,9 +38,9 @@ def evict_inodes(tree: Tree, session: FuseSession, count_max: int) -> None:
     """Asks the kernel to forget the oldest inodes beyond a count, unless they are in use."""
     with tree.lock:
         oldest = list(islice(tree.nodes.values(), max(0, len(tree.nodes) - count_max)))
-        for node in oldest:  # One that stays must not keep the others from their turn.
+        for node in oldest:  # Rotate, so that inodes in use do not block eviction of the rest.
             tree.nodes.move_to_end(node.number)
-    oldest.reverse()  # A directory is in use while the kernel has a name in it.
+    oldest.reverse()  # Children go first: a cached name keeps its directory in use.
     for start in range(0, len(oldest), _PRUNED_AT_ONCE):
         nodes = oldest[start : start + _PRUNED_AT_ONCE]
         try:
@@ -51,7 +51,7 @@ def evict_inodes(tree: Tree, session: FuseSession, count_max: int) -> None:
 
 
 def _drop_names(session: FuseSession, nodes: list[Node]) -> None:
-    """An older kernel can only drop names. That of a working directory must stay."""
+    """Drops the names of closed files, on kernels that cannot prune. Directories must stay."""
     for node in nodes:
         for directory, text in [] if node.entry.is_dir or node.handles else list(node.names):
             with suppress(OSError):

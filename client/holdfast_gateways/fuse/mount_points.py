@@ -29,7 +29,7 @@ DEVICE = Path("/dev/fuse")
 _CAP_SYS_ADMIN = 21
 _MNT_FORCE, _MNT_DETACH = 1, 2
 FLUSH_XATTR = "security.holdfast.flush"
-"""Asking for it commits the deferred changes. It is not supported, unless some are lost."""
+"""Reading this attribute commits deferred changes. The read gives EOPNOTSUPP on success."""
 _DEAD = (errno.ENOTCONN, errno.ECONNABORTED)
 _RESPONSE_S = 30.0
 _POLL_S = 0.02
@@ -42,7 +42,7 @@ class Mounted:
     path: Path
     source: str
     device: str
-    """`major:minor`."""
+    """The device number, as `major:minor`."""
 
 
 def find(directory: Path) -> Mounted | None:
@@ -101,9 +101,9 @@ def _helper() -> str | None:
 
 
 def prepare(directory: Path, *, may_be_served: bool = False) -> Path:
-    """Returns the real path of a directory that is ready for a mount, or that has a served one.
+    """Checks a mount point, removes any dead mount from it, and returns its real path.
 
-    A mount that a killed process has left there is removed.
+    A live mount there is an error, unless `may_be_served` is set.
     """
     if (missing := missing_requirement()) is not None:
         raise Unsupported("cannot mount, because {}: {}".format(*missing))
@@ -127,10 +127,10 @@ def prepare(directory: Path, *, may_be_served: bool = False) -> Path:
 
 
 def _close_inherited(mounted: Mounted) -> None:
-    """A server with a file open in its own mount keeps that busy, and cannot exit."""
+    """Closes inherited files in the mount, which would keep it busy and block our exit."""
     device = os.makedev(*map(int, mounted.device.split(":")))
     for descriptor in [int(it.name) for it in Path("/proc/self/fd").iterdir()]:
-        with contextlib.suppress(OSError):  # That of the listing itself is closed by now.
+        with contextlib.suppress(OSError):  # The listing's own descriptor is already closed.
             if os.fstat(descriptor).st_dev != device:
                 continue
             if descriptor <= 2:
@@ -159,7 +159,7 @@ def _flush(mounted: Mounted, wait_s: float) -> None:
 
 
 def _ask(mounted: Mounted, name: str, wait_s: float, problem: str) -> int:
-    """Returns the error number for an extended attribute, which the kernel never caches."""
+    """Reads an extended attribute, which the kernel never caches, and returns the errno."""
     outcomes: queue.SimpleQueue[int] = queue.SimpleQueue()
 
     def probe() -> None:
@@ -182,14 +182,14 @@ def hold(directory: Path) -> int | None:
 
     Returns the descriptor that has the lock.
     """
-    with contextlib.suppress(OSError):  # not every file system has locks
+    with contextlib.suppress(OSError):  # Not every file system supports locks.
         fcntl.flock(descriptor := os.open(directory, os.O_RDONLY), fcntl.LOCK_SH | fcntl.LOCK_NB)
         return descriptor
     return None
 
 
 def detach(mounted: Mounted) -> None:
-    """Takes a mount out of its directory. Open files go on if its process does."""
+    """Unmounts lazily. Open files keep working as long as the mount's process runs."""
     _unmount(mounted, _MNT_DETACH)
 
 
@@ -222,7 +222,7 @@ def _unmount(mounted: Mounted, flags: int) -> None:
     else:
         if flags & _MNT_FORCE:
             connection = mounted.device.partition(":")[2]
-            # Containers often lack this file system. Then only root can end the open files.
+            # Containers often lack /sys/fs/fuse. Then only root can abort the open files.
             with contextlib.suppress(FileNotFoundError):
                 Path(f"/sys/fs/fuse/connections/{connection}/abort").write_text("1")
         command = [helper, "-uz" if flags else "-u", "--", str(mounted.path)]
@@ -256,10 +256,10 @@ def _is_held(directory: Path) -> bool:
 
 
 def load_root_attributes(directory: Path) -> None:
-    """Has the kernel fetch the mode of a new mount's root, which it starts with as 0.
+    """Makes the kernel fetch the mode of a new mount's root, which it first assumes to be 0.
 
     The kernel discards attributes that are invalidated while it fetches them, and would then deny
-    the first access. Another process asks, because one that waits for itself cannot be killed.
+    the first access. A child asks, because a process that waits for itself cannot be killed.
     """
     command = ["sh", "-c", 'test -x "$0" || test -x "$0"', str(directory)]
     with contextlib.suppress(OSError, subprocess.TimeoutExpired):

@@ -24,17 +24,17 @@ from holdfast_gateways.fuse.tree import Node, Tree
 
 _LOG = structlog.get_logger("mount")
 AGE_S_MAX = 0.5
-"""Without a lease, the mount answers from attributes up to this age."""
+"""Without a subtree lease, the mount answers from cached attributes up to this age."""
 _DEFERRED_SHARE = 0.5
-"""Of the free space. The rest is a margin for what others write meanwhile."""
+"""The share of free space that deferred changes may use. The rest is for other clients' writes."""
 _LOGGED_PATHS_MAX = 100
 
 
 class MountedVolume:
     """A directory of a volume, and what is cached of it. It is the `CacheUser` of `posix`.
 
-    `position` is one in the change log from before `root` was read. The kernel keeps a name that no
-    lease vouches for during `name_cache_s`.
+    `position` is a position in the change log from before `root` was read. `name_cache_s` is how
+    long the kernel keeps a name that no subtree lease covers.
     """
 
     def __init__(
@@ -64,18 +64,18 @@ class MountedVolume:
         self.calls = Calls(self.posix, self.tree, self.resets)
         self.headroom = Headroom(volume, self._uncommitted, self.posix.is_unlimited)
         self.losses = Losses()
-        # The parts that serve requests set these.
+        # `Files` and `Listings` replace these callbacks.
         self.buffered_bytes: Callable[[], int] = lambda: 0
         self.on_lease_end: Callable[[], None] = lambda: None
         self.on_loss: Callable[[int, int], None] = lambda inode, number: None
 
     def _uncommitted(self) -> tuple[int, int]:
-        buffered_bytes = self.buffered_bytes()  # First, because they move on into the journal.
+        buffered_bytes = self.buffered_bytes()  # Read first: these bytes move to the journal.
         deferred_bytes, files = self.posix.deferred_usage()
         return buffered_bytes + deferred_bytes, files
 
     def is_exact(self, node: Node) -> bool:
-        """Returns whether a lease vouches for a node's attributes.
+        """Returns whether a subtree lease guarantees that a node's attributes are current.
 
         A hard link may be changed through a name outside the mount, which recalls no lease.
         """
@@ -97,7 +97,7 @@ class MountedVolume:
         return since_s > max(directory.edited_at_s, trusted_since_s)
 
     def name_s(self, directory: Node, since_s: float) -> float:
-        """Returns for how long the kernel may keep the names of a read that began at a time."""
+        """Returns how long the kernel may cache names from a read that began at `since_s`."""
         if self.volume.is_snapshot:
             return LASTING_S
         if since_s <= directory.edited_at_s:
@@ -105,7 +105,7 @@ class MountedVolume:
         return LASTING_S if self.kernel.grant(directory, since_s) else self.name_cache_s
 
     def doubt_attributes(self, nodes: Iterable[Node]) -> None:
-        """Has the attributes that no lease vouches for read again. Other files get a lookup."""
+        """Invalidates the cached attributes of the given nodes, unless a lease covers them."""
         for node in nodes:
             if not self.is_exact(node):
                 node.read_at_s = -inf

@@ -38,7 +38,7 @@ _ACCESS = {os.O_RDONLY: os.R_OK, os.O_WRONLY: os.W_OK}
 
 
 class Names:
-    """The cluster decides races between mounts, unless this one holds a delegation."""
+    """The name operations. The cluster settles races, unless this mount holds a delegation."""
 
     OPERATIONS = "lookup create mknod mkdir symlink link unlink rmdir rename"
 
@@ -51,7 +51,7 @@ class Names:
         """By thread and inode: the name and the time of the last lookup."""
 
     def lookup(self, request: FuseRequest, directory: Node, raw: bytes) -> EntryReply:
-        """The kernel keeps a name, or that it is absent, only while a lease vouches for it."""
+        """Looks a name up. The kernel may cache the result only under a subtree lease."""
         mount, name, since_s = self._mount, (directory, _existing_name(raw)), monotonic()
         if mount.posix.lacks(directory.entry.inode, name[1]) and not directory.is_retired:
             return self._absent(name, since_s)
@@ -124,7 +124,7 @@ class Names:
     def create(
         self, request: FuseRequest, directory: Node, raw: bytes, mode: int, flags: int
     ) -> tuple[EntryReply, int, int]:
-        """Creates and opens a file. Without O_EXCL, it opens one that another client just made."""
+        """Creates and opens a file. Without O_EXCL, it opens an existing one instead."""
         mount, name = self._mount, (directory, name_of(raw))
         owned = self._owned(request, directory, mode)
         is_new = True
@@ -153,8 +153,8 @@ class Names:
     def _open_existing(
         self, request: FuseRequest, name: EntryRef, flags: int
     ) -> PinnedFile[FileStat] | None:
-        """The kernel checks no permission on a file that it takes to be new. What the plain mode
-        bits do not allow is therefore sent back to it, to be looked up and opened as usual."""
+        """Opens a file that `create` found. The kernel skips permission checks for a file that it
+        believes is new, so unless the mode bits allow access, ESTALE forces a normal open."""
         try:
             pinned = self._mount.posix.open(name)
         except NotFound as error:
@@ -219,7 +219,7 @@ class Names:
             return self._tree.reference(entry, since_s, name)
 
     def _reply_added(self, node: Node, directory: Node, since_s: float) -> EntryReply:
-        """The kernel has locked the directory, so the mount has made no other change in it."""
+        """Returns the reply for a new name. The kernel's directory lock rules out local races."""
         is_granted = self._mount.kernel.grant(directory, since_s)
         return self._attributes.reply(node, LASTING_S if is_granted else self._mount.name_cache_s)
 
@@ -272,7 +272,7 @@ class Names:
                     self._renamed(source, target, entry, since_s)
             if moved is not None and moved.entry.inode == entry.inode:
                 mount.kernel.note_move(old, target, since_s)
-            else:  # The kernel moves the inode that it had looked up, not the one that moved.
+            else:  # The kernel renames the inode that it had looked up, which is the wrong one.
                 mount.kernel.expire_name(target)
 
         with self._whole(moved):
@@ -297,14 +297,14 @@ class Names:
             file.commit()
 
     def _whole(self, node: Node | None) -> contextlib.AbstractContextManager[None]:
-        """Commits a file, and keeps it from taking a good one's place if it has lost changes."""
+        """Commits a file. In the returned context, changes fail if the file has lost data."""
         self._commit(node)
         mount, number = self._mount, node.number if node else 0
         return mount.posix.provided(lambda: mount.losses.check_complete(number))
 
 
 def _existing_name(raw: bytes) -> str:
-    """A name that is not UTF-8 does not exist. Only an attempt to create it says why."""
+    """Decodes a name for a lookup. One that is not UTF-8 gives ENOENT instead of EILSEQ."""
     try:
         return name_of(raw)
     except OSError as error:

@@ -29,26 +29,26 @@ _LOG = structlog.get_logger("mount")
 _STAGED_BYTES_MIN = 1 << 20
 """A range of this size is uploaded from where it is. Smaller ones are gathered first."""
 _UPLOADS_MAX = 20
-"""Of one commit. Uploaded data is collected during an outage that outlasts its lease."""
+"""The most uploads for one commit. An outage can outlast the slice lease that keeps the data."""
 
 
 @dataclass(slots=True)
 class _Changes:
-    """What one commit will carry."""
+    """The buffered changes that one commit will store."""
 
     overlay: Overlay = field(default_factory=Overlay)
     attributes: dict[str, Any] = field(default_factory=dict)
     is_append: bool = False
     """Whether the overlay is one range, which goes wherever the file ends at the commit."""
     ctime_ns: int = 0
-    """0 while there are no changes."""
+    """The time of the latest change, or 0 while there are no changes."""
     began_at_s: float = 0.0
     writers: set[int] = field(default_factory=set)
-    """The threads that have made them."""
+    """The ids of the threads that made the changes."""
 
 
 class OpenFile:
-    """Shared by all handles of an inode. Thread-safe.
+    """The state that all handles of an inode share. Thread-safe.
 
     A read sees the content, then the changes that are being committed, then the newer ones.
     """
@@ -66,11 +66,11 @@ class OpenFile:
         self._sending: _Changes | None = None
         self._pending = _Changes()
         self.is_new = False
-        """Whether it was created here and has not been flushed, so that attributes can wait."""
+        """Whether this mount created the file and has not flushed it, so attributes can wait."""
         self.failures = 0
         """The number of commits that have failed."""
         self.errno = 0
-        """Why the last of them did."""
+        """The error number of the last failed commit."""
         self.direct_handles = 0
         self.fence: LockSession | None = None
         """The session of this mount's locks on the file."""
@@ -79,7 +79,7 @@ class OpenFile:
     def opened(
         cls, mount: MountedVolume, node: Node, pinned: PinnedFile[FileStat], since_s: float
     ) -> OpenFile:
-        """Returns the state of a file that a call has just opened, which began at `since_s`."""
+        """Returns the state of a file that was just opened by a call that began at `since_s`."""
         file = cls(mount, node, StoredContent(pinned, mount.blocks))
         file._as_of_s = since_s
         if file._note(pinned.info, since_s, is_written=False):
@@ -109,7 +109,7 @@ class OpenFile:
             self.commit()
         try:
             return self._read(start, length)
-        except Expired:  # this process was paused, and what it had pinned is collected
+        except Expired:  # This process was paused for so long that its pinned data was collected.
             self.refresh(is_expired=True)
             return self._read(start, length)
 
@@ -138,7 +138,7 @@ class OpenFile:
         return buffer
 
     def data_ranges(self) -> tuple[list[tuple[int, int]], int]:
-        """Returns ranges, in order of their starts, outside of which all is zero, and the size."""
+        """Returns the ranges that may hold data, sorted by their start, and the file's size."""
         with self._lock:
             ranges = self._content.ranges()
             for changes in self._layers():
@@ -156,7 +156,7 @@ class OpenFile:
 
     @property
     def size(self) -> int:
-        """With all changes."""
+        """The file's size, including uncommitted changes."""
         return self._size()
 
     @property
@@ -168,13 +168,13 @@ class OpenFile:
 
     @property
     def is_local(self) -> bool:
-        """Whether it is unlinked and has changes, which only this machine keeps."""
+        """Whether the file is unlinked and has changes, which only this machine keeps."""
         has_changes = self.held_bytes > 0 or isinstance(self._content, LocalContent)
         return self.node.is_deleted and has_changes
 
     @property
     def pending_bytes(self) -> int:
-        """The cost of the changes that no commit has taken yet."""
+        """The memory cost of the changes that no commit has taken yet."""
         return self._pending.overlay.nbytes
 
     @property
@@ -202,7 +202,7 @@ class OpenFile:
             self._change(is_append=is_append).overlay.write(start, data)
         finally:
             self._lock.release()
-        if start != offset:  # the kernel has cached the data at an outdated end
+        if start != offset:  # The kernel has cached the data at an outdated end of the file.
             self._note_foreign_change()
 
     def truncate(self, size: int) -> None:
@@ -234,7 +234,7 @@ class OpenFile:
             self._touch().attributes.update(attributes)
 
     def clear_set_ids(self) -> None:
-        """Buffers the end of the set-ID bits, which comes with a change of the content."""
+        """Buffers the removal of the set-ID bits, which accompanies a change of the content."""
         mode = self.node.entry.mode
         for changes in self._layers():
             mode = changes.attributes.get("mode", mode)
@@ -243,7 +243,7 @@ class OpenFile:
             self._mount.kernel.drop_attributes(self.node)
 
     def _lock_for_change(self, *, is_append: bool = False) -> None:
-        """Acquires `_lock`. Appends share no commit with changes at fixed offsets."""
+        """Acquires `_lock`. It commits first if appends and other changes would be mixed."""
         while True:
             self._lock.acquire()
             pending = self._pending
@@ -267,9 +267,9 @@ class OpenFile:
     # ------------------------------------------------------------------------ versions
 
     def refresh(self, *, is_expired: bool = False, is_replying: bool = False) -> None:
-        """Moves on to the present version. A file that is gone keeps the one that it has.
+        """Switches to the file's current version. A deleted file keeps the version it has.
 
-        With `is_replying`, the caller gives the kernel the new attributes.
+        `is_replying` means that the caller will give the kernel the new attributes.
         """
         mount = self._mount
         with self._commit_lock:
@@ -284,7 +284,7 @@ class OpenFile:
             self._adopt(pinned, since_s, is_expired=is_expired, is_replying=is_replying)
 
     def offer(self, pinned: PinnedFile[FileStat], since_s: float) -> None:
-        """Moves on to a version that was opened at `since_s`, unless it has a later one."""
+        """Switches to a version opened at `since_s`, or closes it if the file has a later one."""
         with self._commit_lock:
             if since_s > self._as_of_s:
                 self._adopt(pinned, since_s)
@@ -313,7 +313,7 @@ class OpenFile:
         (pinned if is_same else old).close()
 
     def _note(self, entry: FileStat, since_s: float, *, is_written: bool) -> bool:
-        """Returns whether the kernel's attributes are outdated."""
+        """Records the attributes of a version. Returns whether the kernel's are outdated."""
         node, before, etag = self.node, self.node.entry, self.node.etag
         self._mount.tree.record(node, entry, since_s, is_written=is_written)
         is_foreign = etag != (entry.previous_etag if is_written else entry.etag)
@@ -326,7 +326,7 @@ class OpenFile:
         self._mount.kernel.drop_attributes(self.node)
 
     def close(self) -> None:
-        """Lets go of the content, and of the changes of an unlinked file."""
+        """Closes the content, and discards the changes of an unlinked file."""
         if self.node.is_deleted:
             with self._commit_lock:
                 self._pending = _Changes()
@@ -335,9 +335,9 @@ class OpenFile:
     # ------------------------------------------------------------------------ committing
 
     def commit(self) -> None:
-        """Returns once all changes are durable, or lost, which `failures` then counts.
+        """Stores all changes. If that fails, they are lost, and `failures` is incremented.
 
-        The changes of an unlinked file stay where they are.
+        The changes of an unlinked file are not stored.
         """
         if self._sending is not None or self._pending.ctime_ns:
             with self._commit_lock:
@@ -347,7 +347,7 @@ class OpenFile:
     def settle(self) -> StoredContent | LocalContent:
         """Commits, or moves the changes of an unlinked file to disk. Returns the content.
 
-        If the disk does not take them, this raises, and they stay in memory.
+        If the write to disk fails, this raises, and the changes stay in memory.
         """
         self.commit()
         with self._commit_lock:
@@ -360,7 +360,7 @@ class OpenFile:
             return self._content
 
     def write_back(self, executor: Executor, *, wait: bool) -> None:
-        """Starts a commit. One that is running is waited for, or else nothing is started."""
+        """Starts a background commit. If one is running, it waits with `wait`, or else returns."""
         if not self._commit_lock.acquire(blocking=wait):
             return
         changes = self._take()

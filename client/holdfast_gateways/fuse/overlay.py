@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 _RANGE_COST_BYTES = 8192
-"""Counted for each range, so that a bound on the bytes of a commit also bounds its ranges."""
+"""The cost added for each range, so that a limit on a commit's bytes also limits its ranges."""
 
 
 @dataclass(slots=True)
@@ -24,11 +24,11 @@ class Overlay:
 
     def __init__(self) -> None:
         self.ranges: list[Range] = []
-        """In order of their offsets."""
+        """The changed ranges, sorted by offset."""
         self.cut: int | None = None
         """The smallest size that the file was truncated to."""
         self.end = 0
-        """The size that the changes give the file at least."""
+        """The minimum size of the file after the changes."""
         self.data_bytes = 0
 
     def __bool__(self) -> bool:
@@ -72,7 +72,6 @@ class Overlay:
             self.ranges.insert(self._clear(start, end), Range(start, end, None))
 
     def truncate(self, size: int) -> None:
-        """Sets the size."""
         if self.ranges and self.ranges[-1].end > size:
             self._clear(size, self.ranges[-1].end)
         self.cut = size if self.cut is None else min(self.cut, size)
@@ -85,7 +84,7 @@ class Overlay:
         self.end += distance
 
     def covers(self, start: int, end: int) -> bool:
-        """Returns whether a range is independent of the earlier content."""
+        """Returns whether a range can be read without the earlier content."""
         end = end if self.cut is None else min(end, self.cut)
         for each in self._within(start, end):
             if each.start <= start:
@@ -93,7 +92,7 @@ class Overlay:
         return start >= end
 
     def apply(self, offset: int, buffer: bytearray) -> None:
-        """Changes `buffer`, which holds the earlier content from `offset` on."""
+        """Applies the changes to `buffer`, which holds the earlier content from `offset` on."""
         end = offset + len(buffer)
         if self.cut is not None and self.cut < end:
             start = max(offset, self.cut)

@@ -28,17 +28,17 @@ class IdMap:
 
 @dataclass(frozen=True, slots=True)
 class Ownership:
-    """How a mount presents owners and groups. The kernel checks permissions against that."""
+    """How a mount presents owners and groups. The kernel checks permissions against these."""
 
     uid: int | None = None
     """The owner of all files."""
     gid: int | None = None
     """The group of all files."""
     shared_gid: int | None = None
-    """As `gid`, and the group may read and write the root, and each file that has another group.
+    """Like `gid`, but also lets the group read and write the root and files of other groups.
 
-    That is what `chgrp -R` and `chmod -R g+rw` would do, as the kubelet does for `fsGroup`. A file
-    gets the group for good when it is created, or its mode or group is set. Its mode then counts.
+    This imitates the kubelet's `chgrp -R` and `chmod -R g+rw` for `fsGroup`. A file is stored with
+    this group when it is created, or its mode or group is set. From then on, its own mode applies.
     """
     users: IdMap = field(default_factory=lambda: IdMap(os.geteuid()))
     groups: IdMap = field(default_factory=lambda: IdMap(os.getegid()))

@@ -1,8 +1,8 @@
 """Lets an open succeed although other clients keep replacing its file.
 
-The kernel first looks a name up, and then opens the inode that it has found. If that is gone by
-then, the open gets ESTALE, and the kernel tries once more. So from then on, each lookup of such a
-name opens the file too, and the open can fall back on that.
+The kernel first looks a name up, and then opens the inode that it has found. If that inode is gone
+by then, the open gets ESTALE, and the kernel retries once. After such a failure, each lookup of the
+name also opens (pins) the file, and the open can fall back on that pin.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ _KEPT_S = 60.0
 
 
 class Pins:
-    """Closes each pinned file that no open takes over. Thread-safe."""
+    """The files that lookups have pinned. Those that no open takes are closed. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = Lock()
         self._contended: LruCache[str, float] = LruCache(_NAMES_MAX)
-        """Until when, by the last component alone, since its directory may be replaced too."""
+        """Until when each name is contended, in any directory, as that may be replaced too."""
         self._pins: deque[tuple[float, Node, PinnedFile[FileStat]]] = deque()
-        """Each with the time of its lookup, the oldest first."""
+        """The pins, oldest first, each with the time of its lookup."""
 
     def note_replaced(self, node: Node) -> None:
-        """Notes that an open has come too late."""
+        """Marks a node's name as contended, because an open found the file already replaced."""
         if node.last_name is not None:
             self._contended.put(node.last_name[1], monotonic() + _KEPT_S)
 
@@ -39,13 +39,13 @@ class Pins:
         return (until_s := self._contended.peek(text)) is not None and monotonic() < until_s
 
     def add(self, node: Node, pinned: PinnedFile[FileStat], since_s: float) -> None:
-        """Keeps what a lookup has found."""
+        """Keeps a file that a lookup has pinned."""
         with self._lock:
             self._pins.append((since_s, node, pinned))
         self.expire()
 
     def take(self, node: Node) -> tuple[PinnedFile[FileStat] | None, float]:
-        """Hands over a pin of the version that was last seen, with the time of its lookup."""
+        """Removes and returns a pin of the node's last seen version, and its lookup time."""
         with self._lock:
             for pin in reversed(self._pins):
                 if pin[1] is node and pin[2].info.etag == node.entry.etag:

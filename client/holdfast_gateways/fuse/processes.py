@@ -1,4 +1,4 @@
-"""What /proc says about the threads that make requests.
+"""Reads from /proc the state of the threads that make requests.
 
 A thread in a PID namespace that the mount cannot see has the number 0.
 """
@@ -16,14 +16,14 @@ _PF_EXITING, _PF_SIGNALED = 0x4, 0x400
 
 
 def is_killed(thread: int) -> bool:
-    """A fatal signal becomes a pending SIGKILL, and then a flag of the thread that takes it."""
+    """Returns whether a thread has a pending SIGKILL, or is already dying of a signal."""
     if not (fields := _status(thread)):
         return False
     return bool(int(fields[6]) & _PF_SIGNALED or int(fields[28]) >> (signal.SIGKILL - 1) & 1)
 
 
 def sees_results(thread: int) -> bool:
-    """False if it may be ending. The kernel then closes its files, and discards the errors."""
+    """Returns False if the thread may be exiting, when the kernel discards errors of `close`."""
     fields = _status(thread)
     return bool(fields) and not int(fields[6]) & _PF_EXITING and not is_killed(thread)
 
@@ -36,7 +36,7 @@ def _status(thread: int) -> list[bytes]:
 
 
 def is_another_process(thread: int, others: Iterable[int]) -> bool:
-    """Returns whether a thread surely shares its process with none of the others."""
+    """Returns True only if `thread` is certainly in a different process than all `others`."""
     own = Path(f"/proc/{thread}/task")
     return own.exists() and all(
         Path(f"/proc/{other}").exists() and not (own / str(other)).exists() for other in others

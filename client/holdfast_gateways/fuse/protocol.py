@@ -1,4 +1,4 @@
-"""What the kernel's FUSE protocol prescribes: flags, names and error numbers."""
+"""The flags, name rules and error numbers of the kernel's FUSE protocol."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ FOPEN_DIRECT_IO, FOPEN_KEEP_CACHE, FOPEN_CACHE_DIR = 1, 1 << 1, 1 << 3
 RENAME_NOREPLACE = 1
 FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE, FALLOC_ZERO_RANGE = 1, 2, 16
 DIRECTORY_ENTRY_BYTES = 152
-"""Of one entry in a reply to `readdirplus`, before its name, which is padded to 8 bytes."""
+"""The size of one entry in a `readdirplus` reply, without its name, which is padded to 8 bytes."""
 DEFERRED = object()
 """What a handler returns if it answers its request later."""
 
 Stat = tuple[int, int, int, int, int, int, int, int, int, int, int]
 EntryReply = tuple[Stat, float, float]
-"""See `FuseRequest.reply`."""
+"""A file's attributes, and the seconds for which the kernel may cache them and the name."""
 
 _NUMBERS: dict[type[BaseException], int] = {
     errors.NotFound: errno.ENOENT,

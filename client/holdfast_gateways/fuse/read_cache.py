@@ -10,7 +10,7 @@ from holdfast import FileStat, PinnedFile
 from holdfast_kvstore.runtime.lru import LruCache
 
 BLOCK_BYTES = 1 << 20
-"""The largest chunk, which is the least that a data node reads of a large file."""
+"""The size of the largest chunk, and so the least that a data node reads of a large file."""
 _AHEAD_BLOCKS_MAX = 32
 _FETCH_BLOCKS_MAX = 8
 _BEHIND_BLOCKS = 4
@@ -24,16 +24,16 @@ Content = PinnedFile[FileStat]
 @dataclass(slots=True)
 class _Block:
     fetch: Future[memoryview]
-    """Shared by the blocks that are fetched together."""
+    """The read that delivers this block. Blocks that are fetched together share it."""
     start: int
-    """Within the fetched bytes."""
+    """The block's offset within the fetched bytes."""
     nbytes: int
     streak: int = 0
     """How many consecutive blocks were read up to this one; 0 while it is unread."""
 
 
 class ReadCache:
-    """One for a mount. Read-ahead grows with the length of each sequential run of reads."""
+    """A mount's block cache. Read-ahead grows with the length of each sequential run of reads."""
 
     def __init__(self, bytes_max: int) -> None:
         self._ahead_blocks_max = min(_AHEAD_BLOCKS_MAX, bytes_max // BLOCK_BYTES // 4)
@@ -43,7 +43,7 @@ class ReadCache:
         self._fetchers = ThreadPoolExecutor(_FETCHERS, "holdfast-read-ahead")
 
     def read(self, content: Content, start: int, end: int) -> memoryview | bytes:
-        """Returns a range, which is cut short at the end of the content."""
+        """Returns the bytes of a range, up to the end of the content."""
         end = min(end, content.info.size)
         if start >= end:
             return b""

@@ -1,4 +1,4 @@
-"""The requests that the kernel waits for: who serves them, and whose caller has been killed."""
+"""Assigns the kernel's requests to threads, and abandons those whose caller has been killed."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from holdfast_gateways.fuse.tree import Node, Tree
 from holdfast_native import FuseRequest
 
 READERS = 16
-"""The threads that read requests from the kernel."""
+"""The number of threads that read requests from the kernel."""
 _WATCH_S = 0.01
 """How often a reader on standby checks whether it is needed."""
 _SHARED_S = 0.03
-"""For how long all readers read after a request has waited for the cluster."""
+"""How long no reader goes on standby after a request has waited for the cluster."""
 _IDLE_S = 0.05
 _WAITING_MAX = 256
-"""The threads that take requests over while all readers but one are busy."""
+"""The most overflow threads, which serve requests while all readers but one are busy."""
 _SLOW_S = 0.5
 _ORDER_S = 1_800.0
-"""Longer than any request takes."""
+"""The longest wait for an abandoned request. It exceeds the time that any request takes."""
 
 
 @dataclass(slots=True)
@@ -36,12 +36,12 @@ class Open:
     node: Node
     began_at_s: float
     ended: Event | None = None
-    """Set once its handler has returned, if it is abandoned."""
+    """Only for an abandoned request: an event that is set when its handler has returned."""
 
 
 class Requests:
-    """The kernel lets a killed process end only when its request has a reply. Such a request is
-    therefore answered at once, and abandoned: its handler goes on."""
+    """The requests in progress. A killed process can exit only once its request has a reply, so
+    such a request is abandoned: it is answered at once, while its handler keeps running."""
 
     def __init__(self, tree: Tree, count_calls: Callable[[], int]) -> None:
         self._count_calls = count_calls
@@ -60,7 +60,7 @@ class Requests:
         self._paused_readers = 0
 
     def serve(self, opened: Open, serve: Callable[[], None]) -> None:
-        """Calls `serve`. One reader never does, so that the mount sees every request."""
+        """Calls `serve`, in an overflow thread if no other reader would be left to read."""
         with self._lock:
             self._open[opened.request.id] = opened
             is_inline = self._busy_readers < READERS - 1
@@ -87,11 +87,11 @@ class Requests:
             self._wait_while_paused()
 
     def pause(self) -> None:
-        """Keeps each reader from reading, once it has served one more request."""
+        """Makes each reader stop reading after it has served one more request."""
         self._is_paused = True
 
     def resume(self) -> None:
-        """Lets the readers go on."""
+        """Lets the paused readers continue."""
         with self._pausing:
             self._is_paused, self._paused_readers = False, 0
             self._pausing.notify_all()
@@ -107,7 +107,7 @@ class Requests:
                 self._pausing.wait()  # A handover has deadlines, and ends in `resume` or an exit.
 
     def _stand_by(self) -> None:
-        """Keeps this thread from reading while another gets through the requests quickly.
+        """Keeps this thread from reading while one reader can keep up with the requests.
 
         The kernel hands requests to the readers in turn, which costs a third more than one reader.
         """
@@ -122,7 +122,7 @@ class Requests:
                 self._standby_readers -= 1
 
     def take(self, request: FuseRequest) -> Open | None:
-        """Returns None if the caller may reply. Otherwise it must call `end` with the result."""
+        """Returns None if the caller may reply, or the abandoned request to pass to `end`."""
         with self._lock:
             return None if self._open.pop(request.id, None) else self._abandoned[request.id]
 
@@ -135,15 +135,15 @@ class Requests:
         abandoned.ended.set()
 
     def wait_for_abandoned(self, request: FuseRequest, node: Node) -> None:
-        """Keeps the close of a killed process behind the requests that it has made before."""
+        """Waits for the node's earlier abandoned requests, so that a close comes after them."""
         for each in list(self._abandoned.values()):
             if each.node is node and each.request.id < request.id and each.ended is not None:
                 each.ended.wait(_ORDER_S)
 
     def abandon_slow(self, is_needless: Callable[[Open], bool]) -> list[int]:
-        """Fails the slow requests of killed processes, and lets needless ones succeed.
+        """Abandons slow requests, and returns their ids.
 
-        Returns their ids.
+        Those of killed processes fail with EINTR. Those for which `is_needless` is true succeed.
         """
         oldest_s, found = monotonic() - _SLOW_S, []
         for number, each in list(self._open.items()):

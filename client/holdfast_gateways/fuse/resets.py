@@ -1,4 +1,4 @@
-"""Keeps the programs that have a file open from reaching what a rollback or restore brings back."""
+"""Keeps open files from reaching the content that a rollback or restore (a reset) brings back."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ _CHANGES_MAX = 100_000
 
 
 class Resets:
-    """The cluster refuses every call that does not know of the last reset, until `catch_up`.
+    """Updates the mount after a reset. Until `catch_up`, the cluster refuses the mount's calls.
 
-    An inode keeps its number through a reset. So the mount retires the node of each one that had
-    been removed, and of each open file whose content differs now. Thread-safe.
+    An inode keeps its number through a reset. The mount therefore retires the node of each inode
+    that had been removed, and of each open file whose content now differs. Thread-safe.
     """
 
     def __init__(self, volume: Volume, posix: Posix, tree: Tree) -> None:
@@ -32,7 +32,7 @@ class Resets:
         self.on_retired: Callable[[Node], None] = lambda node: None
 
     def catch_up(self, position: int) -> None:
-        """Takes account of the reset at a position of the change log."""
+        """Updates the tree for the reset at a position of the change log."""
         tree = self._tree
         with self._lock:
             if position <= tree.position:
@@ -63,7 +63,7 @@ class Resets:
     def _read(self, until: int) -> History:
         history, known = History(), self._tree.position
         position = max(known, until - _CHANGES_MAX)
-        # A key sees no change of the directories above its prefixes.
+        # An access key sees no changes of the directories above its prefixes.
         top = "".join(self._tree.prefix.partition("/")[:2])
         is_complete = position == known and top.startswith(self._volume.permitted_prefixes("list"))
         try:
@@ -73,7 +73,7 @@ class Resets:
                 for change in page.changes:
                     if change.position <= until:
                         history.add(change)
-                    # An earlier rollback has moved files without a record.
+                    # An earlier rollback may have moved files without logging each move.
                     is_complete &= change.kind != "rollback" or change.position >= until
                 position = page.position if page.more else until
         except (Expired, PermissionDenied):
@@ -82,7 +82,7 @@ class Resets:
         return history
 
     def _move_back(self, node: Node, sources: Iterable[str], position: int) -> None:
-        """Finds an inode whose renames the reset may have undone. It has no record of them now."""
+        """Looks for an inode at its earlier paths, as the reset may have undone its renames."""
         with suppress(OSError, NotFound, PermissionDenied):
             self._posix.stat(self._tree.ref(node)._replace(position=position))
             return
@@ -102,7 +102,7 @@ class Resets:
 
 
 def _place(node: Node, history: History, known: dict[Node, Place]) -> Place:
-    """Returns where the log has left a node. `known` keeps the answers."""
+    """Returns a node's place in the replayed log. `known` caches the results."""
     top, below = node, []
     while top not in known and top.last_name is not None:
         below.append((top, *top.last_name))

@@ -22,41 +22,41 @@ class Node:
     """An inode that the kernel knows. Times are from `time.monotonic`."""
 
     number: int
-    """The kernel's number. It is that of the volume, unless it is the root or has returned."""
+    """The kernel's inode number. It is the volume's, except for the root and `Tree.aliases`."""
     entry: FileStat
     as_of_s: float = -inf
     """When `entry` was current. It orders the responses of concurrent calls."""
     read_at_s: float = -inf
-    """`entry` has all changes by others before this time."""
+    """`entry` includes all changes that other clients made before this time."""
     edited_at_s: float = -inf
     """When this mount last changed the directory's entries."""
     names: list[Name] = field(default_factory=list)
-    """Those that the kernel may have."""
+    """The names under which the kernel may know this inode."""
     last_name: Name | None = None
-    """Where it was last seen. The cluster finds it from there."""
+    """The name under which the inode was last seen. Calls to the cluster use this name."""
     children: dict[str, Node] | None = None
-    """The inverse of `names`."""
+    """A directory's known entries. Each child lists the same name in its `names`."""
     lineage: tuple[int, str, tuple[int, ...]] | None = None
-    """Of a directory: a count of `Tree.moves`, and its path and inodes at that time."""
+    """A directory's cache: a value of `Tree._moves`, and its path and inodes at that time."""
     references: int = 0
-    """The kernel's lookups, and the handles."""
+    """The number of the kernel's lookups plus the number of handles."""
     handles: int = 0
     etag: str = ""
-    """Of the content when the file was last open."""
+    """The ETag of the content when the file was last open."""
     generation: int = 0
     """Counts the changes of the content that did not pass through the kernel's page cache."""
     cached_generation: int = -1
-    """No page in the kernel's cache is older than this."""
+    """No page in the kernel's cache is from an older `generation` than this one."""
     kernel_size: int = 0
-    """The size that the kernel has, from the last reply that it took and from its writes since."""
+    """The file size that the kernel assumes, from the last reply it accepted and later writes."""
     resized: tuple[int, float] = (0, -inf)
     """The thread whose getattr last gave the kernel another client's size, and when."""
     is_lasting: bool = False
     """Whether the kernel may keep the attributes for as long as it keeps the name."""
     is_retired: bool = False
-    """Whether it must not reach its inode, which has returned to an earlier state or may do so."""
+    """Whether the node is cut off from its inode, which a reset has restored or may restore."""
     link: FileStat | None = None
-    """Of a symbolic link: what its last lookup found. Other calls do not return its limit."""
+    """A symbolic link's last lookup result. Other calls omit the limit on its target."""
 
     @property
     def is_deleted(self) -> bool:
@@ -65,12 +65,12 @@ class Node:
 
     @property
     def has_outdated_pages(self) -> bool:
-        """Whether it is an open file whose content the kernel may have cached from before."""
+        """Whether this is an open file of which the kernel may have cached older content."""
         is_open = self.handles > 0 and not self.entry.is_dir
         return is_open and self.cached_generation != self.generation
 
     def check_version(self) -> None:
-        """Has an open file read again if its attributes are those of other content."""
+        """Marks an open file's attributes as stale if they describe another version."""
         if self.handles and self.entry.etag != self.etag:
             self.read_at_s = -inf
 
@@ -80,20 +80,20 @@ Name = tuple[Node, str]
 
 
 class Tree:
-    """Thread-safe. A caller takes the time `since_s` before it sends a call."""
+    """A mount's nodes. Thread-safe. `since_s` is the time just before a call was sent."""
 
     def __init__(self, root: FileStat, position: int) -> None:
         self.lock = RLock()
         self.prefix = root.path
         self.root = Node(ROOT, root, references=1)
         self.nodes = OrderedDict({ROOT: self.root})
-        """By the kernel's number, the oldest first."""
+        """The nodes by the kernel's inode number, oldest first."""
         self.position = position
-        """Of the change log. The nodes take account of every rollback and restore up to it."""
+        """The change log position up to which the nodes reflect every rollback and restore."""
         self.doubted_at_s = -inf
         """Nothing that was learned before this time is trusted."""
         self.aliases: dict[int, int] = {}
-        """The kernel's number for an inode that has returned while its old node was in use."""
+        """A new kernel number for each inode that was restored while its old node was in use."""
         self._moves = 0
 
     def number_of(self, inode: int) -> int:
@@ -108,7 +108,7 @@ class Tree:
     # ------------------------------------------------------------------------ addressing
 
     def ref(self, target: Node | Name) -> EntryRef:
-        """Returns how a call names an inode, or a name in a directory. Raises ESTALE."""
+        """Returns the reference by which calls address a node or a name. Raises ESTALE."""
         with self.lock:
             node = target if isinstance(target, Node) else target[0]
             if node.is_retired or node.is_deleted:
@@ -159,13 +159,13 @@ class Tree:
             node.references += 1
             if not node.handles or entry.etag == node.entry.etag:
                 self.record(node, entry, since_s)
-            elif since_s > node.as_of_s:  # An open file has the size of the version that is read.
+            elif since_s > node.as_of_s:  # An open file keeps the size of the version being read.
                 node.read_at_s = -inf
             self.bind(name, node, is_sure=since_s > name[0].edited_at_s)
             return node
 
     def release(self, node: Node, references: int) -> None:
-        """Forgets a node with its last reference."""
+        """Drops references to a node, and forgets the node when none is left."""
         with self.lock:
             node.references -= references
             if node.references <= 0 and node is not self.root:
@@ -200,7 +200,7 @@ class Tree:
             directory.as_of_s = directory.edited_at_s = monotonic()
 
     def retire(self, node: Node) -> None:
-        """Cuts a node off from its inode."""
+        """Cuts a node off from its inode, so that calls on it fail with ESTALE."""
         with self.lock:
             node.is_retired, node.as_of_s = True, -inf
 
@@ -219,7 +219,7 @@ class Tree:
         return None if children is None else children.get(name[1])
 
     def bind(self, name: Name, node: Node, *, is_sure: bool = True) -> None:
-        """Notes that the kernel has a name, which is outdated perhaps unless `is_sure`."""
+        """Records that the kernel has a name for a node. Without `is_sure`, it may be outdated."""
         with self.lock:
             directory, text = name
             if self.child(name) is not node:
@@ -232,7 +232,7 @@ class Tree:
                 return
             if node.last_name is not None and node.last_name != name and node.entry.is_dir:
                 if node.entry.inode in self._lineage(directory)[1]:
-                    return  # It is one of the directories above that has moved.
+                    return  # Avoid a cycle: it is really an ancestor that has moved.
                 self._moves += 1
             node.last_name = name
 

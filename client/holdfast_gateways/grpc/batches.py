@@ -14,7 +14,7 @@ from holdfast_proto import storage_pb2 as pb
 
 FILES_MAX = 1000
 GET_BYTES_MAX = 3_000_000
-"""It leaves room for the errors of other files in the 4 MiB that gRPC clients accept by default."""
+"""The most data in a reply. It leaves room for errors within gRPC's default limit of 4 MiB."""
 
 
 def _put(call: Call, request: pb.BatchPutRequest) -> pb.BatchReply:
@@ -45,7 +45,7 @@ def _delete(call: Call, request: pb.BatchDeleteRequest) -> pb.BatchReply:
 def _batch(call: Call, volume: str, files: int) -> VolumeBatch:
     if files > FILES_MAX:
         raise InvalidArgument(f"the batch has {files} files, and the limit is {FILES_MAX}")
-    # A stale handle would fail each file instead of the call, so no cached one is used.
+    # Open a fresh handle, because a stale cached one would fail each file instead of the call.
     return call.client.volumes.open(volume).batch
 
 

@@ -13,7 +13,7 @@ from holdfast_gateways.runtime.rpc.service import Call, Methods
 from holdfast_proto import storage_pb2 as pb
 
 GET_BYTES_MAX = 4_000_000
-"""With its entry, the reply fits the 4 MiB that gRPC clients accept by default."""
+"""The most data that `Get` returns, so that the reply fits gRPC's default limit of 4 MiB."""
 _MESSAGE_BYTES = 1 << 20
 _READ_BYTES = 8 << 20
 _BODY_FIELDS = ("data", "last")
@@ -50,7 +50,7 @@ def _open(call: Call, request: pb.GetRequest) -> ReadableFile:
 
 
 def _seek(file: ReadableFile, request: pb.GetRequest) -> int:
-    """Checks the request's condition, seeks to its range, and returns the length of that."""
+    """Checks `if_match`, seeks to the requested range, and returns the range's length."""
     entry = file.entry
     if request.HasField("if_match") and request.if_match != entry.etag:
         raise ConditionFailed(f"{request.path!r} has ETag {entry.etag}, not that of if_match")
@@ -59,7 +59,7 @@ def _seek(file: ReadableFile, request: pb.GetRequest) -> int:
 
 
 def _pieces(file: ReadableFile, nbytes: int) -> Iterator[bytes]:
-    """Reads past the file's own buffer, which would fetch more than a small range needs."""
+    """Yields `nbytes` in pieces. It bypasses the file's buffer, which would read too much."""
     buffer = memoryview(bytearray(min(nbytes, _READ_BYTES)))
     while nbytes:
         count = file.raw.readinto(buffer[:nbytes])

@@ -13,7 +13,7 @@ from holdfast_proto import storage_pb2 as pb
 
 _WAIT_S = 60.0
 _CHECK_S = 0.1
-"""How often a call that waits for changes checks that its caller and the gateway are there."""
+"""How often a wait for changes checks whether the caller has left or the gateway is stopping."""
 
 
 def _truncate(volume: Volume, request: pb.TruncateRequest) -> pb.Entry:
@@ -90,7 +90,7 @@ def _delete(volume: Volume, request: pb.DeleteRequest) -> pb.Done:
 
 
 def _changes(call: Call, request: pb.ChangesRequest) -> Iterator[pb.Change]:
-    # Positions belong to one volume, so the stream ends if that is deleted.
+    # Keep one handle: positions belong to one volume, so the stream must end if it is deleted.
     volume = call.client.volumes.open(request.volume)
     page = volume.changes_page(optional(request, "after"))
     call.context.send_initial_metadata(())  # The caller learns that the stream is established.
@@ -107,7 +107,7 @@ def _changes(call: Call, request: pb.ChangesRequest) -> Iterator[pb.Change]:
 
 
 async def _next_page(call: Call, volume: Volume, position: int) -> ChangePage:
-    """Uses the asyncio form, because that can be cancelled."""
+    """Waits for the next page of changes. It uses asyncio, so that the wait can be cancelled."""
     waiting = asyncio.create_task(volume.aio.changes_page(position, wait_s=_WAIT_S))
     while not (await asyncio.wait([waiting], timeout=_CHECK_S))[0]:
         call.pause(0)

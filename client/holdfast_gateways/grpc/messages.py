@@ -1,4 +1,4 @@
-"""What the methods share: the limit on data, and conversions between messages and public values."""
+"""The limit on data in a message, and conversions between messages and the client's values."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 Reply = TypeVar("Reply", bound=Message)
 DATA_BYTES_MAX = 16 << 20
-"""The data in one request, and the blocks in one reply."""
+"""The most data in one request, or in the blocks of one reply."""
 
 
 def message_of(kind: type[Reply], value: DataclassInstance) -> Reply:
@@ -59,7 +59,7 @@ def check_data_size(nbytes: int, advice: str) -> None:
 
 
 def on_volume(method: Callable[[Volume, Any], Any]) -> Callable[[Call, Any], Any]:
-    """Adapts a function that takes the volume which its request names."""
+    """Turns a function of a volume and a request into a method that opens `request.volume`."""
 
     def adapted(call: Call, request: Any) -> Any:
         return call.client.volumes.run(request.volume, lambda volume: method(volume, request))

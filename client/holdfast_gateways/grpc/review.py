@@ -31,7 +31,7 @@ def _diff(call: Call, request: pb.DiffRequest) -> pb.DiffReply:
 
 
 def _merge(volume: Volume, request: pb.MergeCloneRequest) -> pb.MergeCloneReply:
-    prefer: Any = request.prefer or None  # The client checks it.
+    prefer: Any = request.prefer or None  # `merge` validates the value.
     try:
         report = volume.merge(
             paths=list(request.paths) or None,

@@ -15,13 +15,13 @@ from holdfast_proto import gateway_pb2 as pb
 INTERVAL_S = 1.0
 DEADLINE_S = 3.0
 _REFUSED_INTERVAL_S = 60.0
-"""After the cluster has refused the token, or if it is too old to list gateways."""
+"""The retry interval if the cluster has refused the token, or is too old to list gateways."""
 
 
 class Announcer(Job):
     """Announces a gateway and its jobs.
 
-    If clients find the gateway through the list, it `is_required`: `begin` then waits for the first
+    Set `is_required` if clients find the gateway through the list. `begin` then waits for the first
     announcement, and raises if the cluster refuses it.
     """
 
@@ -49,7 +49,7 @@ class Announcer(Job):
                 raise
 
     def announce(self) -> pb.GatewayList:
-        """Renews the lease, and returns the gateways of the same protocol."""
+        """Renews the gateway lease, and returns the gateways of the same protocol."""
         jobs = self.jobs.report()
         return self._client.announce(
             pb.GatewayAnnouncement(protocol=self._protocol, gateway=self._me, jobs=jobs)

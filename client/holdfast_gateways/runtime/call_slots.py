@@ -13,13 +13,12 @@ from holdfast.errors import Busy
 _HELD_PER_FREE_MAX = 3
 """A tenant may hold this many slots for each one that is free: three quarters if it is alone."""
 _STANDING_PART = 4
-"""A queue whose first call has waited for this part of its time takes no further calls."""
+"""A queue takes no more calls once its first call has waited for 1/N of the time limit."""
 
 
 class CallSlots:
-    """Dynamic thresholds (Choudhury and Hahne, 1998): the fewer slots are free, the fewer one
-    tenant may hold. The last slot goes only to a tenant that has none. Thread-safe.
-    """
+    """Shares slots by dynamic thresholds (Choudhury and Hahne, 1998): the fewer are free, the fewer
+    one tenant may hold. The last goes only to a tenant that has none. Thread-safe."""
 
     def __init__(self, slots: int, per_tenant_max: int | None = None) -> None:
         self._per_tenant_max = per_tenant_max
@@ -62,7 +61,7 @@ class CallSlots:
 
     @contextmanager
     def hold(self, tenant: str, wait_s: float = 0) -> Iterator[None]:
-        """Holds a slot during its body. Raises Busy if there is none within `wait_s`."""
+        """Holds a slot while the context is open. Raises Busy if none is free within `wait_s`."""
         with self._changed:
             if not self._changed.wait_for(lambda: self.try_take(tenant), wait_s):
                 raise self.refusal()
@@ -81,7 +80,7 @@ class QueuedCallSlots:
         self._queues: dict[str, deque[tuple[float, asyncio.Future[None]]]] = {}
 
     async def take(self, tenant: str) -> None:
-        """Returns once the call has a slot. Raises Busy, and at once behind a standing queue."""
+        """Waits for a slot. Raises Busy on a timeout, or at once if the queue is not moving."""
         if tenant not in self._queues and self._slots.try_take(tenant):
             return
         loop = asyncio.get_running_loop()
@@ -114,11 +113,11 @@ class QueuedCallSlots:
             queue = self._queues.pop(first)
             queue.popleft()[1].set_result(None)
             if queue:
-                self._queues[first] = queue  # It goes to the end, so that equals take turns.
+                self._queues[first] = queue  # Requeue at the end, so that tied tenants take turns.
 
 
 class Budget:
-    """A tenant may hold as much as stays free, so half if it is alone. For one event loop."""
+    """Memory shared by tenants on one event loop. Each may hold as much as remains free."""
 
     def __init__(self, total_bytes: int) -> None:
         self._free = total_bytes
@@ -147,7 +146,7 @@ class Budget:
 
 
 class Reservation:
-    """What one request or response holds of a budget."""
+    """The bytes of a `Budget` that one request or response holds."""
 
     def __init__(self, budget: Budget, tenant: str) -> None:
         self._budget = budget
@@ -155,7 +154,7 @@ class Reservation:
         self._size = 0
 
     async def take(self, size: int) -> None:
-        """Gives back what it holds, waits for room, and holds `size` bytes."""
+        """Releases the bytes held so far, waits for room, and then holds `size` bytes."""
         self.resize(0)
         await self._budget.wait_for_room(self._tenant, size)
         self.resize(size)

@@ -1,6 +1,6 @@
-"""What the gateways' `check` modules share. `holdfast validate` runs them as a client would.
+"""Helpers for the gateways' `check` modules, which `holdfast validate` runs as a client.
 
-What a gateway stores is also read with the Python client, which shows that it serves this cluster.
+Data stored through a gateway is read back with the Python client, to prove it serves this cluster.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Tenant(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class GatewayTarget:
-    """One gateway, and what a check may use."""
+    """The gateway to check, and the resources that the check may use."""
 
     address: str
     ca_file: str

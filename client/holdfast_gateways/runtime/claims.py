@@ -1,4 +1,4 @@
-"""What a caller claims before it is authenticated. People swap fields, so any may hold a secret.
+"""Handles the tenant names and keys that callers claim, any of which may hold a misplaced secret.
 
 Only `ClientCache` and `RefusalReporter` handle claims. The cluster logs only names that it knows.
 """
@@ -12,19 +12,18 @@ from holdfast_kvstore.cluster.spaces import check_name
 from holdfast_kvstore.objects.access import ANY_TENANT, KEY_ID, split_token, token_of
 
 _KEY = re.compile(r"[A-Za-z0-9_-]{1,256}")
-"""It excludes "file:PATH" and "env:NAME", for which `connect` would read the gateway's own files
-and variables."""
+"""A key. It excludes "file:PATH" and "env:NAME", which `connect` would resolve on this host."""
 _SECRET = re.compile(r"[a-z2-7]{20}|[0-9a-f]{40}|hf[a-z]*_[\w-]{16}", re.IGNORECASE)
-"""Half of an access key's secret, most of a cluster secret, or the start of a key or token."""
+"""Matches half an access key's secret, most of a cluster secret, or the start of a key or token."""
 
 
 def is_well_formed(key: str) -> bool:
-    """Returns whether the cluster will be asked about `key`."""
+    """Returns whether `key` has a form that may be sent to the cluster."""
     return _KEY.fullmatch(key) is not None
 
 
 def with_loggable_id(key: str) -> str:
-    """Returns `key`, or for a token whose id is none, an empty one that the cluster refuses too."""
+    """Returns `key`, or an empty token if its id is malformed and so might be a secret."""
     token = split_token(key)
     return key if token is None or KEY_ID.fullmatch(token[0]) else token_of("", "")
 
@@ -35,7 +34,7 @@ def loggable_tenant(name: str) -> str:
         return ""
     try:
         check_name("tenant", name)
-    except InvalidArgument:  # Its message quotes the name.
+    except InvalidArgument:  # The original message would quote the name.
         raise InvalidArgument(
             "the tenant's name is not valid: it has only letters, digits, '.', '_', '-' and '/'"
         ) from None

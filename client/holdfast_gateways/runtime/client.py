@@ -12,8 +12,8 @@ from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_kvstore.runtime.waiting import on_loop
 
 REOPEN_AFTER_S = 30.0
-"""Opening a handle checks the key. Calls on blocks do not, so this bounds how long they outlive
-its revocation, whatever the lifetime of the cluster's tickets."""
+"""How often a handle is reopened, which checks the key. Calls on blocks do not check it, so this
+limits how long they work after a revocation, whatever the lifetime of tickets."""
 _HANDLES_MAX = 256
 Handle = TypeVar("Handle", Volume, Space, VectorIndex)
 Result = TypeVar("Result")
@@ -36,7 +36,7 @@ class Handles(Generic[Handle]):
         self._is_stale = is_stale
         self._monotonic_s = monotonic_s
         self._handles: LruCache[str, tuple[Handle, float]] = LruCache(_HANDLES_MAX)
-        """Each handle, and the time at which it is opened again."""
+        """Each handle, and the time at which it is due to be reopened."""
 
     def run(self, name: str, action: Callable[[Handle], Result]) -> Result:
         """Calls `action` with the handle of `name`, and with a fresh one if that was stale."""
@@ -78,18 +78,18 @@ class Handles(Generic[Handle]):
         handle, due_s = found
         if self._monotonic_s() < due_s:
             return handle
-        self.keep(name, handle)  # Other calls use it while this one opens it again.
+        self.keep(name, handle)  # Other calls use the old handle while this one reopens it.
         try:
             return self.open(name)
         except HoldfastError as error:
-            if error.retryable:  # Blocks are served while the metadata cluster is unavailable.
+            if error.retryable:  # Keep serving blocks while the metadata cluster is down.
                 return handle
             self._handles.pop(name)
             raise
 
 
 class Client:
-    """What the calls that present the same key share."""
+    """The connection and the open handles that all calls with the same key share."""
 
     def __init__(self, cluster: Cluster, monotonic_s: Callable[[], float]) -> None:
         self.cluster = cluster
@@ -98,7 +98,7 @@ class Client:
         self.vector_indexes = Handles[VectorIndex](
             lambda path: cluster.vector_index(*path.split("/")), lambda _: False, monotonic_s
         )
-        """By "volume/name"."""
+        """The handles of vector indexes, by "volume/name"."""
 
 
 def _is_volume_stale(error: HoldfastError) -> bool:

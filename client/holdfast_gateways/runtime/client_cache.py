@@ -62,7 +62,7 @@ class ClientCache:
 
     @contextmanager
     def lease(self, tenant: str, key: str) -> Iterator[Client]:
-        """Yields the authenticated client of a key. An empty `tenant` is found by the key.
+        """Yields the authenticated client of a key. If `tenant` is empty, the key determines it.
 
         Raises Unauthenticated, InvalidArgument, and the errors of connecting to the cluster.
         """
@@ -89,7 +89,7 @@ class ClientCache:
             self._release(entry)
 
     async def enter(self, held: AsyncExitStack, tenant: str, key: str) -> Client:
-        """As `lease`, for a task on an event loop. The lease lasts until `held` is closed."""
+        """Like `lease`, for a task on an event loop. The client is held until `held` is closed."""
         if (tenant, key) in self._entries:
             return held.enter_context(self.lease(tenant, key))
         return await on_loop(lambda: held.enter_context(self.lease(tenant, key)))
@@ -160,7 +160,7 @@ class ClientCache:
 
 
 def _has_failed(entry: _Entry) -> bool:
-    """Sends nothing: a connected client learns of a revocation when it renews its tickets."""
+    """Returns whether a client has failed, as after a revocation. It sends no request."""
     try:
         _ = entry.client.cluster.tenant
     except HoldfastError:
@@ -174,6 +174,6 @@ def _close(entry: _Entry) -> None:
             entry.client.cluster.close()
 
     try:
-        asyncio.get_running_loop().run_in_executor(None, close)  # It waits for threads.
+        asyncio.get_running_loop().run_in_executor(None, close)  # Closing joins threads.
     except RuntimeError:
         close()

@@ -24,7 +24,7 @@ _TOKEN_REREAD_S = 5.0
 
 
 class _CachedToken:
-    """Every call carries the token, so it is read only now and then. The first read can raise."""
+    """Caches the gateway token, which every call carries. Only the first read can raise."""
 
     def __init__(self, read: Callable[[], str]) -> None:
         self._read = read
@@ -48,12 +48,12 @@ class Upstream:
     metadata_s: float = Timeouts().metadata_s
     """The deadline of one call to the metadata cluster."""
     protocol: str = "native"
-    """What audit records name."""
+    """The name of the gateway's protocol, as it appears in audit records."""
     token: Callable[[], str] | None = None
-    """Returns the gateway token, with which the audit log believes the callers' addresses."""
+    """Returns the gateway token, which makes the audit log trust the callers' addresses."""
 
     def serving(self, protocol: str, token: Callable[[], str] | None) -> Upstream:
-        """Returns the upstream of one kind of gateway. Raises ConfigInvalid for the token."""
+        """Returns a copy for one protocol. Raises ConfigInvalid if the token is unreadable."""
         return replace(self, protocol=protocol, token=token and _CachedToken(token))
 
     def connect(self, tenant: str, key: str) -> Cluster:
@@ -85,7 +85,7 @@ class Listener:
     certificate: Path | None = None
     private_key: Path | None = None
     has_own_tls: bool = field(default=False, kw_only=True)
-    """Whether the protocol brings its own certificates, as that between sites does."""
+    """Whether the protocol has its own certificates, as the protocol between sites does."""
 
     def __post_init__(self) -> None:
         try:
@@ -129,9 +129,9 @@ class GatewayConfig:
     upstream: Upstream
     listener: Listener
     calls_max: int = 128
-    """Calls in progress, up to 4,096. A further call is refused."""
+    """The most calls in progress, up to 4,096. A further call is refused."""
     clients_max: int = 64
-    """Keys whose connections to the cluster stay open between calls, up to 4,096."""
+    """The most keys whose connections to the cluster stay open between calls, up to 4,096."""
     stall_s: float = 60.0
     """How long a call may wait for its caller to send or accept a message."""
     grace_s: float = 5.0
@@ -139,9 +139,9 @@ class GatewayConfig:
     _: KW_ONLY
     metrics: MetricsEndpoint = field(default_factory=MetricsEndpoint)
     workers: int = 1
-    """The processes that share the port. Each has the limits above to itself."""
+    """The number of processes that share the port. The limits above apply to each one."""
     secret: str = ""
-    """Where the cluster secret is, for a gateway that needs it."""
+    """A reference to the cluster secret, for a gateway that needs it."""
     is_listed: bool = True
     """Whether this process announces the gateway to the cluster."""
 

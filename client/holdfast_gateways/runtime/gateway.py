@@ -29,7 +29,7 @@ class Gateway(ABC):
     """
 
     name: ClassVar[str]
-    """In logs, metrics and audit records."""
+    """The protocol's name in logs, metrics and audit records."""
     sweep_s: ClassVar[float] = SWEEP_S
 
     def __init__(self, config: GatewayConfig, connections_max: int = 1024) -> None:
@@ -45,7 +45,7 @@ class Gateway(ABC):
         """The address to announce, if it is not the listen address."""
         self.jobs = Jobs()
         self.running = ExitStack()
-        """`stop` closes it."""
+        """The cleanups of the parts that have been started. `stop` runs them."""
         self._servers: list[SocketServer] = []
 
     @abstractmethod
@@ -57,7 +57,7 @@ class Gateway(ABC):
         return all(server.responds(timeout_s) for server in self._servers)
 
     def sweep(self) -> None:
-        """Frees what has been idle for long. It is called every `sweep_s`."""
+        """Closes the clients that have been idle for long. It is called every `sweep_s`."""
         self.clients.sweep()
 
     def start(self) -> str:
@@ -90,11 +90,11 @@ class Gateway(ABC):
         self.running.callback(stop)
 
     def run_job(self, job: Job, stop_s: float = 1.0) -> None:
-        """As `run`, for a background job. `stop` waits for up to `stop_s` for its end."""
+        """Starts a background job. `stop` waits up to `stop_s` for the job to end."""
         self.running.callback(self.jobs.start(job).stop, stop_s)
 
     def run_server(self, server: SocketServer) -> str:
-        """As `run`, and returns the server's address."""
+        """Starts a server, which `stop` will stop, and returns its address."""
         address = server.start(shares_port=self.config.workers > 1)
         self.running.callback(server.stop)
         self._servers.append(server)

@@ -30,18 +30,18 @@ class Record:
 
     exchange: Exchange
     headers: dict[str, str]
-    """Of whichever response it gets."""
+    """The headers to add to the response, whether it is a success or an error."""
     operation: str
-    """One of a fixed set of names, because it is a label of metrics."""
+    """The operation's name. It must be one of a fixed set, because it labels metrics."""
     tenant: str = ""
     """Empty until the caller is authenticated."""
     code: str = OK
-    """Or the protocol's name of the error."""
+    """The outcome for metrics: "ok", or the protocol's name of the error."""
     is_fault: bool = False
     is_timed: bool = True
-    """False for a request that lasts as long as its caller likes."""
+    """False if the caller decides how long the request lasts, so its duration is not recorded."""
     held: AsyncExitStack = field(default_factory=AsyncExitStack)
-    """It is closed when the client has taken the response, or the request has failed."""
+    """The request's resources, released once the response is sent or the request has failed."""
 
     async def body(self, bytes_max: int) -> bytes:
         """Returns the whole body. Raises InvalidArgument for a longer one."""
@@ -51,11 +51,11 @@ class Record:
 
 
 class HttpGateway(Gateway):
-    """A subclass supplies `handle` and `error_response`, which run on one event loop."""
+    """An HTTP gateway. A subclass supplies `handle` and `error_response`, run on one loop."""
 
     unknown_operation: ClassVar[str] = "Unknown"
     protocol_errors: ClassVar[tuple[type[Exception], ...]] = ()
-    """What `handle` raises on purpose, besides the errors of the cluster."""
+    """The exception types that `handle` raises on purpose, besides the cluster's errors."""
 
     def __init__(self, config: GatewayConfig, connections_max: int = 1024) -> None:
         super().__init__(config, connections_max)
@@ -75,7 +75,7 @@ class HttpGateway(Gateway):
         return {}
 
     def is_health_check(self, exchange: Exchange) -> bool:
-        """Returns whether the runtime answers the request."""
+        """Returns whether the request is a health check, which bypasses `handle`."""
         return exchange.path == "/-/healthy"
 
     @cached_property
@@ -147,7 +147,7 @@ class HttpGateway(Gateway):
             _LOG.warning("denied", **about, code=record.code)
         elif (response.status == 500 or exchange.status) and not is_unexpected:
             _LOG.error("request failed", **about, reason=str(error))
-        if exchange.status:  # The client sees that the body is shorter than its length.
+        if exchange.status:  # The response has begun, so a truncated body must signal the error.
             raise Disconnected from None
         await _respond(record, response)
 

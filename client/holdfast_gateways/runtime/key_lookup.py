@@ -29,10 +29,10 @@ from holdfast_kvstore.security.secret import load_secret
 
 _KEYS_MAX = 16_384
 _KEEP_S = 600.0
-"""The cluster checks the key for each request, so this does not delay a revocation."""
+"""How long a secret is cached. Revocations still apply at once, as the cluster checks each call."""
 _WAITING_MAX = 4 * KEY_IDS_PER_CALL_MAX
 _PAUSE_S = 0.1
-"""After a lookup with an unknown id. Whatever callers send, the cluster gets ten calls a second."""
+"""The pause after a lookup of an unknown id, which limits a flood to ten lookups a second."""
 _DERIVED_TOKEN_LIFE_S = 86_400
 _UNKNOWN = "the access key id is not known: it is wrong, revoked or expired"
 _LOG = structlog.get_logger("gateway")
@@ -71,7 +71,7 @@ class KnownKey:
 
     @property
     def token(self) -> str:
-        """The key as `ClientCache.lease` takes it."""
+        """The key in the form that `ClientCache.lease` takes."""
         return token_of(self.id, self.secret)
 
 
@@ -131,7 +131,7 @@ class KeyLookup:
             valid = self._client.find_access_keys(key_ids)
             return [self._key(it) if it in valid else Unauthenticated(_UNKNOWN) for it in key_ids]
         except HoldfastError as error:
-            # The fault is the gateway's or the cluster's, so the caller is not told of it.
+            # The gateway or the cluster is at fault, so the details go only to the log.
             _LOG.error("cannot look up access keys", reason=error.message)
             failure = Unavailable("the gateway cannot look up access keys: see its log")
             return [failure] * len(key_ids)

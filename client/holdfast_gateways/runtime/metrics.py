@@ -53,16 +53,16 @@ METRICS = (
 )
 """Every metric of a gateway."""
 Values = dict[str, dict[tuple[str, ...], Any]]
-"""By metric and by label values."""
+"""Metric values, by the metric's name and then by its label values."""
 TENANTS_MAX = 256
-"""Tenants with series of their own. Later ones are counted together."""
+"""The most tenants that get their own series. Later ones are counted together."""
 _LOG = structlog.get_logger("gateway")
 
 
 def is_fault(error: BaseException) -> bool:
-    """Whether the gateway or the cluster is to blame for an error, and not the caller.
+    """Returns whether the gateway or the cluster, and not the caller, is to blame for an error.
 
-    A tenant's worker that ends during a call has most likely met that tenant's own limit or file.
+    A worker that dies in a call is no fault: the tenant's own limit or file is the likely cause.
     """
     kinds = Corrupt | DeadlineExceeded | Internal | OutcomeUnknown | Unavailable
     if not isinstance(error, kinds) or isinstance(error, Busy):
@@ -72,7 +72,7 @@ def is_fault(error: BaseException) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class MetricsEndpoint:
-    """Where metrics are served. Raises ConfigInvalid for an open address beyond loopback."""
+    """Where metrics are served. Raises ConfigInvalid if beyond loopback without a token."""
 
     listen: str | None = None
     """`host:port`; None serves no metrics."""
@@ -110,7 +110,7 @@ class GatewayMetrics(Collector):
         self._lock = Lock()
         self._faults = 0
         self._tenants: dict[str, list[int]] = {}
-        """The values of `_PER_TENANT`."""
+        """Each tenant's counters, in the order of `_PER_TENANT`."""
         self._server: MetricsServer | None = None
         self.other_workers: Callable[[], Iterable[Values]] = list
         """Returns the values of the gateway's other processes, which a scrape adds up."""

@@ -17,8 +17,8 @@ class WorkerProcess:
     """A process for a tenant's work, which ends with the gateway. Raises OSError.
 
     Args:
-        function: What it calls, with its copy of `descriptor`.
-        descriptor: Its end of a connection to the gateway.
+        function: The function that the process calls with its copy of `descriptor`.
+        descriptor: The process's end of a connection to the gateway.
         modules: The libraries that it shares with other workers, through the fork server.
     """
 
@@ -32,7 +32,7 @@ class WorkerProcess:
         self._inherited_bytes = private_memory_bytes(self.process.pid)
 
     def memory_bytes(self) -> int:
-        """Returns its memory beyond what it shares with the fork server."""
+        """Returns the process's memory, without what it shares with the fork server."""
         return max(0, private_memory_bytes(self.process.pid) - self._inherited_bytes)
 
 

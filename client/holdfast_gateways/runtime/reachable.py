@@ -1,4 +1,4 @@
-"""Keeps a shared volume whose home is cut off from failing a listing over all volumes."""
+"""Lets a listing of all volumes skip shared volumes whose home site is unreachable."""
 
 from __future__ import annotations
 

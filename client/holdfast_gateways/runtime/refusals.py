@@ -21,7 +21,7 @@ _TEXT_BYTES_MAX = 1024
 
 
 class Refusal(NamedTuple):
-    """What equal refusals have in common. Only `key_id` and `tenant` may be unchecked claims."""
+    """The fields by which refusals are grouped. Only `key_id` and `tenant` may be unverified."""
 
     address: str = ""
     key_id: str = ""
@@ -34,21 +34,21 @@ class Refusal(NamedTuple):
 
 
 class RefusalReporter(Job):
-    """Counts refusals in bounded memory. Thread-safe."""
+    """A job that counts refusals in bounded memory, and reports them. Thread-safe."""
 
     name, retry_s = "report-refusals", _INTERVAL_S
 
     def __init__(self, protocol: str) -> None:
         super().__init__()
         self.client: GatewayClient
-        """It is set before the job starts."""
+        """The client that sends the reports. The gateway sets it before the job starts."""
         self._protocol = protocol
         self._lock = Lock()
         self._counts: Counter[Refusal] = Counter()
         self._report: list[pb.Refusal] = []
 
     def add(self, refusal: Refusal) -> None:
-        """Counts one refusal. In a flood, it keeps less and less of it."""
+        """Counts one refusal. If there are too many different ones, it drops their details."""
         if not refusal.is_authenticated:
             key_id, tenant = refusal.key_id if KEY_ID.fullmatch(refusal.key_id) else "", ""
             with suppress(InvalidArgument):
@@ -62,7 +62,7 @@ class RefusalReporter(Job):
             self._counts[refusal] += 1
 
     def work(self) -> float:
-        """Sends the refusals so far, or those that the last step has failed to send."""
+        """Sends the refusals counted so far, or retries the report that failed last time."""
         if report := self._report or self._take():
             self._report = report
             self.client.report_refusals(report)

@@ -24,11 +24,11 @@ _BLANKS = re.compile(r"[ \t]+")
 
 
 class Signature:
-    """A well-formed signature. Any region is accepted: it only selects the signing key.
+    """A parsed signature. Any region is accepted, because it only selects the signing key.
 
     Args:
-        headers: The request's, by lower-case name.
-        now_s: The time.
+        headers: The request's headers, by lower-case name.
+        now_s: The current Unix time.
         parts: The credential, the names of the signed headers, the signature and its timestamp,
             unless they are in the headers.
     """

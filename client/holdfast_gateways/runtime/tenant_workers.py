@@ -62,7 +62,7 @@ class Caller:
 class _Worker:
     def __init__(self) -> None:
         self.control, self._theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
-        """It carries the sockets of calls, which wait in it until the process has started."""
+        """Passes each call's socket to the worker. They queue here until it has started."""
         self.control.setblocking(False)
         self.calls = 0
         self.used_s = 0.0
@@ -78,7 +78,7 @@ class _Worker:
 
     def connect(self) -> socket.socket:
         ours, theirs = socket.socketpair()
-        with theirs, suppress(OSError):  # The call then finds its socket closed.
+        with theirs, suppress(OSError):  # If this fails, the call finds its socket closed.
             socket.send_fds(self.control, [b"c"], [theirs.fileno()])
         ours.setblocking(False)
         return ours
@@ -96,16 +96,16 @@ class _Worker:
             self._started.process.kill()
 
     def reap(self) -> None:
-        self.kill()  # It may have started since the first attempt.
+        self.kill()  # The process may have started since `_end` tried to kill it.
         if self._started:
             self._started.process.has_exited(_EXIT_S)
 
 
 class TenantWorkers:
-    """The workers of one gateway, for one event loop.
+    """The worker processes of one gateway, for one event loop.
 
-    A worker is killed beyond half of `memory_bytes`. When all together exceed it, idle workers are
-    killed first, and then the largest. Workers share the handler's module and `libraries`.
+    A worker is killed above half of `memory_bytes`. When all together exceed the whole, idle ones
+    are killed first, then the largest. Workers share the handler's module and `libraries`.
     """
 
     def __init__(
@@ -128,7 +128,7 @@ class TenantWorkers:
         self._workers_max, self._memory_bytes = config.clients_max, memory_bytes
         self._workers: dict[str, _Worker] = {}
         self._starter = ThreadPoolExecutor(1, "gateway-workers")
-        """It starts processes and waits for their ends, in order."""
+        """One thread that starts and reaps processes, so that these steps stay in order."""
         self._watching: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -171,7 +171,7 @@ class TenantWorkers:
         loop, received = asyncio.get_running_loop(), b""
         try:
             async with asyncio.timeout(_CALL_S_MAX):
-                # The worker may respond and close at once, so nothing is sent after the request.
+                # Skip an empty body: the worker may already have responded and closed.
                 for part in filter(None, request):
                     await loop.sock_sendall(channel, part)
                 while piece := await loop.sock_recv(channel, _PIECE_BYTES):
@@ -204,7 +204,7 @@ class TenantWorkers:
             await asyncio.sleep(_WATCH_S)
             sizes = {tenant: worker.memory_bytes() for tenant, worker in self._workers.items()}
             total_bytes, share_bytes = sum(sizes.values()), self._memory_bytes // 2
-            # Those beyond their share, then idle ones by age, then busy ones by size.
+            # Kill workers over their share first, then the longest idle, then the largest.
             order = sorted(
                 (
                     sizes[tenant] <= share_bytes,
@@ -287,7 +287,7 @@ def _described(error: Exception) -> tuple[str, str]:
     if not isinstance(error, HoldfastError):
         _LOG.error("request failed", exc_info=error)
         error = Internal("internal error in the gateway: see its log, and report the bug")
-    message = error.message.encode(errors="replace").decode()  # It may quote a file at any length.
+    message = error.message.encode(errors="replace").decode()  # It may quote a file's bytes.
     return error.code, shortened(message, _MESSAGE_BYTES_MAX)
 
 

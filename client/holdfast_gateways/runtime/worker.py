@@ -30,13 +30,13 @@ _PR_SET_PDEATHSIG = 1
 
 
 class Worker:
-    """Forks the process. It replies once it serves, and then to each `ask`.
+    """Forks a worker process, which reports once it serves, and then after each `ask`.
 
     Args:
         create: Returns the gateway.
-        config: What `create` is given.
+        config: The argument of `create`.
         others: The workers that exist, whose channels the new process must not keep open.
-        is_first: Whether it announces the gateway and serves the metrics.
+        is_first: Whether this worker announces the gateway and serves the metrics.
     """
 
     def __init__(
@@ -54,7 +54,7 @@ class Worker:
         self.name = ""
         """The gateway's name, once the worker serves."""
         self.values: Values = {}
-        """Its metrics, as of its last reply."""
+        """The worker's metrics, as of its last reply."""
         self.silent_checks = 0
         self._is_asked = True
 
@@ -75,17 +75,17 @@ class Worker:
         return not self._is_asked
 
     def answer_scrape(self, values: list[Values]) -> None:
-        """Responds to the request that `scrapes` has."""
+        """Sends the other workers' metrics in response to a request on `scrapes`."""
         with suppress(EOFError, OSError):
             self.scrapes.recv_bytes()
             self.scrapes.send(values)
 
     def ask_to_stop(self) -> None:
-        """Lets the worker's grace period begin."""
+        """Asks the worker to stop, which starts its grace period."""
         self._send(_STOP)
 
     def kill(self) -> None:
-        """Ends the process, and with it its share of the port."""
+        """Kills the process, which also closes its listening socket."""
         self.process.kill()
         self.process.join(_KILL_S)
         self.close()
@@ -101,7 +101,7 @@ class Worker:
 
 
 def _pipe() -> tuple[Connection, Connection]:
-    """The supervisor's end has a deadline, because a worker may hang in the middle of a message."""
+    """Returns a channel whose first end has a timeout, as a worker may hang in mid-message."""
     ours, theirs = socket.socketpair()
     for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
         ours.setsockopt(socket.SOL_SOCKET, option, struct.pack("ll", _TRANSFER_S, 0))
@@ -117,7 +117,7 @@ def _work(
 ) -> None:
     for worker in workers:
         worker.close()
-    # A worker that hangs would not notice the end of its supervisor, and would keep the port.
+    # Die with the supervisor. A hung worker would not notice its exit, and would keep the port.
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
     signal.set_wakeup_fd(-1)
     for number in STOP_SIGNALS:  # The supervisor gets them too, and passes them on.
@@ -133,7 +133,7 @@ def _work(
         channel.send((gateway.name, gateway.metrics.values(), None))
         while channel.recv_bytes() == _REPORT:
             while not gateway.responds(_SCRAPE_S) and not channel.poll():
-                pass  # The supervisor decides for how long.
+                pass  # Withhold the reply. The supervisor replaces a worker that hangs too long.
             channel.send((gateway.name, gateway.metrics.values(), None))
         gateway.stop()
     os._exit(0)
@@ -141,7 +141,7 @@ def _work(
 
 def _values_of_others(scrapes: Connection, lock: Lock) -> list[Values]:
     with lock:
-        while scrapes.poll():  # An earlier scrape has given up on it.
+        while scrapes.poll():  # Discard late replies to earlier scrapes.
             scrapes.recv()
         scrapes.send_bytes(_REPORT)
         if not scrapes.poll(_SCRAPE_S):

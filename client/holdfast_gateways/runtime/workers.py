@@ -1,8 +1,8 @@
 """Runs a gateway until a signal stops it, as one process or as several that share its port.
 
 Several workers have a supervisor, which does not serve and has no threads, so that it can fork a
-worker in the place of one that hangs. The first worker also announces the gateway, and serves the
-metrics of all. If a worker ends by itself, they all do, so that whatever runs the gateway sees it.
+replacement for one that hangs. The first worker also announces the gateway, and serves the metrics
+of all. If one worker exits by itself, they all do, so that the service manager notices.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _START_S = 120.0
 _REPORT_S = 1.0
 _CHECK_S = 1.0
 _SILENT_CHECKS_MAX = 20
-"""Checks are counted, and not seconds, so that a pause of the whole machine replaces no worker."""
+"""A worker is replaced after this many missed checks. A pause of the whole host counts as one."""
 _EXIT_S = 30.0
 """How long a worker may take to stop, beyond the grace period."""
 _LOG = structlog.get_logger("gateway")
@@ -49,7 +49,7 @@ def serve(create: Create, config: GatewayConfig, ready_path: Path | None = None)
     configure_logging()
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)  # The soft limit is often 1,024.
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    # Modules are never garbage, and most of a request's objects are freed without a collection.
+    # Collect rarely: modules are never garbage, and reference counting frees most objects.
     gc.freeze()
     gc.set_threshold(_GC_ALLOCATIONS)
     # A signal may be delivered to any thread, and the pipe wakes this one.
@@ -81,14 +81,14 @@ def serve(create: Create, config: GatewayConfig, ready_path: Path | None = None)
 
 @contextmanager
 def _reserved(address: str) -> Iterator[str]:
-    """Yields the address with its port. Workers would otherwise join another gateway's port."""
+    """Reserves a port, so that workers cannot share another gateway's. Yields the address."""
     host, port = split_address(address)
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family) as reserving, socket.socket(socket.AF_UNIX) as claim:
         reserving.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             reserving.bind((host, port))
-            # This name also keeps out a gateway that starts at the same time, and is not listening.
+            # The abstract socket also excludes a gateway that is starting, and not listening yet.
             claim.bind(f"\0holdfast-gateway {reserving.getsockname()[:2]}")
         except OSError as error:
             raise Unavailable(f"cannot listen on {address}: {error.strerror}") from None
@@ -103,7 +103,7 @@ class _Supervisor:
         self._workers: list[Worker] = []
 
     def start(self) -> str:
-        """Returns the gateway's name once all workers serve. Raises what kept one from it."""
+        """Starts all workers and returns the gateway's name. Raises a worker's start-up error."""
         # The first one starts alone, so that a wrong option is reported once.
         for count in (1, self._config.workers):
             while len(self._workers) < count:
@@ -131,7 +131,7 @@ class _Supervisor:
                 check_at_s = time.monotonic() + _CHECK_S
 
     def stop(self) -> None:
-        """Lets all workers have their grace period at the same time."""
+        """Stops all workers in parallel, and kills those that do not exit in time."""
         for worker in self._workers:
             worker.ask_to_stop()
         end_s = time.monotonic() + self._config.grace_s + _EXIT_S
@@ -145,7 +145,7 @@ class _Supervisor:
         return Worker(self._create, self._config, self._workers, is_first=not index)
 
     def _answer_scrape(self) -> None:
-        """A worker that is slow to respond counts with its previous values."""
+        """Sends the first worker the others' metrics. For a slow one, it sends older values."""
         first, *others = self._workers
         end_s = time.monotonic() + _REPORT_S
         for worker in others:

@@ -1,4 +1,4 @@
-"""An authenticated request, and its way to the cluster."""
+"""An authenticated S3 request, with the methods through which it calls the cluster."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from holdfast_gateways.s3.protocol.xml_writer import element, fields
 from holdfast_kvstore.runtime.waiting import on_loop
 
 _UNAUTHORIZED_XML_BYTES_MAX = 256 << 10
-"""A larger document is read only from a key that covers the bucket."""
+"""A larger XML body is read only after the access key is known to cover the bucket."""
 Result = TypeVar("Result")
 Opened = TypeVar("Opened", bound=AbstractContextManager[Any])
 
 
 class Call:
-    """What a handler gets. Calls to the cluster are made with the caller's own access key."""
+    """The argument of each handler. It calls the cluster with the caller's own access key."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class Call:
         self.hops = request.hops()
         self.config, self.region = config, config.region
         self.held = held
-        """It is closed after the response."""
+        """The request's resources, which are released after the response."""
         self._client = client
         self._identity = identity
 
@@ -64,11 +64,11 @@ class Call:
         return element(name, fields(ID=self.tenant, DisplayName=self.tenant))
 
     async def on_client(self, action: Callable[[Client], Result]) -> Result:
-        """Calls `action` on the event loop, to which the client's waits give way."""
+        """Calls a blocking `action` in a greenlet, so that it does not block the event loop."""
         return await on_loop(lambda: action(self._client))
 
     async def on_volume(self, action: Callable[[Volume], Result]) -> Result:
-        """Calls `action` with the request's bucket, and again if it was replaced."""
+        """Calls `action` with the bucket's volume, and again if the cached handle was stale."""
         return await on_loop(lambda: self._client.volumes.run(self.bucket, action))
 
     def on_objects(self, action: Callable[[Objects], Awaitable[Result]]) -> Awaitable[Result]:
@@ -76,11 +76,11 @@ class Call:
         return self._client.volumes.run_async(self.bucket, lambda it: action(self.objects(it)))
 
     def objects(self, volume: Volume) -> Objects:
-        """An unsigned request follows no symbolic link, because an ACL is for one object."""
+        """Returns a volume's objects. Unsigned requests follow no links: ACLs are per object."""
         return volume.objects if self.is_anonymous else volume.objects.following_links
 
     async def get_property(self, name: str) -> str:
-        """Returns a property of the bucket, or nothing."""
+        """Returns a property of the bucket, or "" if it is not set."""
         settings = await self.on_volume(lambda volume: volume.objects.settings())
         return settings.properties.get(name, "")
 

@@ -18,7 +18,7 @@ _NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 
 @dataclass(frozen=True, slots=True)
 class S3Config:
-    """Raises InvalidArgument or ConfigInvalid for a value that cannot work."""
+    """The S3 gateway's settings. Invalid values raise InvalidArgument or ConfigInvalid."""
 
     gateway: GatewayConfig
     token: Callable[[], str]

@@ -26,7 +26,7 @@ from holdfast_kvstore.runtime.http import Exchange, Response
 
 _REQUEST_ID = "x-amz-request-id"
 _EXCHANGES = "(sts)"
-"""The owner of requests that have no key yet."""
+"""The owner of the call slots of STS requests, which have no access key yet."""
 
 
 class S3Gateway(HttpGateway):
@@ -48,11 +48,11 @@ class S3Gateway(HttpGateway):
         return super().listen()
 
     def common_headers(self) -> dict[str, str]:
-        """Returns a new request id."""
+        """Returns the header with a new request id."""
         return {_REQUEST_ID: f"{next(self._ids):016X}"}
 
     def is_health_check(self, exchange: Exchange) -> bool:
-        """No bucket can be named "-", but at a bucket's own host name the path is a key."""
+        """Excludes a bucket's own host name, where the health check's path is an object key."""
         host = exchange.headers.get("host", "")
         return super().is_health_check(exchange) and not bucket_of_host(host, self._s3.domains)
 
@@ -113,7 +113,7 @@ class S3Gateway(HttpGateway):
         return await operation.handler(call)
 
     async def _preflight(self, record: Record, request: Request) -> Response:
-        """Only a presigned URL says whose bucket a preflight request is for."""
+        """Answers a CORS preflight. Only a presigned URL identifies the bucket's tenant."""
         record.operation = "Preflight"
         preflight, identity = cors.Preflight.of(request), None
         with contextlib.suppress(S3Error, Unauthenticated):
@@ -129,7 +129,7 @@ class S3Gateway(HttpGateway):
 
 
 def _subjects_of(request: Request) -> dict[str, str | None]:
-    """Returns what a request is about, under the names that S3's errors have for it."""
+    """Returns the request's bucket, key and other subjects, by their names in S3 errors."""
     conditions = (it for it in ("If-Match", "If-None-Match") if it.lower() in request.headers)
     return {
         "AWSAccessKeyId": _claimed_key_id(request) or None,
@@ -154,7 +154,7 @@ def _claimed_key_id(request: Request) -> str:
 
 
 def _refusal_of(request: Request, identity: Identity | None, error: Exception) -> Refusal | None:
-    """Describes a denial by the gateway itself. Messages are left out: they quote headers."""
+    """Returns the audit record of a denial. It omits the message, which may quote headers."""
     if isinstance(error, S3Error) and error.status != 403 and (identity or error.status >= 500):
         return None
     return Refusal(

@@ -1,6 +1,6 @@
 """Declares operations, and finds the one that a request asks for.
 
-`protocol.options` decides on whatever a request says beyond the declaration.
+`protocol.options` handles the parameters and headers that an operation does not declare.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ def operation(
 
 
 class Router:
-    """The operation with the most selectors that a request has wins."""
+    """Routes each request to the matching operation that has the most selectors."""
 
     def __init__(self, operations: Iterable[Operation]) -> None:
         self._routes: dict[str, list[Operation]] = defaultdict(list)

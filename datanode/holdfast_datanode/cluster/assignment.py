@@ -13,46 +13,45 @@ from holdfast_kvstore.policies import LIMITS
 
 
 def bitmap(groups: npt.NDArray[np.bool_]) -> bytes:
-    """bool[group_count] as the native node wants it: bit g of byte g // 8."""
+    """Packs one flag per group for the native node: group g is bit g % 8 of byte g // 8."""
     return np.packbits(groups, bitorder="little").tobytes()
 
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """Where blocks of some groups come from, and in which place this node owns those groups."""
+    """A previous owner from which this node backfills some groups."""
 
     peer: int
-    """Id of the previous owner."""
+    """The node id of the previous owner."""
     place: int = 0
-    """0: this node is those groups' first owner. It keeps blocks of more copies than its place."""
+    """This node's replica index in those groups. It stores blocks with more replicas than that."""
     owners: int = 0
-    """Of blocks that are cut, with so many owners: the peer left the row to this node. 0: of whole
-    blocks."""
+    """The stripe width (K + M) of the erasure-coded blocks to move, or 0 for mirrored blocks."""
 
 
 @dataclass(frozen=True)
 class Assignment:
-    """What a map asks of a node that it names (or not: then nothing is owned and all is kept)."""
+    """A node's groups under one map. A node that is not in the map owns none and keeps all."""
 
     epoch: int
     group_count: int
     owned: bytes
-    """Bitmaps of groups that this node owns, one for each place, the first place first."""
+    """One bitmap of owned groups for each replica index, concatenated in order."""
     kept: bytes | None
-    """Bitmap of groups whose blocks it may hold; None: drop nothing now."""
+    """The bitmap of groups whose blocks the node may keep, or None to drop nothing for now."""
     pending: frozenset[int] = frozenset()
-    """Groups that this node owns and whose previous owners are not empty yet."""
+    """The owned groups that still have to be backfilled from previous owners."""
     moves: dict[Source, frozenset[int]] = field(default_factory=dict)
-    """Groups of `pending` by the other node that may still hold them."""
+    """The groups of `pending`, by the previous owner that may still hold their blocks."""
     peers: dict[int, Node] = field(default_factory=dict)
     """The nodes that `moves` names."""
     entered: bytes = b""
-    """Bitmap of the groups of `pending` that this node did not own before."""
+    """The bitmap of the groups in `pending` that this node did not own before."""
     groups_first: int = 0
-    """How many groups it owns first; operators call these its groups."""
+    """The number of groups of which this node is the first owner, as shown to operators."""
     space_last: int = 0
-    """Highest number of the spaces that `kept` was made for. One that was created since may have
-    more owners, and blocks here before its news: they are not to be dropped by it."""
+    """The highest space number that `kept` applies to. A newer space may have more owners, and its
+    blocks may arrive before this node learns of it, so they must not be dropped."""
 
 
 def assignment_of(
@@ -63,13 +62,14 @@ def assignment_of(
     space_last: int = 0,
     owners_needed: int | None = None,
 ) -> Assignment:
-    """What `map_` asks of the node `node_id` where no space has more owners than `owners_max`.
+    """Returns the assignment of the node `node_id` under `map_`.
 
-    `cut_owners`: how many owners the spaces have whose blocks are cut. What an owner holds beyond
-    the places of all spaces is asked for by nobody, and not told of deletions.
-    `owners_needed`: the most owners of the spaces that exist now, if that is below `owners_max`.
-    A node that is out keeps what it has: it may be back soon, and what it then owns is not
-    fetched again. One that drains keeps a group until it is no longer named as its previous owner.
+    `owners_max` is the most owners of any space. Owners beyond that index get no reads or deletes.
+    `cut_owners` has the stripe widths of the erasure-coded spaces. `owners_needed` is the most
+    owners of the spaces that exist now, if that is below `owners_max`.
+
+    A node that is out keeps its blocks, so that it need not fetch them again if it returns. A
+    draining node keeps a group until it is no longer listed as the group's previous owner.
     """
     slots = {node.id: slot for slot, node in enumerate(map_.nodes)}
     slot = slots.get(node_id)
@@ -80,15 +80,15 @@ def assignment_of(
     owned = mine.any(axis=1)
     kept = mine[:, :owners_max].any(axis=1) | (map_.previous == slot).any(axis=1)
     if map_.durable:
-        # A row with a hole has nobody who took over: what is here of it may be all that there is.
+        # Keep groups that lack an owner: nobody took over, so our blocks may be the only ones.
         kept |= (map_.owners[:, : owners_needed or owners_max] == HOLE).any(axis=1)
     is_out = map_.nodes[slot].state is NodeState.OUT
     pending = np.flatnonzero(owned & (map_.previous != HOLE).any(axis=1)).tolist()
     was_mine = (map_.previous == slot).any(axis=1)
     entered = owned & (map_.previous != HOLE).any(axis=1) & ~was_mine
     if map_.durable:
-        # What was put here since this node entered must outlive its restart. Blocks that were
-        # deleted while it was away have tombstones on other nodes.
+        # Durable writes since this node became an owner must survive its restart. Dropping is not
+        # needed, as blocks that were deleted meanwhile have tombstones on other nodes.
         entered[:] = False
     moves = _moves(map_, slot, pending, mine.argmax(axis=1), cut_owners)
     return Assignment(
@@ -130,14 +130,13 @@ def _moves(
 
 
 def predecessor(node: int, owners: Sequence[int], previous: Sequence[int]) -> int:
-    """Who left the row for `node`; HOLE for nobody. All are one space's first places of a group.
+    """Returns the previous owner whose chunks `node` takes over, or HOLE if there is none.
 
-    A node that was among `previous` has its chunks already.
-
-    Each owner of an erasure-coded block holds a different chunk, so the source must be a node
-    that left the replica set, never one that stays. It is the previous owner at the same replica
-    index. If that node only moved to another index, the search continues there, until it finds a
-    node that left. Two new owners of one group never get the same source.
+    The lists are a group's replica set for one space. A node in `previous` already has its chunks.
+    Each owner of an erasure-coded block holds a different chunk, so the source must be a node that
+    left the replica set, never one that stays. It is the previous owner at the same replica index.
+    If that node only moved to another index, the search continues there, until it finds a node that
+    left. Two new owners of one group never get the same source.
     """
     if node in previous:
         return HOLE

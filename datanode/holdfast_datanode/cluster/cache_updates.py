@@ -13,15 +13,15 @@ from holdfast_kvstore.runtime.randomness import RANDOM
 from holdfast_proto import cache_pb2 as pb
 
 UPDATE_BYTES_MAX = 16 << 10
-"""An update ends with the row that reaches this size. The others go first in the next one."""
+"""An update ends with the row that reaches this size. The remaining rows start the next update."""
 _INTERVAL_S_MIN = 1.0
 _UPDATES_PER_S_MAX = 20
-"""Of all nodes together, so that the leader's work does not grow with the cluster."""
+"""The limit for all nodes together, so that the leader's work does not grow with the cluster."""
 _TRAFFIC = ("read_blocks", "stored_blocks", "served_bytes", "flash_bytes")
 
 
 class CacheUpdates:
-    """Sends each count once to each leader: a new one gets the recent sums again."""
+    """Sends each count once to each leader. A new leader gets the recent sums again."""
 
     def __init__(self, now_s: float) -> None:
         self._started_s = self._measured_s = now_s
@@ -30,11 +30,11 @@ class CacheUpdates:
         self._recent = RecentCounts()
         self._unsent = RecentCounts()
         self._term = 0
-        """Of the leader that has all counts except `_unsent` and `_update`; 0 for none."""
+        """The Raft term of the leader that has all counts but `_unsent` and `_update`, or 0."""
         self._update: pb.CacheUpdate | None = None
 
     def next(self, stats: Mapping[str, Any], nodes: int, now_s: float) -> pb.CacheUpdate | None:
-        """Returns what the next heartbeat carries, in a cluster of so many data nodes."""
+        """Returns the update for the next heartbeat. `nodes` is the number of data nodes."""
         if now_s - self._measured_s >= max(_INTERVAL_S_MIN, nodes / _UPDATES_PER_S_MAX):
             self._measure(stats, now_s)
             if self._term and self._update is None:
@@ -42,7 +42,7 @@ class CacheUpdates:
         return self._update
 
     def delivered(self, term: int, now_s: float) -> None:
-        """Notes the reply to a heartbeat. A leader of an earlier release names term 0."""
+        """Records that a heartbeat was delivered. A leader of an earlier release sends term 0."""
         self._update = None
         if term != self._term:
             self._term, self._unsent = term, RecentCounts()
@@ -81,7 +81,7 @@ class CacheUpdates:
 def _increases(
     before: Mapping[Owner, Mapping[str, Any]], now: Mapping[Owner, Mapping[str, Any]]
 ) -> Iterator[tuple[Owner, Counts]]:
-    """Yields what was counted in between. A space's traffic is also its tenant's."""
+    """Yields the increase of each counter. A space's traffic also counts for its tenant."""
     for owner, counters in now.items():
         if counters == (old := before.get(owner, {})):
             continue

@@ -18,15 +18,15 @@ from holdfast_proto import meta_pb2
 
 _log = structlog.get_logger(__name__)
 _DEADLINE_S = 1.0
-"""Time for all peers together, for each storage class: the node is down for as long."""
+"""The time for all peers together, per storage class. The node stays down during that time."""
 _PEER_DEADLINE_MS = 250
 
 
 class CatchUp:
-    """Asks the other owners of this node's groups what they were told to delete meanwhile.
+    """Asks the other owners of this node's groups for the deletes that it has missed.
 
-    What is not done in time is done by the surveys that begin soon after. Until then a cache block
-    whose delete was missed may still be read here. A durable one cannot: readers compare stamps.
+    Later surveys apply whatever misses the deadline. Until then, a deleted cache block may still be
+    read here. A deleted durable block cannot be, because readers compare stamps.
     """
 
     def __init__(
@@ -37,8 +37,8 @@ class CatchUp:
         self._fetch_ticket = fetch_ticket
 
     def __call__(self) -> None:
-        """Raises Unavailable while there is no cluster map, or no metadata member answers: nobody
-        takes this node for up."""
+        """Runs the catch-up. Raises Unavailable if there is no map or no metadata node yet, in
+        which case the cluster does not consider this node up."""
         map_ = self._view.map
         if map_ is None or self._view.assignment is None:
             raise Unavailable("the cluster map has not been received yet")
@@ -75,7 +75,7 @@ class CatchUp:
 
 
 def co_owners(map_: ClusterMap, node_id: int) -> list[Node]:
-    """Other nodes that are up and own, or owned before, a group of this node's."""
+    """Returns the other live nodes that own, or previously owned, any of this node's groups."""
     slots = [slot for slot, node in enumerate(map_.nodes) if node.id == node_id]
     rows = np.concatenate([map_.owners, map_.previous], axis=1)
     named = np.unique(rows[np.isin(rows, slots).any(axis=1)])

@@ -14,11 +14,11 @@ from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_native import DurableSurvey, Node
 
 Groups = npt.NDArray[np.bool_]
-"""bool[group_count]."""
+"""One flag for each placement group."""
 
 
 def owned_groups(map_: ClusterMap, node_id: int) -> Groups:
-    """The groups in whose row the node stands."""
+    """Returns a mask of the groups of which the node is an owner."""
     slots = [slot for slot, node in enumerate(map_.nodes) if node.id == node_id]
     return np.asarray(np.isin(map_.owners, slots).any(axis=1))
 
@@ -33,7 +33,7 @@ def durable_survey(
     *,
     only: Mapping[int, SpaceTerms] | None = None,
 ) -> DurableSurvey:
-    """A pass over `groups` by `map_`, in which each peer has `deadline_ms` for each page.
+    """Returns a survey of `groups`, in which each peer has `deadline_ms` for each page.
 
     It covers all durable spaces, unless `only` names some.
     """

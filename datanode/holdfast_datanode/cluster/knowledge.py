@@ -1,4 +1,4 @@
-"""What a data node stores of the metadata, for a cluster that is restored or rolled back."""
+"""The metadata that a data node stores, to help a cluster that is restored or rolled back."""
 
 from __future__ import annotations
 
@@ -39,12 +39,12 @@ def _load(path: Path) -> bytes:
 
 
 class WitnessFile:
-    """The position that the leader has last named. It proves it if the metadata goes back."""
+    """Stores the last log position that the leader sent, to detect a metadata rollback."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self.current = self._stored = Witness.FromString(_load(path))
-        """It is replaced, never changed."""
+        """The latest position. Replace this message, and never modify it in place."""
 
     def store(self) -> None:
         """Writes the file if the position has changed. Raises OSError."""

@@ -11,18 +11,18 @@ from holdfast_datanode.cluster.traffic import node_counters
 from holdfast_proto import meta_pb2
 
 SPACES_REPORTED_MAX = 1024
-"""Spaces whose usage one heartbeat carries. A tenant's usage also counts the smaller ones."""
+"""The most spaces whose usage a heartbeat carries. Tenants' totals still include all spaces."""
 USAGE_ROWS_PER_HEARTBEAT = 256
-"""Tenants and spaces that a node reports per heartbeat, on average. With more, it skips heartbeats,
+"""The average usage rows per heartbeat. A node with more omits its usage from some heartbeats,
 because the leader would otherwise receive nodes x tenants rows twice a second."""
 
 
 def load_of(stats: Mapping[str, Any], *, durable_only: bool = False) -> dict[str, Any]:
-    """The native node's statistics with both tiers taken for one store.
+    """Returns the native node's statistics, with memory and flash combined as one store.
 
-    Flash holds what memory holds, and more: the larger tier says how full the node is. A block that
-    was read from flash was no hit of memory, and is one of the node. Flash that is
-    `durable_only` is reported as durable capacity alone.
+    Flash holds everything in memory and more, so the larger tier's figures are used. A read from
+    flash counts as a hit of the node, although memory counted a miss. Flash that is `durable_only`
+    is reported as durable capacity alone.
     """
     load = dict(stats)
     if not durable_only:
@@ -63,7 +63,7 @@ def space_loads(stats: Mapping[str, Any]) -> list[meta_pb2.SpaceLoad]:
 
 
 def _durable_load(stats: Mapping[str, Any]) -> dict[str, int]:
-    """Durable use and limits; nothing for a node without durable capacity."""
+    """Returns durable usage and limits, or {} for a node without durable capacity."""
     capacity_bytes = stats.get("flash_durable_capacity_bytes", 0)
     if not capacity_bytes:
         return {}

@@ -38,32 +38,31 @@ from holdfast_proto.recovery_pb2 import NodeKnowledge
 
 _log = structlog.get_logger(__name__)
 _WATCH_MS = 60_000
-"""A stream is opened anew after this time, so that one that died silently is not trusted."""
+"""The watch stream is reopened after this time, in case it has died silently."""
 _PROMPT_NODES_MAX = 64
-"""In a larger cluster, a heartbeat from every node after every map would swamp the leader."""
+"""Above this many nodes, a new map triggers no extra heartbeats, which would swamp the leader."""
 _BEHIND_S_MAX = 1.0
-"""How long the watch may lag behind the epoch that heartbeats name before it is opened anew."""
+"""How long the watch may lag behind the epoch in heartbeat replies before it is reopened."""
 _SILENT_INTERVALS = 2
-"""Heartbeats that fail to come until others may have done without this node."""
+"""After this many missed heartbeats, the cluster may have taken writes without this node."""
 _BACKOFF = Backoff(0.05, 1.0, jitter=0.5)
 _REPORT_AGAIN_S = 0.25
 _FATAL = (WrongCluster, NotFound)
-"""Another cluster answers, or an operator removed this node."""
+"""The errors that stop the node: a different cluster answers, or an operator removed this node."""
 _LOAD_FIELDS = tuple(
     field.name for field in meta_pb2.NodeLoad.DESCRIPTOR.fields if field.message_type is None
 )
 
 OnHeard = Callable[[float, float, int], None]
-"""(when a heartbeat was sent, seconds from then in which the node cannot be marked down, the
-cluster's epoch)."""
+"""Receives the time at which a heartbeat was sent, the node lease in seconds, and the epoch."""
 
 
 @dataclass(frozen=True, slots=True)
 class Description:
-    """What the cluster is told about this node at a join."""
+    """The facts about this node that it sends when it joins the cluster."""
 
     incarnation: int
-    """Random, new when the node's memory started empty. 1 to 2**64 - 1."""
+    """A random number from 1 to 2**64 - 1, which changes when the node starts empty."""
     tcp_address: str
     unix_path: str
     boot_id: str
@@ -72,7 +71,7 @@ class Description:
     weight: int
     capacity_bytes: int
     takes_durable: Callable[[], bool] = lambda: False
-    """Whether its flash takes blocks of durable spaces just now."""
+    """Returns whether the node's flash currently accepts durable blocks."""
 
 
 def _foreign_flash(own: Identity, found: Identity) -> FailedPrecondition:
@@ -98,10 +97,10 @@ def _removed_flash(found: Identity) -> NotFound:
 
 
 class Membership:
-    """Heartbeats and the watch, each in a thread of its own.
+    """Joins the cluster, and then runs the heartbeats and the map watch in two threads.
 
-    `on_fatal` is called once if the cluster will not have this node, with the reason. `on_flash` is
-    the identity of the node's flash store, which stands in for a directory that has none. Raises
+    `on_fatal` is called once with the reason if the cluster rejects this node. `on_flash` is the
+    identity in the node's flash store, which is used if the data directory has none. Raises
     FailedPrecondition if the two differ.
     """
 
@@ -139,7 +138,7 @@ class Membership:
         self._cache = CacheUpdates(monotonic_s())
         self._epoch_told = 0
         self._usage_skips = 0
-        """Heartbeats that may still omit the usage of tenants and spaces."""
+        """The number of upcoming heartbeats that may omit the usage of tenants and spaces."""
         self._accepts_deltas = True
         self.joined = meta_pb2.JoinReply()
         """The reply to the last join."""
@@ -148,21 +147,20 @@ class Membership:
 
     @property
     def identity(self) -> Identity | None:
-        """Who this node is; None before its first join."""
+        """The ids of this node and its cluster, or None before its first join."""
         return self._identity
 
     @property
     def heartbeats_failed(self) -> int:
-        """Heartbeats that no member took, since start."""
+        """The number of heartbeats since the start that no metadata node accepted."""
         return self._heartbeats_failed
 
     def join(
         self, description: Description, deadline_ms: int, cancelled: threading.Event | None = None
     ) -> Identity:
-        """Makes the node known under its stored id, or under a new one that is then stored: at its
-        first join, and after an operator removed the stored one.
+        """Joins under the stored id, or gets and stores a new id if the node is new or removed.
 
-        Raises WrongCluster, and what the cluster refuses; Unavailable after the deadline or once
+        Raises WrongCluster or the cluster's refusal. Raises Unavailable after the deadline, or once
         `cancelled` is set.
         """
         ended = cancelled or self._stopping
@@ -177,7 +175,7 @@ class Membership:
                     raise Unavailable(error.message) from None
 
     def _report_if_restored(self, error: HoldfastError, known: NodeKnowledge | None) -> bool:
-        """Returns whether `error` asks for a report. Without `known`, the stored one is sent."""
+        """If `error` says the cluster was restored, reports this node's map and returns True."""
         if error.reason is not Reason.RESTORED:
             return False
         if self._identity is not None:
@@ -206,7 +204,7 @@ class Membership:
         return self._join_as_known(description, deadline_ms, ended)
 
     def _set_identity_aside(self, removed: Identity) -> None:
-        """The cluster will never know this id again; what it stood for was in memory alone."""
+        """Moves a removed node's identity file aside, because its id is never valid again."""
         kept, self._stored = self._directory.set_identity_aside(removed), None
         _log.warning("this node was removed from the cluster", node=removed.node, kept_as=str(kept))
 
@@ -257,12 +255,11 @@ class Membership:
         on_heard: OnHeard = lambda *_: None,
         take_denials: Callable[[], list[Denial]] = list,
     ) -> None:
-        """Begins heartbeats and the watch. The node must have joined.
+        """Starts the heartbeats and the watch. The node must have joined.
 
-        `before_return` is called before the cluster hears of this node again after a silence, and
-        before the first time if it was `restored` with blocks of an earlier process. Where it
-        raises HoldfastError the node stays silent, and tries again. `on_heard` is called for each
-        heartbeat that the cluster took.
+        `before_return` runs before a heartbeat that follows missed ones, and before the first one
+        if the node was `restored` with blocks of an earlier process. If it raises HoldfastError,
+        that heartbeat is skipped. `on_heard` is called for each accepted heartbeat.
         """
         assert self._description is not None, "join first"
         self._on_heard = on_heard
@@ -297,7 +294,7 @@ class Membership:
             _log.warning("failed to notify the metadata cluster of shutdown", error=error.message)
 
     def peer_ticket(self) -> meta_pb2.Ticket:
-        """A ticket for reading on other data nodes. Raises HoldfastError."""
+        """Fetches a ticket for reading from other data nodes. Raises HoldfastError."""
         assert self._identity is not None and self._description is not None
         request = meta_pb2.PeerTicketRequest(
             id=self._identity.node, incarnation=self._description.incarnation
@@ -305,7 +302,7 @@ class Membership:
         return self._metadata.peer_ticket(request, self._deadline_ms)
 
     def report_moves(self, epoch: int, groups: list[int]) -> None:
-        """Says that the groups' blocks were taken over. Raises HoldfastError."""
+        """Reports that this node has backfilled the groups. Raises HoldfastError."""
         assert self._identity is not None and self._description is not None
         self._metadata.moves_done(
             meta_pb2.MovesDoneRequest(
@@ -318,10 +315,10 @@ class Membership:
         )
 
     def _guarded(self, body: Callable[[], None]) -> None:
-        """A thread that dies must not leave a node behind that looks alive."""
+        """Runs a thread's body, and stops the node if it dies, so that it does not look alive."""
         try:
             body()
-        except BaseException as error:  # a panic of native code is no Exception
+        except BaseException as error:  # A native panic is not an Exception.
             _log.exception("thread died", thread=threading.current_thread().name)
             self._on_fatal(Internal(f"{threading.current_thread().name} died: {error!r}"))
 
@@ -352,13 +349,13 @@ class Membership:
                     return
                 self._report_if_restored(error, view.knowledge)
                 _log.warning("heartbeat failed", error=error.message)
-            # After a pause of the process the missed ones are not made up for.
+            # After a pause of the process, skip the missed heartbeats instead of sending a burst.
             due_s = max(due_s + self._interval_s, self._monotonic_s())
             if self._beat.wait(max(0.0, due_s - self._monotonic_s())):
                 due_s = self._monotonic_s()
 
     def _tell_epoch(self, view: View) -> None:
-        """A new map is told at once: whoever starts a cluster waits until every node has it."""
+        """Reports a new epoch at once, as a cluster's start waits until every node has it."""
         is_small = view.map is None or len(view.map.nodes) <= _PROMPT_NODES_MAX
         if view.epoch != self._epoch_told and is_small:
             self._beat.set()
@@ -407,7 +404,7 @@ class Membership:
         if reply.unknown:
             _log.warning("this node's registration is missing or outdated; joining again")
             self._join_again(self._identity, self._description)
-            self._beat.set()  # the cluster takes it for down until it is heard
+            self._beat.set()  # The node counts as down until its next heartbeat.
         else:
             lease_s = reply.lease_ms / 1000 or _SILENT_INTERVALS * self._interval_s
             self._on_heard(sent_s, lease_s, reply.epoch)
@@ -415,7 +412,7 @@ class Membership:
         self._check_watch(view, reply.epoch)
 
     def _join_again(self, known: Identity, description: Description) -> None:
-        """A node that serves cannot change its id: raises NotFound if it was removed."""
+        """Rejoins under the same id. Raises NotFound if the node was removed meanwhile."""
         try:
             self._join_as_known(description, self._deadline_ms, self._stopping)
         except NotFound:
@@ -427,7 +424,7 @@ class Membership:
             ) from None
 
     def _check_watch(self, view: View, newest_epoch: int) -> None:
-        """Ends a watch that lags: its member is cut off or stopped."""
+        """Restarts a watch that lags, because its metadata node may be cut off or stopped."""
         now_s = self._monotonic_s()
         if view.epoch >= newest_epoch:
             self._behind_since_s = None

@@ -31,7 +31,7 @@ _SERVICE = "/holdfast.v1.Membership/"
 _ATTEMPT_S = 1.5
 _RECONNECT_S = 0.25
 _CORRECTIONS_MAX = 3
-"""How often one call is signed again with a member's time."""
+"""The most times that one call is signed again with a metadata node's time."""
 
 
 class _Signer:
@@ -39,7 +39,7 @@ class _Signer:
         self.secret = secret
         self._unix_s = unix_s
         self._correction_s = 0.0
-        """Is added to the time in signatures, so that a wrong clock does not cut this node off."""
+        """The offset added to the time in signatures, so that a wrong clock still works."""
 
     def headers(self, method: str, body: bytes) -> Headers:
         digest = b"" if method == frames.SIGNED_NAME else body_digest(body)
@@ -50,7 +50,7 @@ class _Signer:
         return (SIGNATURE_HEADER, signature), (CLOCK_HEADER, str(int(now_s * 1000)))
 
     def corrects_clock(self, error: HoldfastError) -> bool:
-        """Returns whether `error` refuses this node's time. Later calls use the member's."""
+        """Returns whether `error` rejects this node's clock, and if so adopts the cluster's."""
         if (cluster_s := verifier_time_s(error)) is not None:
             self._correction_s = cluster_s - self._unix_s()
         return cluster_s is not None
@@ -78,7 +78,7 @@ class MembershipClient:
     def join(
         self, request: pb.JoinRequest, deadline_ms: int, cancelled: threading.Event
     ) -> pb.JoinReply:
-        """Makes this node known, or known again. Raises Unavailable once `cancelled` is set.
+        """Registers this node with the cluster. Raises Unavailable once `cancelled` is set.
 
         If the response to a first join is lost, the next attempt gets the same id.
         """
@@ -86,11 +86,10 @@ class MembershipClient:
             return self._call("Join", pb.JoinReply, request, deadline_ms, cancelled)
 
     def heartbeat(self, request: pb.HeartbeatRequest, deadline_ms: int) -> pb.HeartbeatReply:
-        """Says that this node lives."""
         return self._call("Heartbeat", pb.HeartbeatReply, request, deadline_ms)
 
     def leave(self, request: pb.LeaveRequest, deadline_ms: int) -> pb.LeaveReply:
-        """Says that this node stops."""
+        """Notifies the cluster that this node is stopping."""
         return self._call("Leave", pb.LeaveReply, request, deadline_ms)
 
     def moves_done(self, request: pb.MovesDoneRequest, deadline_ms: int) -> pb.MovesDoneReply:
@@ -98,7 +97,7 @@ class MembershipClient:
         return self._call("MovesDone", pb.MovesDoneReply, request, deadline_ms)
 
     def report_knowledge(self, request: NodeKnowledge, deadline_ms: int) -> RecoveryRecord:
-        """Tells a restored cluster what this node last heard."""
+        """Sends a restored cluster the metadata that this node last received."""
         return self._call("ReportKnowledge", RecoveryRecord, request, deadline_ms)
 
     def peer_ticket(self, request: pb.PeerTicketRequest, deadline_ms: int) -> pb.Ticket:
@@ -176,7 +175,7 @@ class PeerTickets:
         self._renew_at_s = 0.0
 
     def current(self) -> bytes:
-        """A ticket that is good for half of its life at least. Raises HoldfastError."""
+        """Returns a ticket with at least half of its lifetime left. Raises HoldfastError."""
         now_s = self._monotonic_s()
         if not self._ticket or now_s >= self._renew_at_s:
             fetched = self._fetch()

@@ -9,26 +9,26 @@ from holdfast_proto import meta_pb2
 
 
 class MissedWrites:
-    """A write that ends at its quorum may leave out a node that is up, and does not notice.
+    """Counts the writes that skipped a live node because they ended at their quorum.
 
     Args:
-        take: Returns, by node, what writers have reported here since the last call.
+        take: Returns, by node, the missed writes that writers have reported since the last call.
     """
 
     def __init__(self, take: Callable[[], Mapping[int, int]] = dict) -> None:
         self._take = take
         self._unsent = Counter[int]()
         self.counted = meta_pb2.MissedWrites()
-        """What this node has missed, as the leader has last said. Repair reads it."""
+        """This node's missed writes, according to the leader's last reply. Repair reads it."""
         self.repaired = meta_pb2.MissedWrites()
-        """Repair sets it to the `counted` with which a survey began, once that has ended well."""
+        """The value of `counted` at the start of the last survey that repair completed."""
 
     def of_others(self) -> Mapping[int, int]:
-        """Returns what the next heartbeat reports."""
+        """Returns the missed writes of other nodes, for the next heartbeat."""
         self._unsent.update(self._take())
         return self._unsent
 
     def note_reply(self, reply: meta_pb2.HeartbeatReply) -> None:
-        """Takes the reply to that heartbeat."""
+        """Records the reply to a heartbeat that carried `of_others()`."""
         self._unsent.clear()
         self.counted = reply.missed

@@ -21,7 +21,7 @@ _RETRY_S = 2.0
 
 
 class OldImage:
-    """Until `settle` has succeeded, the node sends no heartbeat and accepts no ticket.
+    """Purges an old flash image. The node neither heartbeats nor serves until that is done.
 
     The chunks of files and topics all stay. Nobody reads a deleted one, and the scan removes it.
     """
@@ -40,7 +40,7 @@ class OldImage:
         view.withhold_ticket_keys()
 
     def settle(self) -> None:
-        """Drops the blocks that the cluster has deleted. Raises Unavailable to be called again."""
+        """Drops the blocks that the cluster has deleted. Raises Unavailable if it needs a retry."""
         if self._is_settled:
             return
         if (map_ := self._view.map) is None or time.monotonic() < self._retry_at_s:

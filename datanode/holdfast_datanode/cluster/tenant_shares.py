@@ -13,12 +13,12 @@ from holdfast_proto import meta_pb2 as pb
 
 _DEFAULTS = (WEIGHT_DEFAULT, 0, 0)
 _INTERVAL_S_MIN = 0.1
-"""A new map causes an extra heartbeat. Demand over so short a time would be mostly noise."""
+"""The shortest interval for measuring demand. An extra heartbeat would measure mostly noise."""
 _NO_DEMAND = pb.TenantDemand()
 
 
 class TenantShares:
-    """Views bring the settings, and heartbeats exchange demand. Safe between threads.
+    """Computes the shares from the settings in views and the demand in heartbeats. Thread-safe.
 
     While no metadata node responds, the last shares stay in force.
     """
@@ -28,19 +28,19 @@ class TenantShares:
         self._monotonic_s = monotonic_s
         self._lock = threading.Lock()
         self._settings: dict[int, pb.TenantQos] = {}
-        """Of the tenants whose settings are or were not the defaults."""
+        """The QoS settings of the tenants that have, or once had, other than the defaults."""
         self._tenants: set[int] = set()
         self._deleted: set[int] = set()
         self._applied: dict[int, tuple[int, int, int]] = {}
         self._measured: dict[int, pb.TenantDemand] = {}
         self._measured_at_s = monotonic_s()
         self._own: dict[int, pb.TenantDemand] = {}
-        """The demand that `_totals` includes."""
+        """This node's own part of the demand in `_totals`."""
         self._totals: dict[int, pb.TenantDemand] = {}
         self._nodes = 1
 
     def apply_view(self, tenants: Iterable[pb.TenantInfo], nodes: int) -> None:
-        """Takes every tenant's settings. `nodes` is the number of data nodes that serve."""
+        """Applies every tenant's settings. `nodes` is the number of data nodes that serve."""
         settings = {tenant.number: tenant.qos for tenant in tenants}
         with self._lock:
             self._deleted |= self._tenants - settings.keys()
@@ -75,7 +75,7 @@ class TenantShares:
             return list(self._measured.values())
 
     def apply_totals(self, totals: pb.DemandTotals) -> None:
-        """Takes the leader's response to the last report."""
+        """Applies the cluster-wide demand with which the leader answered the last report."""
         with self._lock:
             self._own = self._measured
             self._totals = {it.tenant_number: it for it in totals.tenants}

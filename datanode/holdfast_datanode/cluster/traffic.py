@@ -16,13 +16,13 @@ WINDOW_S = 5.0
 TENANTS_REPORTED_MAX = 256
 _RATES = tuple(field.name for field in pb.Rates.DESCRIPTOR.fields)
 _Counters = Mapping[str, Any]
-"""The counters behind `Rates` by its field names, and two latency histograms."""
+"""Counters under the field names of `Rates`, plus two latency histograms."""
 Denial = tuple[int, bool, str, str, str, int]
 """(tenant number, whether the ticket was valid, address, kind of request, reason, count)."""
 
 
 class TrafficMeter:
-    """Remembers the counters of the last `WINDOW_S`."""
+    """Computes traffic rates from samples of the counters over the last `WINDOW_S`."""
 
     def __init__(self) -> None:
         self._samples: deque[tuple[float, _Counters, Mapping[int, _Counters]]] = deque()
@@ -77,7 +77,7 @@ def _traffic(tenant_number: int, now: _Counters, then: _Counters, seconds: float
 class Denials:
     """Keeps one report of denied requests, for the audit log, until a heartbeat has delivered it.
 
-    The native node counts on meanwhile.
+    Meanwhile, the native node collects further denials for the next report.
     """
 
     def __init__(self, take: Callable[[], list[Denial]]) -> None:
@@ -86,7 +86,7 @@ class Denials:
         self._report: list[audit_pb2.Refusal] = []
 
     def report(self, stats: Mapping[str, Any]) -> list[audit_pb2.Refusal]:
-        """Returns what the next heartbeat carries."""
+        """Returns the denials for the next heartbeat."""
         if not self._report and stats.get("access_denied", 0) != self._denied:
             self._denied = stats["access_denied"]
             self._report = [

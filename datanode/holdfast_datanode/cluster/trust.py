@@ -18,7 +18,7 @@ _log = structlog.get_logger(__name__)
 
 
 class SyncState(IntEnum):
-    """As the block protocol numbers them."""
+    """How up to date a node's durable records are. The values are those of the block protocol."""
 
     RECOVERING = 0
     """The flash is new, and the old one's records have not all been rebuilt."""
@@ -29,22 +29,22 @@ class SyncState(IntEnum):
 
 
 class Trusted(Protocol):
-    """What the native node does for `Trust`."""
+    """The part of the native node that `Trust` uses."""
 
     @property
     def incarnation(self) -> int:
         """Identifies the node's flash store."""
 
     def set_trust(self, sync: int, lease_ms: int) -> None:
-        """Sets what the node says about itself with its records."""
+        """Sets the sync state and the node lease that the node reports with its records."""
 
 
 class Trust:
-    """Follows heartbeats and repair, and tells the native node. Used by several threads.
+    """Derives the sync state from heartbeats and repair, for the native node. Thread-safe.
 
-    Each answered heartbeat grants a lease: a time in which the cluster cannot mark the node down. A
-    node whose lease ended while the cluster map changed may have been down, and so may have missed
-    writes.
+    Each answered heartbeat grants a node lease: a time in which the cluster cannot mark the node
+    down. If the lease ended while the cluster map changed, the node may have been down, and so may
+    have missed writes.
     """
 
     def __init__(
@@ -57,11 +57,14 @@ class Trust:
         is_incomplete: bool = False,
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        """recovered_file: names the last flash store that was whole; None without flash.
-        is_new: the node has joined for the first time, so there is nothing that it can have missed.
-        is_old_image: the flash lacks writes that this node has acknowledged.
-        is_incomplete: the cluster says that the rebuild on this flash has not finished, which
-        counts only if the file is missing.
+        """Determines the initial sync state.
+
+        Args:
+            recovered_file: Names the last flash store that was complete. None without flash.
+            is_new: Whether this is the node's first join, so that it has missed nothing.
+            is_old_image: Whether the flash lacks writes that this node has acknowledged.
+            is_incomplete: Whether the cluster reports an unfinished rebuild on this flash. It is
+                used only if `recovered_file` is missing.
         """
         self._node = node
         self._recovered_file = recovered_file
@@ -85,12 +88,12 @@ class Trust:
 
     @property
     def lapses(self) -> int:
-        """How often the lease has ended before it was renewed."""
+        """How often the node lease has ended before it was renewed."""
         return self._lapses
 
     @property
     def has_lease(self) -> bool:
-        """Whether the cluster cannot have marked the node down since its last heartbeat."""
+        """Whether the node lease is valid, so that the cluster cannot have marked the node down."""
         return self._monotonic_s() <= self._lease_until_s
 
     @property
@@ -104,7 +107,7 @@ class Trust:
         return self._state is SyncState.RECOVERING
 
     def renew(self, sent_s: float, lease_s: float, epoch: int) -> None:
-        """Notes the answer to a heartbeat that was sent at `sent_s`, and the epoch in it."""
+        """Renews the node lease from the reply to a heartbeat that was sent at `sent_s`."""
         with self._lock:
             if self._heard_epoch is None:
                 self.needed_epoch = epoch
@@ -117,7 +120,7 @@ class Trust:
             self._publish()
 
     def note_repaired(self, epoch: int) -> None:
-        """Notes that every group was found whole under a map of at least this epoch."""
+        """Records that every group was found complete under a map of at least this epoch."""
         with self._lock:
             if self._state is SyncState.CURRENT or epoch < self.needed_epoch:
                 return
@@ -128,7 +131,7 @@ class Trust:
             self._publish()
 
     def end_lease(self) -> None:
-        """To be called before the node asks the cluster to mark it down."""
+        """Ends the node lease. Call it before the node asks the cluster to mark it down."""
         with self._lock:
             self._lease_until_s = -math.inf
             self._publish()

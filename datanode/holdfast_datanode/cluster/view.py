@@ -29,7 +29,7 @@ from holdfast_proto.recovery_pb2 import NodeKnowledge, ReportedPool
 
 _parse = lru_cache(maxsize=512)(Redundancy.parse)
 _WRAPS = 2
-"""The release worker moves the same cursor, so the first end may be of a walk begun elsewhere."""
+"""A drop makes two passes. The first may be partial, as the release worker shares the cursor."""
 _log = structlog.get_logger(__name__)
 _DROPPED_POOLS_MAX = 4096
 _NUMBERS_SKIPPED_MAX = 4_096
@@ -44,7 +44,7 @@ class Spaces:
     """
 
     redundancies: dict[int, str] = field(default_factory=dict)
-    """Of all spaces. The other mappings leave out those whose redundancy this version lacks."""
+    """Every space's redundancy. The other mappings omit spaces whose scheme is unknown here."""
     terms: dict[int, SpaceTerms] = field(default_factory=dict)
     cut: dict[int, int] = field(default_factory=dict)
     """The number of data shards of each erasure-coded space."""
@@ -82,7 +82,7 @@ class Spaces:
 
     @cached_property
     def pools(self) -> list[ReportedPool]:
-        """The pools. The spaces of each were numbered in the order of their size classes."""
+        """The storage pools, each found as consecutive spaces with ascending size classes."""
         found = []
         for first in (it for it, size in self.pooled.items() if size == CHUNK_BYTES[0]):
             classes = 1
@@ -106,7 +106,7 @@ class Spaces:
         try:
             redundancy = _parse(info.redundancy)
         except InvalidArgument as error:
-            # Of a newer version: served as the tickets say, but not taken over from other nodes.
+            # A newer release's scheme. Clients can use the space, but it is not backfilled here.
             _log.warning(
                 "a space uses a redundancy that this version does not support",
                 space=number,
@@ -127,15 +127,15 @@ class Spaces:
 
 
 class LeftBehind:
-    """Drops what stayed behind of a group before this node has to do with that group again.
+    """Drops the stale blocks of a group before this node becomes responsible for it again.
 
-    Nobody tells this node of deletes in groups that it neither owns nor owned before the moves
-    under way. What it keeps of them for callers with older maps would come back as if it had never
-    been deleted, or in place of what was written elsewhere since.
+    A node gets no deletes for groups that it neither owns nor is handing over, but keeps their
+    blocks for a while for clients with older maps. If the group returned, those blocks would undo
+    deletes, or replace newer writes.
     """
 
     def __init__(self, serving: Serving, *, restored: bool) -> None:
-        """restored: the node may have started with blocks of an earlier life, on flash."""
+        """`restored` means that the node may have started with old blocks on flash."""
         self._serving = serving
         self._restored = restored
         self._kept: npt.NDArray[np.bool_] | None = None
@@ -144,11 +144,10 @@ class LeftBehind:
     def drop_returning(
         self, assignment: Assignment, space_known: int, *, is_recovering: bool = False
     ) -> None:
-        """To be called before the route of `assignment` is installed.
+        """Drops the stale blocks of groups that return. Call it before installing the route.
 
-        space_known: highest number of the spaces that were known before. Blocks of a newer one did
-        not stay behind: they were put here just now.
-        is_recovering: nothing is dropped, and a returning group keeps what stayed behind.
+        `space_known` is the highest space number known so far: blocks of newer spaces are never
+        stale. With `is_recovering`, nothing is dropped.
         """
         if assignment.kept is None:
             return
@@ -158,11 +157,11 @@ class LeftBehind:
             self._left = ~kept if self._restored else np.zeros_like(kept)
             entered = _groups(assignment.entered, assignment.group_count)
             if self._restored and entered.any() and not is_recovering:
-                # Somebody else had them while this node was away, and was told of deletes.
+                # Another node owned these groups while this one was away, and got the deletes.
                 self._drop(entered, assignment.space_last)
             return
         if len(self._kept) != len(kept):
-            # Groups were split, each into neighbours.
+            # Each group was split into `parts` groups with consecutive numbers.
             parts = len(kept) // len(self._kept)
             self._kept, self._left = (np.repeat(each, parts) for each in (self._kept, self._left))
         self._left |= self._kept & ~kept
@@ -185,7 +184,7 @@ def _groups(bitmap: bytes, group_count: int) -> npt.NDArray[np.bool_]:
 
 
 class View:
-    """What this node knows of its cluster. One thread applies; any thread reads."""
+    """This node's copy of the cluster's state. One thread updates it, and any may read it."""
 
     def __init__(
         self,
@@ -195,15 +194,13 @@ class View:
         restored: bool = False,
         held_spaces: Callable[[], Iterable[int]] = tuple,
     ) -> None:
-        """restored: the node may have started with blocks of an earlier life, on flash.
-
-        held_spaces: returns the numbers of the spaces that have blocks here.
-        """
+        """`restored` means that the node may have started with old blocks on flash. `held_spaces`
+        returns the numbers of the spaces that have blocks here."""
         self._held_spaces = held_spaces
         self.is_recovering = False
         """Whether the cluster is in recovery mode, in which nothing is dropped."""
         self.knowledge: NodeKnowledge | None = None
-        """What a restored cluster needs to know. It is replaced, never changed."""
+        """The state to report to a restored cluster. It is replaced, never modified in place."""
         self._node = node
         self._serving = serving
         self._left_behind = LeftBehind(serving, restored=restored)
@@ -220,7 +217,7 @@ class View:
         self._dropped_pools: deque[int] = deque(maxlen=_DROPPED_POOLS_MAX)
         self._tenants: dict[int, meta_pb2.TenantInfo] = {}
         self.tenant_names: Mapping[int, str] = {}
-        """By number. The mapping is replaced, never changed."""
+        """The tenants' names by number. The mapping is replaced, never modified in place."""
         self.shares = TenantShares(serving)
         self._listeners: list[Callable[[], None]] = []
         self._ticket_keys: list[tuple[int, bytes]] = []
@@ -231,13 +228,13 @@ class View:
         self._accepts_tickets = False
 
     def accept_tickets(self) -> None:
-        """Ends `withhold_ticket_keys`."""
+        """Installs the ticket keys that `withhold_ticket_keys` has held back."""
         with self._lock:
             self._accepts_tickets = True
             self._serving.set_ticket_keys(self._ticket_keys)
 
     def on_change(self, listener: Callable[[], None]) -> None:
-        """Has `listener` called after each view, in the thread that applied it."""
+        """Registers a listener, which the applying thread calls after each view."""
         self._listeners.append(listener)
 
     @property
@@ -247,18 +244,18 @@ class View:
 
     @property
     def version(self) -> int:
-        """Of the newest view applied; 0 before the first."""
+        """The version of the newest applied view, or 0 before the first."""
         return self._version
 
     @property
     def epoch(self) -> int:
-        """Of the map that this node serves by; 0 before the first."""
+        """The epoch of the map that this node serves with, or 0 before the first."""
         assignment = self._assignment
         return assignment.epoch if assignment is not None else 0
 
     @property
     def assignment(self) -> Assignment | None:
-        """What the map asks of this node; None before the first view."""
+        """The groups that the map assigns to this node, or None before the first view."""
         return self._assignment
 
     @property
@@ -268,8 +265,7 @@ class View:
 
     @property
     def cut(self) -> Mapping[int, int]:
-        """Of the spaces whose blocks are cut, so that no two owners hold the same, by number: how
-        many chunks give a block back."""
+        """The number of data shards of each erasure-coded space, by space number."""
         return self._spaces.cut
 
     @property
@@ -290,16 +286,16 @@ class View:
 
     @contextmanager
     def held(self) -> Iterator[Assignment | None]:
-        """What the map asks of this node, and goes on asking until the context ends."""
+        """Yields the current assignment, and blocks new views until the context ends."""
         with self._lock:
             yield self._assignment
 
     def wait_applied(self, timeout_s: float) -> bool:
-        """Waits for the first view; False when the time is over."""
+        """Waits for the first view. Returns False on a timeout."""
         return self._applied.wait(timeout_s)
 
     def apply(self, view: meta_pb2.NodeView) -> None:
-        """Takes over a view unless a newer one was applied. Raises HoldfastError for a bad map."""
+        """Applies a view unless a newer one was applied. Raises HoldfastError for a bad map."""
         with self._lock:
             if self._version and view.version <= self._version:
                 return
@@ -343,8 +339,8 @@ class View:
 
     def _next_assignment(self, view: meta_pb2.NodeView, spaces: Spaces) -> Assignment | None:
         owners, cut_owners = spaces.places
-        # Never fewer than before: the space that had most may be made anew, and what is put into it
-        # before its view comes must not be taken for what stayed behind of the one before.
+        # Never lower this. The widest space may be recreated, and blocks that arrive before its
+        # view must not be mistaken for stale ones.
         self._owners_max = max(self._owners_max, owners)
         if (view.map or view.map_delta) and view.epoch > self.epoch:
             data = view.map or patch_map(self._map_bytes, view.map_delta)
@@ -373,7 +369,7 @@ class View:
         known, last = spaces.redundancies, max(view.space_last, spaces.number_max)
         vanished = set() if spaces is self._spaces else self._spaces.redundancies.keys() - known
         if self._version and last > self._space_number_max:
-            # Made and deleted between two views: its blocks may be here, and nobody names it.
+            # A space created and deleted between two views is in neither, but may have blocks here.
             first = max(self._space_number_max + 1, last - _NUMBERS_SKIPPED_MAX)
             vanished |= {number for number in range(first, last + 1) if number not in known}
         if view.is_recovering:
@@ -395,7 +391,7 @@ class View:
         tenants = dict(before)
         for number in deleted:
             tenants.pop(number, None)
-        # Copies, because a part of a message would keep the whole message in memory.
+        # Copy each tenant, because a submessage would keep the whole view in memory.
         tenants |= {tenant.number: copy.copy(tenant) for tenant in view.tenants}
         for number in {*deleted, *(tenant.number for tenant in view.tenants)}:
             limit_bytes = tenants.get(number, _NO_TENANT).limit_bytes

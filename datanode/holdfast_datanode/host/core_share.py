@@ -19,11 +19,11 @@ _log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class CoreShare:
-    """Where one data node runs."""
+    """The cores and the NUMA node on which one data node runs."""
 
     cores: frozenset[int]
     numa_node: int | None
-    """Where its memory should be. None leaves that to the kernel."""
+    """The preferred NUMA node for its memory. None leaves the choice to the kernel."""
 
 
 def core_share(flash: FlashConfig, allowed: Set[int], topology: Topology) -> CoreShare:

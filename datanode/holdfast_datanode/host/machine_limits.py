@@ -25,14 +25,14 @@ from holdfast_native import rdma_ports
 _DESCRIPTORS_BESIDE = 256
 """Files, sockets and event descriptors of the daemon itself."""
 _DESCRIPTORS_SPARE = 4096
-"""What the default limit leaves for handshakes, and for this node's connections to other nodes."""
+"""The descriptors that the default limit reserves for handshakes and connections to other nodes."""
 _REGION_DESCRIPTORS_MAX = 1024
-"""Of the shared-memory regions of all clients."""
+"""The most descriptors for the shared-memory regions of all clients."""
 _CONNECTIONS_MIN, _CONNECTIONS_MAX = 1024, 65_536
 _CONNECTION_BYTES = 32 << 10
 """The memory that is planned for a connection, including its socket and its TLS session."""
 _REACTOR_PAIRS_MIN, _NODE_PAIRS_MAX = 512, 32_768
-"""Completion queues are allocated for the limit, at 10 KiB for each queue pair."""
+"""Bounds on queue pairs. Completion queues are preallocated at 10 KiB for each allowed pair."""
 _PAIR_BYTES = 512 << 10
 _log = structlog.get_logger(__name__)
 _NO_PORT = "no active port with an address matches rdma.device yet; `holdfast doctor` lists them"
@@ -45,7 +45,7 @@ class ServingLimits:
     reactors: int
     connections_max: int
     rdma_pairs_max: int
-    """Of each reactor."""
+    """The most RDMA queue pairs of each reactor."""
 
 
 def raise_descriptor_limit() -> int:
@@ -60,8 +60,8 @@ def serving_limits(
 ) -> ServingLimits:
     """Returns the configured limits, or else those that the machine allows.
 
-    descriptors: the limit of open files. available_bytes: the memory before the arena is allocated,
-    if known. Raises ConfigInvalid if there are too few descriptors.
+    `descriptors` is the limit of open files, and `available_bytes` the free memory before the arena
+    is allocated, if known. Raises ConfigInvalid if there are too few descriptors.
     """
     serving, nodes = config.serving, max(1, len(config.flash.host_drives))
     spare_bytes = ((available_bytes or 0) - config.arena_bytes) // nodes
@@ -91,9 +91,9 @@ def check_memory(
     groups: Path = CONTROL_GROUPS,
     own_groups: Path = OWN_CONTROL_GROUPS,
 ) -> None:
-    """Raises FailedPrecondition if the arena cannot fit now; the kernel would kill the node later.
+    """Raises FailedPrecondition if the arena does not fit, as the kernel would kill the node.
 
-    Not ConfigInvalid: right after a restart others may still hold what is free a moment later.
+    It is not ConfigInvalid, because right after a restart the memory may be free a moment later.
     """
     free_bytes = meminfo(memory).get("MemAvailable")
     if free_bytes is None:
@@ -110,8 +110,8 @@ def check_memory(
 def log_rdma_ports(devices: Sequence[tuple[str, str | None]], choice: str, host: str) -> None:
     """Logs which RDMA devices and ports the node can use.
 
-    devices: each with why it could not be opened, if so. choice: `rdma.device`. host: of
-    `listen`.
+    `devices` pairs each device with the reason why it could not be opened, if any. `choice` is the
+    setting `rdma.device`, and `host` is the host of `listen`.
     """
     if not devices:
         return
@@ -130,7 +130,7 @@ def log_rdma_ports(devices: Sequence[tuple[str, str | None]], choice: str, host:
 
 
 def _one_address(host: str) -> str | None:
-    """Without its IPv6 zone, which GIDs lack; None for a name, and for all addresses."""
+    """Returns an IP address without its IPv6 zone, as in a GID, or None for a name or wildcard."""
     host = host.partition("%")[0]
     try:
         return None if ip_address(host).is_unspecified else host

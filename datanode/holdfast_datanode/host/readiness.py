@@ -1,4 +1,4 @@
-"""Startup as others see it: the reserved listen address, the ready file and systemd's messages."""
+"""Reserves the listen address, writes the ready file, and sends notifications to systemd."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_kvstore.settings.addresses import split_address
 
 _EXTENSION_S = 300
-"""What systemd is asked for anew, time and again; as `TimeoutStartSec` in `ops/systemd`."""
+"""The start-up time that each extension asks for. It equals `TimeoutStartSec` in `ops/systemd`."""
 _EXTEND_EVERY_S = 60.0
 
 
 @contextmanager
 def taking_long() -> Iterator[None]:
-    """Has systemd wait for the start as long as this lasts: a large memory is touched page by page,
-    and flash that has failed is read to its end."""
+    """Keeps extending systemd's start timeout while the context is open. Slow steps need it, such
+    as touching every page of a large arena, or verifying flash that has failed."""
     ended = threading.Event()
 
     def extend() -> None:
@@ -41,13 +41,13 @@ def taking_long() -> Iterator[None]:
 
 
 def announce(ready_file: Path, facts: dict[str, object]) -> None:
-    """Writes the ready file, and tells systemd if that is who started this."""
+    """Writes the ready file, and notifies systemd if it started this process."""
     write_durably(ready_file, json.dumps(facts).encode() + b"\n")
     _tell_systemd("READY=1")
 
 
 def announce_stop() -> None:
-    """Tells systemd that a stop is under way."""
+    """Notifies systemd that the node is stopping."""
     _tell_systemd("STOPPING=1")
 
 
@@ -61,14 +61,14 @@ def _tell_systemd(state: str) -> None:
         try:
             sender.sendto(state.encode(), address)
         except OSError:
-            return  # nobody listens: serving matters more
+            return  # A failed notification must not stop the node.
 
 
 def reserve_address(parts: ExitStack, listen: str) -> str:
-    """Binds `listen` until `parts` end; returns it with a free port in the place of port 0.
+    """Binds `listen` until `parts` is closed. Returns the address, with a free port for port 0.
 
-    The socket does not listen itself, so that the native node of this process can at the same
-    address. Raises FailedPrecondition if somebody else listens there, or it cannot be bound.
+    The socket does not listen, so the native node of this process can bind the same address. Raises
+    FailedPrecondition if another process listens there, or the address cannot be bound.
     """
     host, port = split_address(listen)
     family = socket.AF_INET6 if ":" in host else socket.AF_INET

@@ -1,4 +1,4 @@
-"""What sysfs says about a machine's drives, cores and NUMA nodes."""
+"""Reads a machine's drives, cores and NUMA nodes from sysfs."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def parse_cores(text: str) -> frozenset[int]:
 
 @dataclass(frozen=True, slots=True)
 class Topology:
-    """A view of sysfs. What it cannot read is unknown, and never an error."""
+    """A reader of sysfs. Unreadable values are reported as unknown, and never raise."""
 
     sysfs: Path = Path("/sys")
     device_of: Callable[[Path], int] = device_number

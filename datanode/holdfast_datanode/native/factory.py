@@ -25,11 +25,10 @@ def native_node(
     flash_failed_file: Path,
     master_keys: Sequence[EncryptionKey] = (),
 ) -> Node:
-    """The engine and its server, not serving yet.
+    """Builds the native node, which does not serve yet.
 
-    flash_failed_file: made when the flash fails; where it is found, what the flash holds is not
-    trusted. Raises NodeError if memory cannot be had, or the flash cannot be used or is another
-    node's.
+    The node creates `flash_failed_file` when its flash fails, and distrusts the flash if that file
+    exists. Raises NodeError if memory is short, or the flash is unusable or another node's.
     """
     serving, flash = config.serving, config.flash
     encryption: dict[str, Any] = {"flash_master_keys": master_keys} if master_keys else {}

@@ -6,12 +6,12 @@ from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 SpaceTerms = tuple[int, int, int, int, int, bool]
-"""Of a space: tenant, bytes that a node stores of a block, ttl_s, priority, owners of a block,
-whether its blocks are durable."""
+"""A space's tenant, stored bytes per block, ttl_s, priority, owner count, and whether it is
+durable."""
 
 
 class Scheduling(Protocol):
-    """How the node shares its capacity among tenants."""
+    """The native node's methods for sharing its capacity among tenants."""
 
     def set_tenant_qos(self, tenant: int, weight: int, bytes_per_s: int, ops_per_s: int) -> None:
         """Sets a tenant's weight, and this node's share of its limits; 0 means no limit."""
@@ -24,34 +24,33 @@ class Scheduling(Protocol):
 
 
 class Serving(Scheduling, Protocol):
-    """What a new view of the cluster changes in the node that serves."""
+    """The native node's methods through which a new view of the cluster is applied."""
 
     def set_ticket_keys(self, keys: Sequence[tuple[int, bytes]]) -> None:
         """Replaces the (key id, 32-byte public key) pairs that tickets are checked with."""
 
     def set_route(self, epoch: int, group_count: int, owned: bytes) -> None:
-        """Installs which groups this node owns: a bitmap for each place, the first place first, bit
-        g of byte g // 8."""
+        """Sets the groups that this node owns, in the format of `Assignment.owned`."""
 
     def set_spaces_alive(self, spaces: Sequence[int]) -> None:
-        """After a start: drops what flash holds of any other space."""
+        """Drops the blocks on flash of all spaces but these. It is called once after a start."""
 
     def drop_space(self, space: int) -> None:
         """Drops every block of a space."""
 
     def set_tenant_limit(self, tenant: int, limit_bytes: int | None) -> None:
-        """Bounds what a tenant may hold here; None: nothing but the arena."""
+        """Limits the bytes that a tenant may store here. None removes the limit."""
 
     def retain_groups(self, group_count: int, keep: bytes, space_last: int) -> bool:
-        """Drops some blocks whose group's bit is not set, but of spaces with numbers above
-        `space_last`; True at the end of a walk over all."""
+        """Drops some blocks of groups outside `keep`, sparing spaces numbered above `space_last`.
+        Returns True when a pass over all blocks has ended."""
 
 
 class BlockMover(Protocol):
-    """What background work does with blocks. Each call is bounded."""
+    """The native node's methods for moving and dropping blocks. Each call does bounded work."""
 
     def retain_groups(self, group_count: int, keep: bytes, space_last: int) -> bool:
-        """As `Serving.retain_groups`."""
+        """See `Serving.retain_groups`."""
 
     def sweep(self) -> int:
         """Drops some expired blocks; returns how many."""
@@ -68,11 +67,11 @@ class BlockMover(Protocol):
         deadline_ms: int,
         spaces: Mapping[int, SpaceTerms],
     ) -> tuple[int, int, int]:
-        """Copies blocks of `groups` from a peer: (next cursor, 0 at the end; blocks; bytes)."""
+        """Copies some blocks from a peer. Returns (next cursor or 0 at the end, blocks, bytes)."""
 
 
 class Rebuilder(Protocol):
-    """How lost chunks are found and made anew. Each call is bounded."""
+    """The native node's methods for rebuilding lost chunks. Each call does bounded work."""
 
     def survey(
         self,
@@ -89,14 +88,14 @@ class Rebuilder(Protocol):
         torn_after_ms: int,
         deadline_ms: int,
     ) -> tuple[int, int, int, int, int]:
-        """Compares the cache blocks that owners of some groups hold: (next group, 0 at the end;
-        chunks missing here so far; chunks dropped; owners not heard; 0)."""
+        """Compares the cache blocks that the owners of some groups hold. Returns (next group or 0
+        at the end, chunks missing here so far, chunks dropped, owners that did not respond, 0)."""
 
     def rebuild(
         self, ticket: bytes, bytes_max: int, deadline_ms: int
     ) -> tuple[int, int, int, int, int, int]:
-        """Makes chunks anew: (still planned; made; their bytes; bytes read for them; failed; left
-        out for want of room)."""
+        """Rebuilds some chunks. Returns (chunks still planned, chunks rebuilt, their bytes, bytes
+        read, chunks that failed, chunks skipped for lack of room)."""
 
     def catch_up(self, peer_address: str, peer_node: int, ticket: bytes, deadline_ms: int) -> int:
-        """Drops what a peer was told to delete and this node was not; returns how many blocks."""
+        """Applies the deletes that a peer got and this node missed. Returns the blocks dropped."""

@@ -1,4 +1,4 @@
-"""A bandwidth that background work stays within."""
+"""A bandwidth limit for background work."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 
 class Budget:
-    """Bytes a second with a burst of `burst_s` seconds' worth. Workers may share one."""
+    """A token bucket that allows a burst of `burst_s` seconds. Workers may share one."""
 
     def __init__(
         self,
@@ -24,11 +24,11 @@ class Budget:
         self._lock = threading.Lock()
 
     def spend(self, nbytes: int) -> None:
-        """Notes bytes that were moved."""
+        """Charges the budget for bytes that were transferred."""
         with self._lock:
             start_s = max(self._spent_until_s, self._monotonic_s() - self._burst_s)
             self._spent_until_s = start_s + nbytes / self._bytes_per_s
 
     def rest_s(self) -> float:
-        """Seconds to rest before more may be moved; 0: none."""
+        """Returns the seconds to wait before the next transfer, which may be 0."""
         return max(0.0, self._spent_until_s - self._monotonic_s())

@@ -6,11 +6,11 @@ from holdfast_datanode.native.interface import BlockMover
 from holdfast_kvstore.runtime.jobs import Job
 
 _SWEEPS = 64
-"""Sweeps of one step: each looks at some thousand slots, and the index may have millions."""
+"""The sweeps per step. Each checks a few thousand index slots, of possibly millions."""
 
 
 class ExpireWorker(Job):
-    """Sweeps at an interval, without a rest while there is something to drop."""
+    """Sweeps the index at an interval, and continuously while it finds expired blocks."""
 
     name = "expire"
 
@@ -21,11 +21,11 @@ class ExpireWorker(Job):
         self._expired = 0
 
     def work(self) -> float:
-        """A bounded part of the index."""
+        """Sweeps a bounded part of the index."""
         dropped = sum(self._blocks.sweep() for _ in range(_SWEEPS))
         self._expired += dropped
         return 0 if dropped else self._interval_s
 
     def status(self) -> dict[str, int]:
-        """Blocks dropped since start."""
+        """Returns the number of blocks dropped since the start."""
         return {"blocks_expired": self._expired}

@@ -1,4 +1,4 @@
-"""Raises the flash's mark after durable blocks have changed, so that older images differ."""
+"""Raises the flash's mark, a counter by which the cluster recognizes an old image of the flash."""
 
 from __future__ import annotations
 
@@ -14,32 +14,32 @@ _CHANGES = ("flash_durable_used_bytes", "flash_tombstones")
 
 
 class FlashMarkWorker(Job):
-    """A node without durable blocks or tombstones writes no mark."""
+    """Raises the mark after durable data has changed. A node without any writes no mark."""
 
     name = "mark"
 
     def __init__(
         self, node: Node, known: int, corruption_file: Path, *, accepts_old_image: bool
     ) -> None:
-        """known: the mark that the cluster has of this flash."""
+        """`known` is the mark that the cluster has recorded for this flash."""
         super().__init__()
         self._node, self._accepts_old_image = node, accepts_old_image
         self.mark = known
-        """What heartbeats report. It is never ahead of stable storage, except on an old image."""
+        """The mark that heartbeats report. Only on an old image is it ahead of the stored one."""
         self._marked: tuple[int, ...] = (0,) * len(_CHANGES)
         self._corruption_file = corruption_file
         self.had_corruption = corruption_file.exists()
-        """It is kept on this node too, because the node may restart before it has reported it."""
+        """Whether the node ever dropped a corrupt block. A file keeps this across restarts."""
 
     def note_corruption(self, dropped_blocks: int) -> None:
-        """Takes the number of corrupt blocks that the node has dropped since it started."""
+        """Records corruption, given the corrupt blocks dropped since the node started."""
         if dropped_blocks and not self.had_corruption:
             self.had_corruption = True
             with suppress(OSError):
                 self._corruption_file.touch()
 
     def work(self) -> float:
-        """One look."""
+        """Raises the mark if the durable usage or the tombstones have changed."""
         stats, own = self._node.stats(), self._node.flash_mark()
         state = tuple(stats.get(name, 0) for name in _CHANGES)
         if own is None or (own < self.mark and not self._accepts_old_image):
@@ -51,5 +51,4 @@ class FlashMarkWorker(Job):
         return _LOOK_S
 
     def status(self) -> dict[str, int]:
-        """It has no counters."""
         return {}

@@ -1,4 +1,4 @@
-"""Notes when the flash fails, so that the next start does not trust what lies there."""
+"""Records a failure of the flash, so that the next start does not trust its contents."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ _ERRORS = ("flash_write_errors", "flash_sync_errors", "flash_read_errors")
 
 
 class FlashWatch(Job):
-    """Looks at the native node's statistics. Deletes may not reach a flash that has failed: blocks
-    found there after a restart may be deleted ones.
+    """Watches for flash failures. Deletes may not reach a failed flash, so after a restart it may
+    hold deleted blocks.
 
-    The native node makes the file at once, before a delete is answered; this adds the figures.
+    The native node creates the file before it answers a delete. This job adds the error counts.
     """
 
     name = "flash"
@@ -34,7 +34,7 @@ class FlashWatch(Job):
         self._silent = False
 
     def work(self) -> float:
-        """One look."""
+        """Checks the native node's statistics, and logs any change of the flash's state."""
         stats = self._stats()
         errors = {name: int(stats.get(name, 0)) for name in _ERRORS}
         if stats.get("flash_failed", 0) and not self._failed:
@@ -48,5 +48,5 @@ class FlashWatch(Job):
         return _LOOK_S
 
     def status(self) -> dict[str, int]:
-        """Whether it has failed since the start, and whether it answers now."""
+        """Returns whether the flash has failed since the start, and whether it is unresponsive."""
         return {"failed": int(self._failed), "silent": int(self._silent)}

@@ -13,9 +13,9 @@ _INTERVAL_S = 0.5
 
 
 class LagFile(Job):
-    """Keeps a file that exists, and gives the reason, while the node has not caught up.
+    """Maintains a file that exists, with the reason, while the node has not caught up.
 
-    The file marks the lag and not its absence, so that one probe also serves earlier releases.
+    The file marks lag instead of readiness, so that one probe also works with earlier releases.
     """
 
     name = "lag"
@@ -50,7 +50,7 @@ class LagFile(Job):
         return "" if is_ready else self._missing_redundancy()
 
     def _missing_redundancy(self) -> str:
-        """Finds gaps that no pod shows, such as the former id of a node that has a new disk."""
+        """Describes lost redundancy that no pod's status shows, such as a replaced node's id."""
         cluster_map, spaces = self._view.map, self._view.spaces
         assert cluster_map is not None, "an assignment comes from a map"
         owners = [cluster_map.nodes[slot] for slot in sorted(cluster_map.owning_slots)]

@@ -25,32 +25,32 @@ from holdfast_native import NativeError
 _log = structlog.get_logger(__name__)
 _MIB = 1 << 20
 _REPORT_AGAIN_S = 3.0
-"""A report may be lost, or come while other owners of the group are not done."""
+"""The interval for repeating a report, which may be lost or precede those of other owners."""
 _NEWER_MAP_S = 0.2
-"""A report is refused while this node has not seen the newest map; that comes soon."""
+"""The retry delay for a report that was refused because this node's map is outdated."""
 _DURABLE_LOOK_S = 0.2
-"""How often a group that waits for its durable blocks is looked at."""
+"""How often to check a group that waits for its durable blocks."""
 _REST_SHARE_MAX = 9
-"""Longest pause after a step that failed, in times of how long it took."""
+"""The longest pause after a failed step, as a multiple of that step's duration."""
 
 Report = Callable[[int, list[int]], None]
-"""(epoch of the map, groups taken over); raises HoldfastError."""
+"""Reports backfilled groups, given the map's epoch and their numbers. Raises HoldfastError."""
 
 
 class DurableProgress(Protocol):
-    """How far the repair worker, which takes over durable blocks, has come."""
+    """The progress of the repair worker, which backfills the durable blocks."""
 
     @property
     def complete(self) -> npt.NDArray[np.int64]:
-        """int64[group_count]: the epoch of the newest survey that left each group complete."""
+        """For each group, the epoch of the newest survey that left it complete."""
 
     def status(self) -> Mapping[str, int]:
-        """Its progress counters, including `blocks_taken` and `bytes_taken`."""
+        """Returns the progress counters, including `blocks_taken` and `bytes_taken`."""
 
 
 @dataclass
 class _Pass:
-    """One walk over what a previous owner holds of some groups."""
+    """One pass over the blocks that a previous owner holds of some groups."""
 
     source: Source
     groups: frozenset[int]
@@ -62,12 +62,12 @@ class _Pass:
 
 
 class RebalanceWorker(Job):
-    """Empties the list of previous owners of every group that this node owns, in bounded time.
+    """Backfills the cache blocks of each group that has moved to this node, in bounded time.
 
-    This worker copies cache blocks. A previous owner that is gone, or that cannot be read within
-    the bounds of the configuration, is given up: what only it held is lost to the cache. Of blocks
-    that are cut, chunks are taken over from the owner that left the row to this node only. A group
-    is reported once that is done and the repair worker has found its durable blocks complete.
+    A previous owner that is gone, or unreadable within the configured limits, is abandoned, and the
+    blocks that only it held are lost. Erasure-coded chunks come only from the owner that this node
+    replaces. A group is reported once its cache blocks are copied and the repair worker has found
+    its durable blocks complete.
     """
 
     name = "move"
@@ -103,10 +103,10 @@ class RebalanceWorker(Job):
         """The epoch in which each pending group was first seen pending."""
         self._lock = threading.Lock()
         self._lasting: Mapping[Source, frozenset[int]] | None = None
-        """Groups to take over that every view has named since the last one that was adopted."""
+        """The moves that every view since the last adopted one has contained."""
 
     def wake(self) -> None:
-        """Notes what each view ends, also those that no step gets to see."""
+        """Records which moves a new view has ended, because `work` may skip that view."""
         assignment = self._view.assignment
         if assignment is not None:
             with self._lock:
@@ -123,8 +123,7 @@ class RebalanceWorker(Job):
         }
 
     def status(self) -> dict[str, int]:
-        """Blocks and bytes copied, groups reported, previous owners given up or awaited for their
-        durable blocks, groups pending."""
+        """Returns the counters of this worker, including the durable blocks that repair copied."""
         assignment, durable = self._assignment, self._durable.status()
         progress = self._progress | {"awaited": 0, "groups_pending": 0}
         for name in ("blocks_taken", "bytes_taken"):
@@ -139,7 +138,7 @@ class RebalanceWorker(Job):
         return progress
 
     def work(self) -> float | None:
-        """One step of one pass, or one report."""
+        """Runs one step of one pass, or sends one report."""
         assignment = self._view.assignment
         if assignment is None:
             return None
@@ -159,20 +158,20 @@ class RebalanceWorker(Job):
         return None if self._report_at_s is None else max(0.0, self._report_at_s - now_s)
 
     def _adopt(self, assignment: Assignment) -> None:
-        """Starts passes for what is new; those under way go on without the groups that are over.
+        """Starts passes for new moves, and removes the moves that have ended from running passes.
 
-        A group that left and came back is begun anew: what was taken of it before is dropped, and
-        what a node that is no longer its previous owner has of it may have been deleted since.
+        A group that left and came back starts over. Its earlier blocks have been dropped, and a
+        node that is no longer its previous owner may have missed deletes.
         """
         if self._assignment is not None and self._assignment.group_count != assignment.group_count:
-            # Groups were split: the old numbers name other blocks.
+            # Groups were split, so the old group numbers no longer mean the same blocks.
             self._passes, self._taken, self._reported_at_s = {}, {}, {}
             self._pending_since = {}
         self._assignment = assignment
         self._report_at_s = self._monotonic_s()
         with self._lock:
             lasting = self._lasts(assignment)
-            # With a newer view there already, what lasts up to that is known as well.
+            # If a newer view has already arrived, keep the result for its adoption.
             self._lasting = None if assignment is self._view.assignment else lasting
         for source, pass_ in self._passes.items():
             pass_.groups &= lasting.get(source, frozenset())
@@ -246,7 +245,7 @@ class RebalanceWorker(Job):
             self._finish(assignment, pass_)
 
     def _spaces_of(self, source: Source) -> dict[int, SpaceTerms]:
-        """The cache spaces of which this node takes over from the source."""
+        """Returns the cache spaces that this node backfills from a source."""
         cut = self._view.cut
         cached = ((n, terms) for n, terms in self._view.spaces.items() if not terms[5])
         if source.owners:
@@ -261,7 +260,7 @@ class RebalanceWorker(Job):
         now_s = self._monotonic_s()
         if pass_.failed_in_a_row >= self._config.move_tries_max:
             self._give_up(assignment, pass_, f"{pass_.failed_in_a_row} steps in a row failed")
-        # Other sources wait for one that hangs: the longer it took, the longer it is left alone.
+        # A hanging source delays the others, so its pause grows with the time the step took.
         rest_s = min(pass_.failed_in_a_row, _REST_SHARE_MAX) * (now_s - begun_s)
         again_s = now_s + max(rest_s, self._config.move_retry_ms / 1000)
         for each in self._passes.values():
@@ -282,7 +281,7 @@ class RebalanceWorker(Job):
         del self._passes[pass_.source]
         self._taken[pass_.source] |= pass_.groups & assignment.moves[pass_.source]
         self._report_at_s = self._monotonic_s()
-        # A changed map may have added groups to this source while the pass was under way.
+        # A changed map may have added groups to this source while the pass was running.
         self._begin_passes(assignment)
 
     def _durable_epochs(self, assignment: Assignment) -> dict[int, int]:

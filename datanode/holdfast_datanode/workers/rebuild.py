@@ -22,40 +22,40 @@ _log = structlog.get_logger(__name__)
 _MIB = 1 << 20
 _STEP_DEADLINE_MS = 5_000
 _SETTLE_S = 0.5
-"""From a new map to the survey that it asks for: maps come in bursts."""
+"""The delay from a new map to its survey, because maps come in bursts."""
 _REST_SHARE = 9
-"""Rest after a survey, in times of its length: maps may change all the time while groups move."""
+"""The pause after a survey, as a multiple of its duration. Moving groups cause many new maps."""
 _BURST_S = 0.02
-"""Of the budget: a longer one at full speed is what callers would notice."""
+"""The burst of the rebuild budget. Clients would notice a longer one at full speed."""
 _NEVER_MS = 1 << 62
 _AGAIN_S_MIN = 2.0
-"""Pause after chunks could not be made anew, or owners not be asked; it doubles."""
+"""The first retry delay after a rebuild failed or an owner did not respond. It then doubles."""
 _TICK_S = 0.25
-"""Longest wait: one that takes much longer says that the process stood still."""
+"""The longest wait between steps, so that a late step reveals a stall of the process."""
 _STANDSTILL_S = 0.2
-"""Clients put without a node that is silent for so long."""
+"""A stall of this length may make clients write without this node."""
 _RETURN_S = 5.0
-"""From a standstill to the survey that it asks for: clients are back by then."""
+"""The delay from a stall to its survey. By then, clients use this node again."""
 _EARLY_SHARE = 10
-"""How many times as often as regular ones they may begin: a busy machine is always late."""
+"""Stalls start surveys at most this many times per interval, as a busy machine stalls often."""
 
 
 def rebuild_budget(
     config: WorkersConfig, monotonic_s: Callable[[], float] = time.monotonic
 ) -> Budget:
-    """The bandwidth for rebuilding, of cache and durable blocks together."""
+    """Returns the bandwidth limit that the rebuilds of cache and durable blocks share."""
     return Budget(config.rebuild_mib_per_s * _MIB, monotonic_s, _BURST_S)
 
 
 @dataclass
 class _Survey:
-    """One look at this node's groups, in several steps, by one map."""
+    """One survey of this node's groups under one map. It takes several steps."""
 
     map: ClusterMap
     groups: bytes
-    """Bitmap of those that are looked at."""
+    """The bitmap of the groups that are surveyed."""
     away: int
-    """Previous owners that do not serve, of one group at most."""
+    """The most previous owners of any one group that are not serving."""
     next_group: int = 0
     unheard: int = 0
 
@@ -75,12 +75,12 @@ class _Survey:
 
 @dataclass
 class _Outcome:
-    """What became of one plan."""
+    """The results of one survey and of the rebuild that it planned."""
 
     begun_s: float = 0.0
     unheard: int = 0
     epoch: int = 0
-    """Of the survey's map; 0 if that map says that this node is down."""
+    """The epoch of the survey's map, or 0 if that map says that this node is down."""
     made: int = 0
     nbytes: int = 0
     failed: int = 0
@@ -88,12 +88,11 @@ class _Outcome:
 
 
 class RebuildWorker(Job):
-    """Surveys this node's groups, makes anew what it lacks, and looks again until all is there.
+    """Surveys this node's groups and rebuilds the missing chunks, until none is missing.
 
-    A survey begins whenever the cluster map has changed (a node came back empty, moves ended), soon
-    after this process stood still (clients put without it meanwhile), and else at an interval.
-    Groups that still move are left out, because what they lack is on its way. Nothing is kept
-    between surveys, so a node that is killed goes on where it was.
+    A survey begins after each change of the cluster map, soon after a stall of this process (during
+    which clients wrote without it), and otherwise at an interval. Groups that are still moving are
+    left to the backfill. No state is kept between surveys, so a restart loses no progress.
     """
 
     name = "rebuild"
@@ -109,7 +108,7 @@ class RebuildWorker(Job):
         durable_status: Callable[[], Mapping[str, int]] = dict,
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        """durable_status: the repair worker's; they count in this worker's status, too."""
+        """`durable_status` returns the repair worker's counters, which `status` adds in."""
         super().__init__()
         self._node = node
         self._view = view
@@ -123,10 +122,10 @@ class RebuildWorker(Job):
         self._again_s = _AGAIN_S_MIN
         self._next_step_s = math.inf
         self._surveyed: _Survey | None = None
-        """The one that is under way."""
+        """The survey that is in progress."""
         self.passed_epoch = 0
-        """Of the last map under which the node rebuilt what it could. A full or busy cache may
-        always lack some chunks."""
+        """The epoch of the last map under which the node rebuilt what it could. A full or busy
+        cache may always lack some chunks."""
         self._planned = 0
         self._outcome = _Outcome()
         self._progress = {
@@ -140,12 +139,12 @@ class RebuildWorker(Job):
         }
 
     def status(self) -> dict[str, int]:
-        """Since start, but `chunks_missing`: as the last survey found."""
+        """Returns counters since the start, except that `chunks_missing` is of the last survey."""
         durable = self._durable_status()
         return {name: count + durable.get(name, 0) for name, count in self._progress.items()}
 
     def work(self) -> float | None:
-        """One step of a survey, or of making chunks anew."""
+        """Runs one step of a survey or of a rebuild."""
         now_s = self._monotonic_s()
         if now_s - self._next_step_s > _STANDSTILL_S:
             soonest_s = self._begun_s + self._config.rebuild_interval_s / _EARLY_SHARE
@@ -192,7 +191,7 @@ class RebuildWorker(Job):
             survey.next_group,
             view.spaces,
             view.cut,
-            # Where a previous owner is away others cannot know what it has.
+            # Drop no orphans while a previous owner is away, as it may have the other chunks.
             _NEVER_MS if survey.away else self._config.leftover_after_s * 1000,
             self._config.torn_after_s * 1000,
             _STEP_DEADLINE_MS,
@@ -240,8 +239,8 @@ class RebuildWorker(Job):
         return 0
 
     def _finish(self) -> None:
-        """Decides when to look again: at once to see whether all is there, later for what could not
-        be had. What needs room that others have is left until the next regular survey."""
+        """Schedules the next survey: at once to confirm a rebuild, or with a backoff after
+        failures. Chunks that found no room wait for the next regular survey."""
         outcome, now_s = self._outcome, self._monotonic_s()
         if outcome.without_room or not outcome.unheard:
             self.passed_epoch = outcome.epoch

@@ -1,4 +1,4 @@
-"""Drops blocks of groups that this node no longer has anything to do with."""
+"""Drops the blocks of groups that have moved away from this node."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from holdfast_kvstore.runtime.jobs import Job
 from holdfast_proto.recovery_pb2 import NodeKnowledge
 
 _PASSES = 2
-"""A put that was let in before the route changed may commit after the first pass."""
+"""Two passes are needed, as a put admitted before the route changed may commit after the first."""
 _REST_S = 0.001
-"""Between two steps: a new view that waits for this one to be let go would hardly ever get in."""
+"""The pause between steps, so that a thread that applies a new view can get the view's lock."""
 
 
 class ReleaseWorker(Job):
-    """Keeps blocks of groups that the map gives to this node, now or before the moves are done.
+    """Drops the blocks of all groups except those that this node owns or is handing over.
 
-    What goes elsewhere stays for a while: clients that have not seen the newest map still read it.
+    They stay for `delay_ms`, because clients that have not seen the newest map still read them.
     Each map is passed to `store` first, so that a restored cluster can learn where the blocks went.
     """
 
@@ -47,7 +47,7 @@ class ReleaseWorker(Job):
         self._passes = 0
 
     def work(self) -> float | None:
-        """One bounded sweep over the index, if the map asks for another set than before."""
+        """Sweeps a bounded part of the index, if the set of groups to keep has changed."""
         with self._view.held() as assignment:
             known, is_recovering = self._view.knowledge, self._view.is_recovering
         if known is not None and known is not self._stored:
@@ -65,7 +65,7 @@ class ReleaseWorker(Job):
         if rest_s > 0:
             return rest_s
         with self._view.held() as present:
-            # By an older map than this node serves by it would drop what was put here since.
+            # Never sweep with an outdated assignment, which would drop newly written blocks.
             done = present is assignment and self._blocks.retain_groups(*wanted)
         if not done:
             return _REST_S
@@ -75,5 +75,5 @@ class ReleaseWorker(Job):
         return self._delay_s if self._passes_left else None
 
     def status(self) -> dict[str, int]:
-        """Passes over the index since start."""
+        """Returns the number of passes over the index since the start."""
         return {"passes": self._passes}

@@ -26,19 +26,19 @@ _log = structlog.get_logger(__name__)
 _MIB = 1 << 20
 _STEP_DEADLINE_MS = 5_000
 _TICK_S = 0.25
-"""Longest wait between two looks at what the native node has found out by itself."""
+"""The longest wait between two polls of the repair needs that the native node has detected."""
 _SETTLE_S = 0.2
-"""From a new map to the survey that it asks for: maps come in bursts."""
+"""The delay from a new map to its survey, because maps come in bursts."""
 _SUSPECT_S = 1.0
-"""From a sign of a missed write to its survey: most such writes are only still on their way."""
+"""The delay from a sign of a missed write to its survey. Most such writes are merely in flight."""
 _RETURN_S = 3.0
-"""From a lapse of the lease to its survey: clients use this node again by then."""
+"""The delay from a lapse of the node lease to its survey. By then, clients use this node again."""
 _TOMBSTONES_S = 10.0
-"""Between surveys while tombstones take more than half of their room."""
+"""The interval of surveys while tombstones fill more than half of their space."""
 _BACKOFF = Backoff(1.0, 30.0)
-"""Pause after a survey that left groups incomplete; it doubles."""
+"""The growing pause after a survey that left groups incomplete."""
 _REST_SHARE = 9
-"""Rest after a survey, in times of its length: maps may change all the time while groups move."""
+"""The pause after a survey, as a multiple of its duration. Moving groups cause many new maps."""
 _PLAN_S_MIN = 10.0
 """How long a plan is worked on before a survey that has become due replaces it."""
 
@@ -53,12 +53,12 @@ class RepairBudgets:
 
 @dataclass
 class _Round:
-    """One survey, and then the work on its plan."""
+    """One survey, and then the fetching of what it found missing."""
 
     survey: DurableSurvey | None
-    """None once it has ended."""
+    """The survey in progress, or None once it has ended."""
     epoch: int
-    """Of its map; 0 if that map says that this node is down."""
+    """The epoch of the survey's map, or 0 if that map says that this node is down."""
     since_s: float
     """When the survey began, and later when it ended."""
     is_move: bool = False
@@ -66,7 +66,7 @@ class _Round:
 
 
 class RepairWorker(Job):
-    """Rebuilds what a disk lost, applies missed writes and takes groups over, all in one way.
+    """Rebuilds lost durable blocks, applies missed writes and backfills groups, all by surveys.
 
     A survey compares records with the other nodes and plans what to fetch. It covers all groups
     when the map has changed, after missed writes and at an interval, and single groups when they
@@ -119,7 +119,7 @@ class RepairWorker(Job):
 
     @property
     def complete(self) -> npt.NDArray[np.int64]:
-        """int64[group_count]: the epoch of the newest survey that left each group complete."""
+        """For each group, the epoch of the newest survey that left it complete."""
         return self._complete
 
     def status(self) -> dict[str, int]:
@@ -127,7 +127,7 @@ class RepairWorker(Job):
         return self._progress | {"groups_incomplete": int(self._incomplete.sum())}
 
     def work(self) -> float | None:
-        """One step of a survey, or of fetching what it found missing."""
+        """Runs one step of a survey, or of fetching what the survey found missing."""
         round_ = self._round
         if round_ is not None and round_.survey is not None:
             self._survey(round_, round_.survey)
@@ -146,7 +146,7 @@ class RepairWorker(Job):
         return min(due_s - now_s, _TICK_S)
 
     def _note_news(self, map_: ClusterMap, now_s: float) -> None:
-        """Brings the next survey forward for whatever has happened since the last look."""
+        """Schedules an earlier survey for new maps, lapses, missed writes and damaged blocks."""
         if map_ is not self._map:
             self._map, self._owned = map_, owned_groups(map_, self._view.node)
             if map_.group_count != len(self._complete):
@@ -197,7 +197,7 @@ class RepairWorker(Job):
         if not has_ended:
             return
         now_s = self._monotonic_s()
-        # The time that was spent waiting for a silent node has cost nobody anything.
+        # Skip the pause if a node did not respond, as waiting for it caused no load.
         self._rested_s = now_s + (0 if unheard else _REST_SHARE * (now_s - round_.since_s))
         round_.survey, round_.since_s = None, now_s
         self._progress["surveys"] += 1

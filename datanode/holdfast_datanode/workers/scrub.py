@@ -1,4 +1,4 @@
-"""Reads every block that is stored now and then, and drops those with wrong bytes."""
+"""Reads every stored block periodically, and drops those whose checksum does not match."""
 
 from __future__ import annotations
 
@@ -12,25 +12,24 @@ from holdfast_kvstore.runtime.jobs import Job
 
 _STEP_BYTES = 4 << 20
 _REST_S_MAX = 60.0
-"""Longest rest between two steps: what a node holds may grow meanwhile."""
+"""The longest pause between two steps, because the amount of data may grow meanwhile."""
 _OVERDUE_PASS_S = 0.001
 _PASSES_WITHIN = 2
-"""Passes in the time in which every block is to be read: one that was written right behind the
-first pass is read by the second."""
+"""The passes per `within_s`. A block written just behind one pass is read by the next."""
 
 
 class Scrubbing(Protocol):
-    """What the native node does for this worker."""
+    """The part of the native node that the scrubber uses."""
 
     def scrub(self, cursor: int, bytes_max: int) -> tuple[int, int, int, int]:
-        """Reads blocks: (next cursor, 0 at the end; blocks; bytes; blocks that were dropped)."""
+        """Verifies some blocks. Returns (next cursor or 0 at the end, blocks, bytes, dropped)."""
 
     def stats(self) -> Mapping[str, Any]:
-        """Gauges by name; `used_bytes` and `flash_used_bytes` are those of all blocks."""
+        """Returns the node's statistics, including `used_bytes` and `flash_used_bytes`."""
 
 
 class ScrubWorker(Job):
-    """Goes over all blocks again and again, as slowly as the time for it permits."""
+    """Verifies all blocks in repeated passes, as slowly as `within_s` permits."""
 
     name = "scrub"
 
@@ -43,8 +42,8 @@ class ScrubWorker(Job):
         *,
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        """stamp: a file that is as old as the last whole pass. A restart numbers blocks anew, so
-        the pass begins again, but has only what is left of its time."""
+        """The modification time of `stamp` is that of the last complete pass. After a restart, the
+        pass starts over, but gets only the rest of its time."""
         super().__init__()
         self._node = node
         self._pass_s = within_s / _PASSES_WITHIN
@@ -62,13 +61,13 @@ class ScrubWorker(Job):
         self._is_damage_reported = self._is_urgent = False
 
     def hurry(self) -> None:
-        """Has a whole pass made at full speed, unless one is under way: damage seldom comes alone,
-        and chunks that nobody reads would otherwise count as redundancy for days."""
+        """Starts a pass at full speed, unless one is running. Damage tends to affect many blocks,
+        and unread corrupt chunks would otherwise count as redundancy for days."""
         self._is_damage_reported = not self._is_urgent
         self.wake()
 
     def work(self) -> float:
-        """A few megabytes; rests as long as the pace demands."""
+        """Verifies a few megabytes, and returns the pause that keeps to the planned rate."""
         if self._is_damage_reported:
             self._cursor, self._is_urgent, self._is_damage_reported = 0, True, False
         self._cursor, blocks, nbytes, corrupt = self._node.scrub(self._cursor, _STEP_BYTES)
@@ -99,12 +98,11 @@ class ScrubWorker(Job):
             return 0.0
 
     def _touch(self) -> None:
-        with contextlib.suppress(OSError):  # a full disk is no reason not to scrub
+        with contextlib.suppress(OSError):  # A full disk must not stop the scrubbing.
             self._stamp.touch()
 
     def status(self) -> dict[str, int]:
-        """Since start: passes over all blocks, what was read, what was dropped; and how long the
-        last pass took, seconds."""
+        """Returns the counters since the start, and the duration of the last pass in seconds."""
         return {
             "passes": self._passes,
             "blocks_read": self._blocks,

@@ -76,4 +76,4 @@ ROUTES: dict[str, tuple[tuple[Role, ...], Callable[[Call], object]]] = {
     "GET changes/patch": (_ANY_KEY, review.patch),
     "POST changes/merge": (_ANY_KEY, review.merge),
 }
-"""By method and path below /api/: who may call it, and the function that returns the response."""
+"""Maps a method and a path below /api/ to the permitted roles and the handler."""

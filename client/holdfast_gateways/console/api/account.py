@@ -11,12 +11,12 @@ from holdfast_gateways.console.sessions import Role, Session
 
 
 def identity(of: Session) -> dict[str, Any]:
-    """Returns who is logged in."""
+    """Returns the role, the tenant and the access key of a session."""
     return {"role": of.role.value, "tenant": of.tenant, "access_key": of.access_key}
 
 
 def session(call: Call) -> object:
-    """Returns who is logged in, unless the cluster refuses the key by now."""
+    """Returns the session's identity. Raises if the cluster no longer accepts its key."""
     try:
         if isinstance(call.client, AdminClient):
             call.client.status()

@@ -14,7 +14,7 @@ _FILTERS = ("tenant", "category", "outcome", "actor", "subject", "action", "volu
 
 
 def page(call: Call) -> object:
-    """Returns the newest matching records before the cursor, and the logs that lost some."""
+    """Returns the newest matching records before the cursor, and the logs that evicted records."""
     log, arguments = call.client.audit, call.arguments
     filters: dict[str, Any] = {name: arguments.text(name).strip() for name in _FILTERS}
     if seconds := arguments.seconds("since"):
@@ -40,7 +40,7 @@ def page(call: Call) -> object:
 
 
 def verify(call: Call) -> object:
-    """Checks the hash chains."""
+    """Checks the hash chains of the audit log."""
     report = call.client.audit.verify()
     return {"records": report.records, "problems": report.problems[:100]}
 
@@ -51,7 +51,7 @@ def settings(call: Call) -> object:
 
 
 def configure(call: Call) -> object:
-    """Changes it."""
+    """Changes the tenant's audit settings."""
     level, statements = call.arguments.text("default_level"), call.arguments.text("statements")
     check_choice("statements", statements, ("on", "off"))
     return plain(call.cluster.audit.configure(default_level=level, statements=statements == "on"))

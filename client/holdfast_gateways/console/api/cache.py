@@ -1,4 +1,4 @@
-"""A tenant's KV cache: its spaces by model, their hit rates, and the curve."""
+"""A tenant's KV cache: its spaces by model, and its hit rates now and at other sizes."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from holdfast_gateways.console.api.call import Call, plain
 from holdfast_proto import meta_pb2 as pb
 
 _FIELD = r'"{}":"([^"]*)'
-"""A text in the JSON of an engine's fingerprint, which may be cut off."""
+"""Matches a string field in the JSON of an engine's fingerprint, which may be truncated."""
 _ENGINE_NAME = re.compile(r"(.+?)(\.l\d+-\d+\..*|\.\d+-layers\..*|\.tier)?-[0-9a-f]{32}")
-"""The name of an engine's space: a prefix with the model's type, the shard, and a digest."""
+"""Matches an engine's space name: a prefix with the model type, the KV shard, and a digest."""
 
 
 def describe(call: Call) -> object:
-    """Returns the report of a tenant: for an operator, by default the first that has spaces."""
+    """Returns a tenant's cache report. For operators, the default is the first with spaces."""
     client, names = call.client, []
     if isinstance(client, Cluster):
         report, spaces = client.cache_report(), client.describe_spaces(usage=True)
@@ -33,7 +33,7 @@ def describe(call: Call) -> object:
 
 
 def model_of(space: pb.SpaceInfo) -> str:
-    """Returns a label that the spaces of one model share, such as those of its shards.
+    """Returns a label that all spaces of one model share, such as those of its KV shards.
 
     Most engines identify a model by its weights, and have only its type in the space's name.
     """

@@ -1,4 +1,4 @@
-"""What a function of the API gets, and the conversion of what it returns."""
+"""The argument that each API handler receives, and the conversion of results to JSON."""
 
 from __future__ import annotations
 
@@ -43,11 +43,11 @@ class Arguments:
         return self._parsed(name, _whole_number)
 
     def size(self, name: str) -> int:
-        """Returns the bytes of a size such as `10 GiB`, or of a rate; 0 for an empty field."""
+        """Parses a size such as `10 GiB`, or a rate, into bytes. An empty field gives 0."""
         return self._parsed(name, lambda text: parse_size(text.removesuffix("/s")))
 
     def seconds(self, name: str) -> int:
-        """Returns the seconds of a duration such as `7d`; 0 for an empty field."""
+        """Parses a duration such as `7d` into seconds. An empty field gives 0."""
         return self._parsed(name, parse_whole_duration)
 
     def _parsed(self, name: str, parse: Callable[[str], int]) -> int:

@@ -16,7 +16,7 @@ _RETRY_S = 0.4
 
 
 def describe(call: Call) -> object:
-    """Returns the status. It has no traffic while there is no leader."""
+    """Returns the cluster's status. Traffic figures are missing while there is no leader."""
     status = _confirmed_status(call.admin)
     values = plain(status)
     for node, shown in zip(status.nodes, values["nodes"], strict=True):
@@ -28,7 +28,7 @@ def describe(call: Call) -> object:
 
 
 def _confirmed_status(admin: AdminClient) -> pb.StatusReply:
-    """Raft's leader briefly marks every peer as inactive at each quorum check."""
+    """Retries while a member looks unreachable, as all do briefly at Raft's quorum check."""
     for _ in range(_ATTEMPTS - 1):
         status = admin.status()
         if all(member.reachable for member in status.members):
@@ -57,7 +57,7 @@ def undrain(call: Call) -> None:
 
 
 def describe_sites(call: Call) -> object:
-    """Returns links, shared volumes and policies; no local site in a cluster that is not one."""
+    """Returns peer sites, shared volumes and policies. `local` is None if this is not a site."""
     sites = call.admin.sites.list()
     if not sites.HasField("local"):
         return {"local": None}

@@ -20,7 +20,7 @@ _ID, _SECRET, _TOKEN = (
 
 @dataclass(frozen=True, slots=True)
 class _Target:
-    """What a snippet connects to. Each text is quoted where a snippet uses it."""
+    """The gateway or cluster that a snippet connects to. Snippets must quote these strings."""
 
     address: str
     tls: bool
@@ -138,11 +138,11 @@ _CLIENTS = (
     ("Mount", "", _mount),
     ("vLLM", "", _vllm),
 )
-"""The title, the gateway and the snippet. Those without a gateway reach the metadata nodes."""
+"""Each client's title, gateway and snippet. One without a gateway calls the metadata nodes."""
 
 
 def list_all(call: Call) -> object:
-    """Returns each kind of client. Only a volume that exists gets from a link into a snippet."""
+    """Returns a snippet for each kind of client. A volume that does not exist is ignored."""
     cluster, upstream, wanted = call.cluster, call.upstream, call.arguments.text("volume")
     volumes = [it.name for it in cluster.describe_volumes()]
     volume = wanted if wanted in volumes else next(iter(volumes), "VOLUME")

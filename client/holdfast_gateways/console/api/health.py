@@ -1,4 +1,4 @@
-"""Says what is wrong with a cluster, and what to do about it."""
+"""Finds the problems in a cluster's status, and gives advice for each."""
 
 from __future__ import annotations
 

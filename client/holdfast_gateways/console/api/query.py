@@ -13,11 +13,11 @@ from holdfast_kvstore.sql.sql_values import rows_of, spreadsheet_lines, text_of
 _ROWS_MAX = 200
 _BYTES_MAX = 4 << 20
 _VALUES_MAX = 1 << 20
-"""That become text. Nulls and booleans take almost none of a result's bytes."""
+"""The most values to convert to text. The byte limit misses nulls and booleans, which are tiny."""
 _NAME_CHARACTERS_PER_VALUE = 16
 _CELL_MAX = 1000
 _DEADLINE_S = 50.0
-"""The page gives up after a minute."""
+"""This is below the browser page's timeout of one minute."""
 
 
 def run(call: Call) -> object:
@@ -50,7 +50,7 @@ def run(call: Call) -> object:
 
 
 def _values_in(table: Any) -> int:
-    """Counts nested values too, and the names that each struct repeats."""
+    """Counts a table's values, including nested ones and the field names that structs repeat."""
     import pyarrow as pa
 
     count, arrays = 0, [chunk for column in table.columns for chunk in column.chunks]

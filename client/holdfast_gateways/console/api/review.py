@@ -11,12 +11,12 @@ from holdfast_gateways.console.api.call import Call, plain
 
 _DIFFERENCES = 200
 _PAGES_MAX = 20
-"""Pages may be short. A request joins so many at most."""
+"""The most diff pages that one request fetches. It needs several because pages may be short."""
 _PATCH_BYTES = 64 << 10
 
 
 def changes(call: Call) -> object:
-    """Returns some of a clone's changes, and the state in which the review began."""
+    """Returns one page of a clone's changes, and the clone's state when the review began."""
     clone, token = call.cluster.volume(call.arguments.text("volume")), call.arguments.text("token")
     state = call.arguments.text("state")
     found: list[Difference] = []
@@ -44,7 +44,7 @@ def _row(change: Difference) -> dict[str, object]:
 def patch(call: Call) -> object:
     """Returns the change of one file as git would print it. `source` is its earlier path."""
     path, source = call.arguments.text("path"), call.arguments.text("source")
-    # If a directory has moved, only both of its paths together show that.
+    # The diff reports a moved directory only if it covers both the old and the new path.
     tops = [_top(it, other) for it, other in ((path, source or path), (source or path, path))]
     diff = call.cluster.volume(call.arguments.text("volume")).diff(paths=tops)
     for change in islice(diff, _PAGES_MAX * _DIFFERENCES):
@@ -54,7 +54,7 @@ def patch(call: Call) -> object:
 
 
 def _top(path: str, other: str) -> str:
-    """Returns `path` up to its first component that `other` does not have there."""
+    """Returns `path` up to and including the first component in which `other` differs."""
     names, others = path.split("/"), other.split("/")
     same = next(
         (at for at, pair in enumerate(zip(names, others, strict=False)) if len({*pair}) > 1),
@@ -64,9 +64,9 @@ def _top(path: str, other: str) -> str:
 
 
 def merge(call: Call) -> object:
-    """Merges the state that was reviewed. Conflicts are a result, because the page lists them."""
+    """Merges the reviewed state. Conflicts are returned, not raised, so the page can list them."""
     arguments = call.arguments
-    prefer: Any = arguments.text("prefer") or None  # The client checks it.
+    prefer: Any = arguments.text("prefer") or None  # `merge` validates the value.
     try:
         report = call.cluster.volume(arguments.text("volume")).merge(
             prefer=prefer, reviewed=arguments.text("state") or None

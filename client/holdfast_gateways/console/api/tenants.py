@@ -14,7 +14,7 @@ def list_all(call: Call) -> object:
 
 
 def describe(call: Call) -> object:
-    """Returns one tenant with its spaces and history: for a tenant, always itself."""
+    """Returns a tenant with its spaces and traffic history. A tenant can see only itself."""
     client = call.client
     if isinstance(client, Cluster):
         info, spaces = client.describe_tenant(), client.describe_spaces(usage=True)

@@ -89,11 +89,11 @@ def open_upload(call: Call) -> Any:
 
 
 def check_upload(call: Call) -> None:
-    """Raises what the upload would. A browser reads no refusal before it has sent the file."""
+    """Checks an upload in advance, as browsers read an error only after sending the whole file."""
     open_upload(call).discard()
     path, size = call.arguments.text("path"), call.arguments.number("size")
     with _volume(call).objects.writer(path, size=size) as writer:
-        writer.reserve()  # It checks the quotas for a large file.
+        writer.reserve()  # For a large file, this checks the quotas.
 
 
 def snapshot(call: Call) -> None:

@@ -1,4 +1,4 @@
-"""The socket on which a mount's process waits for a successor, and their messages."""
+"""The socket on which a mount's process waits for a successor, and the framing of messages."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def listen(address: str) -> socket.socket:
 
 
 class Channel:
-    """One connection. Its calls raise OSError, also when the peer has gone or is too slow."""
+    """A handover connection. Its methods raise OSError, also if the peer is gone or too slow."""
 
     def __init__(self, connection: socket.socket) -> None:
         self._socket = connection

@@ -20,18 +20,18 @@ _NODE_FIELDS = (
 
 
 def saved_stat(entry: FileStat) -> pb.Stat:
-    """Returns attributes as a message."""
+    """Converts a file's attributes to a protobuf message."""
     return pb.Stat(**{name: getattr(entry, name) for name in _STAT_FIELDS})
 
 
 def restored_stat(saved: pb.Stat) -> FileStat:
-    """The inverse of `saved_stat`."""
+    """Converts a message from `saved_stat` back to a file's attributes."""
     fields = {name: getattr(saved, name) for name in _STAT_FIELDS}
     return FileStat(**fields | {"xattrs": dict(saved.xattrs)})
 
 
 def save_tree(tree: Tree, state: pb.MountState) -> None:
-    """Adds the nodes, and the forgotten directories through which some of them are addressed."""
+    """Saves the tree's nodes in `state`, with the forgotten directories that their names need."""
     nodes = list(tree.nodes.values())
     indexes = {node: index for index, node in enumerate(nodes)}
 
@@ -54,7 +54,7 @@ def save_tree(tree: Tree, state: pb.MountState) -> None:
 
 
 def restore_tree(tree: Tree, state: pb.MountState) -> None:
-    """Fills a new tree. None of the attributes counts as recent."""
+    """Fills a new tree from `state`. All restored attributes count as stale."""
     nodes = [
         Node(
             saved.number,

@@ -1,4 +1,4 @@
-"""The side of a handover that serves the mount before it."""
+"""The old process's side of a handover, which gives the mount away."""
 
 from __future__ import annotations
 
@@ -47,13 +47,13 @@ def hand_over(
         channel.send(offer.SerializeToString())
         if not offer.refusal:
             channel.send_descriptors(descriptors)
-            channel.receive()  # The successor is ready, and waits for the word to begin.
+            channel.receive()  # The successor is ready, and waits for permission to begin.
             channel.send(b"")
             return True
         reason = offer.refusal
     except (OSError, DecodeError) as error:
         reason = str(error)
-    except Exception:  # Programs depend on this process, whatever has become of the handover.
+    except Exception:  # The mount must keep serving, whatever broke the handover.
         reason = "an unexpected error"
         _LOG.exception("a handover failed unexpectedly")
     file_system.resume()
@@ -87,7 +87,7 @@ def _offer(
 
 
 def _pause(file_system: FileSystem) -> None:
-    """A running request can need one that nobody reads any more. Then the pause starts over."""
+    """Pauses the mount. It retries, as a running request may wait for one that is not read."""
     end_s = time.monotonic() + _PAUSES_S
     while time.monotonic() < end_s:
         with ThreadPoolExecutor(1) as thread:

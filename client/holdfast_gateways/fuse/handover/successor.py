@@ -1,4 +1,4 @@
-"""The side of a handover that serves the mount after it."""
+"""The new process's side of a handover, which takes the mount over."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from holdfast_native import FuseSession
 from holdfast_proto import handover_pb2 as pb
 
 _OFFER_S = 660.0
-"""The predecessor commits first, which may take its whole `--timeout`."""
+"""The wait for the predecessor's offer. It commits first, which may take its whole `--timeout`."""
 _REPLAY_S, _EXIT_S, _POLL_S = 10.0, 5.0, 0.001
 # From <linux/fuse.h>: fuse_in_header, fuse_init_in, fuse_lk_in and fuse_forget_in.
 _HEADER = struct.Struct("IIQQIII4x")
@@ -77,7 +77,7 @@ def take_over(
         replay.switch_to_device()
         file_system.resume()
         peer.settimeout(_EXIT_S)
-        with contextlib.suppress(OSError):  # Its metrics address is free once it has closed this.
+        with contextlib.suppress(OSError):  # Wait until the predecessor frees its metrics port.
             channel.receive()
     covered = descriptors[state.covered_directory] if state.HasField("covered_directory") else None
     listener = socket.socket(fileno=descriptors[1])
@@ -86,9 +86,9 @@ def take_over(
 
 @contextlib.contextmanager
 def probing(mount_point: Path) -> Iterator[None]:
-    """Sends the mount requests, because each of its readers pauses only after one.
+    """Keeps sending requests to the mount, because its readers can pause only after a request.
 
-    A child sends them, because a process that waits for its own reply cannot be killed.
+    A child process sends them, because a process that waits for its own reply cannot be killed.
     """
     command = [sys.executable, "-I", "-S", "-c", _PROBE, str(mount_point)]
     probe = subprocess.Popen(command, stdin=subprocess.PIPE)
@@ -96,7 +96,7 @@ def probing(mount_point: Path) -> Iterator[None]:
         yield
     finally:
         probe.kill()
-        Thread(target=probe.communicate, daemon=True).start()  # It may wait for a reply first.
+        Thread(target=probe.communicate, daemon=True).start()  # It may exit only after a reply.
 
 
 def _ask(peer: socket.socket, address: str, terms: pb.Terms) -> tuple[pb.MountState, list[int]]:
@@ -143,13 +143,13 @@ class _Replay:
             time.sleep(_POLL_S)
 
     def switch_to_device(self) -> None:
-        """Has the session read from the kernel."""
+        """Makes the session read from the kernel's FUSE device instead of the socket."""
         socket_end = os.dup(self._channel)
         os.dup2(self.session.device, self._channel, inheritable=False)
         for _ in range(READERS):  # Each reader that waits on the socket needs one more message.
             self._send(_FORGET, _FORGET_IN.pack(0), pb.Waiter(node=ROOT, uid=os.geteuid()))
         os.close(socket_end)
-        self._kernel.detach()  # It stays open, because a reader that saw it close would end.
+        self._kernel.detach()  # Keep our end open: a reader that saw it close would exit.
 
     def _send(self, operation: int, body: bytes, origin: pb.Waiter) -> None:
         sender = origin.request, origin.node, origin.uid, origin.gid, origin.thread

@@ -38,10 +38,10 @@ from holdfast_kvstore.text import shortened
 
 _TENANT = "holdfast-tenant"
 _UNAUTHENTICATED = ""
-"""No tenant has this name."""
+"""The owner of the slots of calls that are not authenticated yet. No tenant has this name."""
 _CODE = "holdfast-code"
 _MESSAGE_BYTES_MAX = 3_600
-"""A gRPC client drops a status with more than 8 KiB of metadata, and errors quote their input."""
+"""The limit on an error's text, which may quote input. Clients drop a status above 8 KiB."""
 _LOG = structlog.get_logger("gateway")
 
 
@@ -87,9 +87,9 @@ class Dispatcher:
         return grpc.method_handlers_generic_handler(self._service.name, handlers)
 
     def _handler_of(self, method: MethodDescriptor) -> grpc.RpcMethodHandler[Any, Any]:
-        """A single reply is sent as a stream too, which looks the same on the wire.
+        """Returns a streaming handler, even for a single reply, which looks the same on the wire.
 
-        gRPC would keep it for a caller that does not read, without a slot and without a deadline.
+        gRPC would buffer a unary reply for a caller that does not read, with no slot or deadline.
         """
         return grpc.stream_stream_rpc_method_handler(partial(self._replies, method))
 

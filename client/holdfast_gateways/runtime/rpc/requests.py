@@ -11,14 +11,14 @@ from google.protobuf.message import DecodeError, Message
 from holdfast.errors import InvalidArgument
 
 FIELDS_MAX = 1 << 18
-"""A field of two bytes can take fifty in memory."""
+"""The most fields in a request. A field of two bytes can take fifty bytes once parsed."""
 _COMPRESSED = (b"\x1f\x8b", b"\x78")
-"""How gzip and deflate begin. No request has the fields that these bytes would stand for."""
+"""The first bytes of gzip and deflate. As protobuf tags, they name fields that no request has."""
 _ANY_HEADER = 32 + zlib.MAX_WBITS
 _VARINT, _LENGTH_DELIMITED = 0, 2
 _NUMBER_MASK = 2**29 - 1
 _FIXED_BYTES = {1: 8, 5: 4}
-"""By wire type."""
+"""The size of a fixed-width protobuf field, by wire type."""
 _Message = TypeVar("_Message", bound=Message)
 
 
@@ -37,7 +37,7 @@ def decompressed(body: bytes, bytes_max: int) -> bytes:
 
 
 def parsed(kind: type[_Message], body: bytes) -> _Message:
-    """Returns a request. Raises InvalidArgument."""
+    """Parses a request, unless it has too many fields. Raises InvalidArgument."""
     try:
         if len(body) > 2 * FIELDS_MAX:
             _count_fields(kind.DESCRIPTOR, memoryview(body))

@@ -19,11 +19,11 @@ from holdfast_gateways.runtime.rpc.stalls import StallInterceptor, StallWatch
 from holdfast_kvstore.security.reloading import reloading_credentials
 
 _SPARE_THREADS = 64
-"""For health checks, reflection and refusals while the limit of calls is reached."""
+"""Extra threads that serve health checks, reflection and refusals while all slots are taken."""
 _OPEN_SERVICES = (health.SERVICE_NAME, reflection.SERVICE_NAME)
 _OPTIONS = (
-    ("grpc.per_message_decompression", 0),  # `StallInterceptor` does it, within the limit.
-    # Pings find callers that vanished while they followed a change log.
+    ("grpc.per_message_decompression", 0),  # `StallInterceptor` decompresses, with a size limit.
+    # Keepalive pings detect callers that vanished while they followed a change log.
     ("grpc.keepalive_time_ms", 60_000),
     ("grpc.keepalive_timeout_ms", 20_000),
     ("grpc.http2.max_pings_without_data", 0),
@@ -34,9 +34,9 @@ _OPTIONS = (
 
 
 class RpcGateway(Gateway):
-    """A server of some services, health and reflection. Their methods run on threads.
+    """A gRPC server of the given services, health and reflection. Methods run on threads.
 
-    The first service sets the limit of a message.
+    The first service's `message_bytes_max` applies to all of them.
     """
 
     sweep_s = 0.5
@@ -90,7 +90,7 @@ class RpcGateway(Gateway):
         return f"{address.rpartition(':')[0]}:{port}"
 
     def responds(self, timeout_s: float) -> bool:
-        """See `Gateway.responds`. Refusals keep some threads free, however busy the gateway is."""
+        """See `Gateway.responds`. The limit on calls keeps some threads free even under load."""
         return bool(wait([self._threads.submit(bool)], timeout_s).done)
 
     def sweep(self) -> None:
@@ -103,4 +103,4 @@ class RpcGateway(Gateway):
         self._stopping.set()
         self._server.stop(self.config.grace_s).wait()
         self.clients.close()
-        self._threads.shutdown(wait=False)  # Each call to the cluster has a deadline.
+        self._threads.shutdown(wait=False)  # Their calls to the cluster all have deadlines.

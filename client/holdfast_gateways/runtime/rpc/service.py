@@ -30,7 +30,7 @@ class Call:
             raise Closed("the call was cancelled")
 
     def pause(self, seconds: float) -> None:
-        """Waits in a call that has no end of its own. Raises Unavailable if the gateway stops."""
+        """Sleeps within an open-ended call. Raises if the gateway stops or the caller cancels."""
         if self.stopping.wait(seconds):
             raise Unavailable("the gateway is stopping: call again, at this one or another")
         self.check_active()
@@ -43,7 +43,7 @@ iterator of messages. A reply may be serialized already."""
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """What one gateway serves."""
+    """A gRPC service with its methods and limits."""
 
     name: str
     """The service's name on the wire."""
@@ -51,8 +51,8 @@ class Service:
     methods: Methods
     message_bytes_max: int
     untimed: tuple[str, ...] = ()
-    """The methods that last as long as the caller likes."""
+    """The methods whose duration is not recorded, because the caller decides it."""
     key_of: Callable[[object], str | None] = bearer_token
     """Returns the key in an `authorization` header."""
     is_raw: bool = False
-    """Whether every method takes an iterator of serialized requests, to read when it has room."""
+    """Whether methods take an iterator of serialized requests, to read once they have memory."""

@@ -18,7 +18,7 @@ from holdfast_gateways.runtime.rpc.requests import decompressed
 from holdfast_kvstore.security.audit import host_of_peer
 
 _OPEN_CALLS_MAX = 8
-"""Of each service that needs no key. They are divided among the callers' addresses."""
+"""The most concurrent calls of each service that needs no key, shared among callers' addresses."""
 _OPEN_CALL_WAIT_S = 1.0
 _LOG = structlog.get_logger("gateway")
 

@@ -1,4 +1,4 @@
-"""Decides who has sent a request."""
+"""Authenticates the sender of an S3 request."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ async def authenticate_form(
     fields = form.fields
     if "key" not in fields:
         raise S3Error("InvalidArgument", "the form needs the field key, before the file")
-    # The length is checked first, because each occurrence can grow.
+    # Check the length before the substitution too, because each `${filename}` can grow.
     name = check_key(fields["key"]).replace("${filename}", form.file_name)
     request.key = fields["key"] = check_key(name)
     if not post_policy.SIGNATURE_FIELDS.isdisjoint(fields):
@@ -84,7 +84,7 @@ async def authenticate_form(
 
 
 def _replace_headers(request: Request, fields: dict[str, str]) -> None:
-    """The policy does not cover the request's own headers, so they must not reach the object."""
+    """Replaces the request's headers, which the policy does not sign, with the form's fields."""
     request.headers = {
         it: request.headers[it] for it in ("host", "origin") if it in request.headers
     }

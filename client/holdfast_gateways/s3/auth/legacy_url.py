@@ -27,7 +27,7 @@ _SIGNED_BY_CLIENTS = frozenset(
         "website",
     ]
 )
-"""The parameters that clients sign, as far as they can sort behind one that is accepted here."""
+"""The parameters that clients sign and that can sort after one of those accepted here."""
 
 
 def refusal(what: str) -> S3Error:
@@ -40,13 +40,13 @@ def refusal(what: str) -> S3Error:
 
 
 def _hidden_parameter(name: str, value: str) -> str | None:
-    """Values are signed without escaping, so a URL's holder could move parameters into one."""
+    """Returns a signed parameter hidden in `value`, which is possible as it is not escaped."""
     names = (part.partition("=")[0] for part in value.split("&")[1:])
     return next((it for it in names if it >= name and it in _SIGNED_BY_CLIENTS), None)
 
 
 class LegacyUrlSignature:
-    """The signature of such a URL. Raises S3Error."""
+    """The Version 2 signature of a presigned URL. Raises S3Error."""
 
     is_presigned = True
 

@@ -18,7 +18,7 @@ from holdfast_kvstore.runtime.http import Response
 
 PRIVATE = ("private", "bucket-owner-full-control", "bucket-owner-read")
 PUBLIC = {"public-read": ("READ",), "public-read-write": ("READ", "WRITE")}
-"""What each grants to everyone."""
+"""The permissions that each public ACL grants to everyone."""
 _ON_OBJECTS = ("GetObject", "HeadObject")
 _ON_BUCKETS = {
     "HeadBucket": "READ",
@@ -31,7 +31,7 @@ _ON_BUCKETS = {
 
 
 def requested(call: Call) -> str:
-    """Returns the public ACL that a request asks for, or nothing for a private one."""
+    """Returns the public ACL that a request asks for, or "" for a private one."""
     name = call.headers.get("x-amz-acl", "").lower()
     if name not in PUBLIC:
         return ""
@@ -46,12 +46,12 @@ def xattrs_for(call: Call) -> dict[str, bytes]:
 
 
 def acl_of(call: Call, info: ObjectInfo) -> str:
-    """Returns the public ACL of the request's object, or nothing."""
+    """Returns the public ACL of the request's object, or "" if the object is private."""
     return next((name for name in PUBLIC if info.xattrs.get(ACL) == _bound(call, name)), "")
 
 
 def _bound(call: Call, name: str) -> bytes:
-    """An ACL names its object, so that a copy, a renamed file and a clone are private."""
+    """Binds an ACL to the object's name, so that copies, renames and clones are private."""
     return f"{name} {hashlib.sha256(f'{call.bucket}/{call.key}'.encode()).hexdigest()}".encode()
 
 
@@ -64,7 +64,7 @@ def require_readable(call: Call, info: ObjectInfo) -> None:
 async def serve_unsigned(
     call: Call, operation: str, handler: Callable[[Call], Awaitable[Response]]
 ) -> Response:
-    """Calls the handler of an operation that the ACLs can permit. Raises AccessDenied."""
+    """Serves an unsigned request if the public ACLs permit it, or raises AccessDenied."""
     if operation not in (*_ON_OBJECTS, *_ON_BUCKETS) or "versionId" in call.query:
         raise _denied()
     granted = PUBLIC.get(await call.get_property(ACL), ())
@@ -75,7 +75,7 @@ async def serve_unsigned(
     except NotFound:
         if granted:
             raise
-        raise _denied() from None  # Whoever may not list the bucket learns no key's absence.
+        raise _denied() from None  # Hide missing keys from those who may not list.
 
 
 def _denied() -> S3Error:

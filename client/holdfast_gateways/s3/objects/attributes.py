@@ -22,10 +22,10 @@ STORED_HEADERS = (
     "content-language",
     "expires",
 )
-"""Each is kept in the extended attribute "s3." and its name."""
+"""The headers stored with an object, each in the extended attribute "s3." plus its name."""
 METADATA_PREFIX = "x-amz-meta-"
 HEADERS = (METADATA_PREFIX, "x-amz-acl", "x-amz-storage-class", "x-amz-tagging")
-"""Those that an operation which creates an object supports, beside `STORED_HEADERS`."""
+"""The headers besides `STORED_HEADERS` that are supported when an object is created."""
 _XATTRS = {name: xattr_of(name) for name in STORED_HEADERS}
 _DEFAULT_TYPE = "binary/octet-stream"
 _CONTROL = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")

@@ -17,7 +17,7 @@ READ_HEADERS = (*WRITE_HEADERS, "if-modified-since", "if-unmodified-since")
 
 
 class WriteConditions(TypedDict):
-    """What the cluster checks when it commits an object."""
+    """The conditions that the cluster checks when it commits an object."""
 
     if_absent: bool
     if_match: str | None
@@ -29,7 +29,7 @@ def failed(header: str) -> S3Error:
 
 
 def unquoted(etag: str) -> str:
-    """Returns an ETag as the cluster stores it. An empty one stays different from none."""
+    """Strips an ETag's quotes. An empty ETag keeps them, so that it still is a condition."""
     return etag.strip().strip('"') or '""'
 
 

@@ -13,12 +13,12 @@ from holdfast_kvstore.objects.limits import PARTS_MAX
 
 XATTR = "s3.content"
 _DIGEST_BYTES_MAX = 40_000
-"""Of all parts together. Beyond it, only the checksum of the whole object is kept."""
+"""The most bytes of part digests to keep. Above it, only the whole object's checksum is kept."""
 
 
 @dataclass(frozen=True, slots=True)
 class Content:
-    """It holds for one ETag, because another protocol can change the file in place."""
+    """The checksum and part sizes for one ETag. A change by another protocol voids them."""
 
     algorithm: Algorithm | None = None
     checksum: str = ""
@@ -29,12 +29,12 @@ class Content:
 
     @classmethod
     def of_digest(cls, algorithm: Algorithm | None, digest: bytes) -> Content:
-        """Returns the content of an object or part that was stored in one piece."""
+        """Returns the `Content` of an object or part that was stored in one piece."""
         return cls(algorithm, encoded(digest))
 
     @classmethod
     def load(cls, xattrs: Mapping[str, bytes], etag: str) -> Content:
-        """Returns nothing for an attribute that is outdated, or that no gateway has written."""
+        """Parses the attribute. If it is missing, outdated or invalid, the result is empty."""
         if XATTR not in xattrs:
             return cls()
         try:
@@ -56,7 +56,7 @@ class Content:
         return {XATTR: msgpack.packb([etag, name, self.checksum, self.kind, runs, digests])}
 
     def checksum_of_part(self, number: int) -> str:
-        """Returns the checksum of a part, counted from 1, or nothing if it is not known."""
+        """Returns the checksum of a part, counted from 1, or "" if it is not known."""
         nbytes = len(self.part_digests) // len(self.part_sizes)
         return encoded(self.part_digests[(number - 1) * nbytes : number * nbytes])
 
@@ -68,7 +68,7 @@ class Content:
         return {self.algorithm.header: checksum, "x-amz-checksum-type": self.kind}
 
     def elements(self, checksum: str | None = None) -> dict[str, str]:
-        """As `headers`, for XML. A part's checksum comes without its type."""
+        """Returns the XML fields for the object's checksum, or for a part's without a type."""
         if self.algorithm is None or checksum == "":
             return {}
         if checksum is not None:

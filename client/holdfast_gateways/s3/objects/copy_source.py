@@ -36,7 +36,7 @@ class Source:
     volume: Volume
     file: PinnedFile[ObjectInfo]
     is_destination: bool
-    """Whether the request names the object that it writes, without a version."""
+    """Whether the source is the destination object itself, named without a version."""
 
     @classmethod
     def open(cls, call: Call, client: Client) -> Source:

@@ -1,4 +1,4 @@
-"""What a gateway keeps with a multipart upload and its parts."""
+"""The extended attributes that a gateway stores with a multipart upload and its parts."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from holdfast_gateways.s3.protocol.errors import S3Error, invalid_argument
 from holdfast_kvstore.objects.limits import PARTS_MAX
 
 UPLOAD_XATTR = "s3.upload"
-"""On an object: the id of its upload, by which a repeated completion is recognized."""
+"""The attribute with the id of an object's upload, which identifies a repeated completion."""
 
 
 def checksum_of(upload: UploadInfo) -> Content:
@@ -26,7 +26,7 @@ def part_xattrs(algorithm: Algorithm | None, digest: bytes) -> Mapping[str, byte
 
 
 def digest_of(part: PartInfo, algorithm: Algorithm) -> bytes:
-    """Returns a part's checksum, or nothing if it has none of this algorithm."""
+    """Returns a part's digest for an algorithm, or empty bytes if it has none."""
     return part.xattrs.get(f"s3.{algorithm.name}", b"")
 
 

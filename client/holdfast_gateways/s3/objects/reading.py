@@ -13,7 +13,7 @@ from holdfast_gateways.s3.call import Call
 from holdfast_kvstore.runtime.waiting import on_loop
 
 _PIECE_BYTES = 16 << 20
-"""A multiple of the largest chunk, so that chunks arrive without a copy."""
+"""The size of each read. It is a multiple of the largest chunk, so that no chunk is copied."""
 
 
 async def stat(call: Call) -> ObjectInfo:
@@ -35,7 +35,7 @@ async def stream(
 
     def read(index: int, at: int) -> memoryview:
         if len(buffers) < 2:
-            # It is not cleared, because a read fills all of it that is sent.
+            # The buffer is left uninitialized, because the read fills every byte that is sent.
             buffers.append(np.empty(min(_PIECE_BYTES, end - at), np.uint8).data)
         piece = buffers[index % 2][: min(end - at, _PIECE_BYTES - at % _PIECE_BYTES)]
         file.read_into(piece, at)

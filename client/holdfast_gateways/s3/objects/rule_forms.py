@@ -1,7 +1,7 @@
-"""Remembers in which of several equivalent forms each lifecycle rule came.
+"""Remembers in which of several equivalent XML forms each lifecycle rule was sent.
 
 S3 returns rules as they were sent, and Terraform waits until it sees that. The forms are a property
-of the bucket. They do not hold the rules' text, because a key sees only the rules of its prefixes.
+of the bucket. They omit the rules' text, because an access key sees only the rules of its prefixes.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _FORM = re.compile(r"[0-9a-f][0-9]*")
 
 
 class Shape(IntFlag):
-    """The elements that a rule had or lacked, although that makes no difference."""
+    """Flags for the optional XML elements of a rule that do not affect its meaning."""
 
     WITHOUT_FILTER = 1
     WITH_PREFIX = 2
@@ -29,11 +29,11 @@ class Shape(IntFlag):
 
 
 class Form(NamedTuple):
-    """As text it is the shape in one hexadecimal digit, followed by `tag_order`."""
+    """A rule's XML form, stored as one hexadecimal digit for `shape`, then `tag_order`."""
 
     shape: Shape
     tag_order: str = ""
-    """For each tag as it came, one digit: its place among the sorted keys."""
+    """One digit for each tag in the order sent: the tag's index among the sorted keys."""
 
     def ordered(self, tags: Mapping[str, str]) -> list[tuple[str, str]]:
         """Returns the tags of the rule in the order in which they came."""
@@ -42,14 +42,14 @@ class Form(NamedTuple):
 
 
 def to_properties(rules: Iterable[Node]) -> dict[str, str | None]:
-    """Returns the changes of a bucket's properties for these valid rules, or for none."""
+    """Returns the bucket properties that store these rules' forms. None removes a property."""
     forms = map(_form_of, rules)
     text = ",".join(f"{it.shape:x}{it.tag_order}" for it in forms)
     return {_FORMS: text or None, _WITHOUT_FILTERS: None}
 
 
 def from_properties(properties: Mapping[str, str], count: int) -> list[Form]:
-    """Returns a form for each rule. Another protocol may have changed the rules since."""
+    """Returns the forms of `count` rules, or defaults if the stored forms no longer match."""
     texts = properties.get(_FORMS, "").split(",")
     if len(texts) == count and all(map(_FORM.fullmatch, texts)):
         return [Form(Shape(int(text[0], 16)), text[1:]) for text in texts]

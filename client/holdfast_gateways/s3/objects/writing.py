@@ -15,7 +15,7 @@ from holdfast_kvstore.runtime.waiting import on_loop
 
 _STEP_BYTES = 2 << 20
 _BLOCK_BYTES = 8 << 20
-"""What a writer sends without copying it."""
+"""The size of the blocks that an `ObjectWriter` sends without copying them."""
 
 
 class _Blocks:
@@ -52,9 +52,9 @@ def expected_size(call: Call) -> int:
 
 
 async def receive(call: Call, writer: ObjectWriter[Any]) -> None:
-    """Writes the body and verifies it. The caller commits it.
+    """Writes the request's body to `writer` and verifies it. The caller commits it.
 
-    Each checksum of a step is computed on a thread, while the next step is received.
+    Checksums are computed in threads, one step of 2 MiB at a time, while the next step arrives.
     """
     await on_loop(writer.reserve)
     body, blocks, loop = call.body, _Blocks(writer), asyncio.get_running_loop()

@@ -49,14 +49,14 @@ async def put_object_acl(call: Call) -> Response:
 
 @operation("GetBucketPolicy", "GET /bucket policy")
 async def get_bucket_policy(call: Call) -> Response:
-    """No bucket has a policy."""
+    """Raises NoSuchBucketPolicy for any existing bucket, because buckets have no policies."""
     await call.on_volume(lambda volume: volume.info())
     raise S3Error("NoSuchBucketPolicy", "buckets have no policies: access keys decide on access")
 
 
 @operation("GetBucketPolicyStatus", "GET /bucket policyStatus")
 async def get_bucket_policy_status(call: Call) -> Response:
-    """Only its ACL can make a bucket public."""
+    """Returns whether the bucket is public, which only its ACL can make it."""
     acl = await call.get_property(ACL)
     return document("PolicyStatus", fields(IsPublic=acl in public_access.PUBLIC))
 

@@ -30,7 +30,7 @@ _VERSIONING: dict[str | None, Literal["enabled", "suspended"]] = {
 
 @operation("ListBuckets", "GET /", ["prefix", "max-buckets", "continuation-token", "bucket-region"])
 async def list_buckets(call: Call) -> Response:
-    """Lists the volumes that the key covers."""
+    """Lists the volumes that the access key covers."""
     prefix, after = call.query.get("prefix"), call.query.get("continuation-token", "")
     volumes = await call.on_client(lambda client: client.cluster.describe_volumes())
     if (limit := call.request.integer("max-buckets", len(volumes) + 1)) < 1:
@@ -57,7 +57,7 @@ async def list_buckets(call: Call) -> Response:
     headers=["x-amz-acl", "x-amz-bucket-object-lock-enabled", "x-amz-object-ownership"],
 )
 async def create_bucket(call: Call) -> Response:
-    """As in S3's first region, creating one's own bucket again changes only its ACL and tags."""
+    """Creates a bucket. As in us-east-1, a repeated call changes only its ACL and tags."""
     if not _NEW_NAME.fullmatch(call.bucket):
         raise S3Error(
             "InvalidBucketName",
@@ -86,14 +86,14 @@ async def create_bucket(call: Call) -> Response:
 
 @operation("HeadBucket", "HEAD /bucket")
 async def head_bucket(call: Call) -> Response:
-    """Succeeds if the bucket exists, and the key covers it."""
+    """Succeeds if the bucket exists, and the access key covers it."""
     _, volume_id = await call.on_volume(lambda volume: (volume.info(), volume.global_id))
     return Response(200, {"x-amz-bucket-region": call.region, VOLUME_HEADER: volume_id})
 
 
 @operation("DeleteBucket", "DELETE /bucket")
 async def delete_bucket(call: Call) -> Response:
-    """Deletes a volume without files, versions and snapshots."""
+    """Deletes a bucket, which must have no files, versions or snapshots."""
     if "@" in call.bucket:
         raise S3Error("InvalidRequest", "a snapshot is deleted with `holdfast volume delete`")
     await call.on_client(lambda client: client.cluster.delete_volume(call.bucket))
@@ -102,14 +102,14 @@ async def delete_bucket(call: Call) -> Response:
 
 @operation("GetBucketLocation", "GET /bucket location")
 async def get_bucket_location(call: Call) -> Response:
-    """As in S3, the first region has an empty name here."""
+    """Returns the gateway's region. As in S3, us-east-1 is reported as an empty name."""
     await call.on_volume(lambda volume: volume.info())
     return document("LocationConstraint", "" if call.region == DEFAULT_REGION else call.region)
 
 
 @operation("GetBucketVersioning", "GET /bucket versioning")
 async def get_bucket_versioning(call: Call) -> Response:
-    """There is no status until versioning has been set."""
+    """Returns the versioning status, which is absent until versioning has been set."""
     state = (await call.on_volume(lambda volume: volume.objects.settings())).versioning
     status = None if state == "off" else state.title()
     return document("VersioningConfiguration", fields(Status=status))
@@ -117,7 +117,7 @@ async def get_bucket_versioning(call: Call) -> Response:
 
 @operation("PutBucketVersioning", "PUT /bucket versioning")
 async def put_bucket_versioning(call: Call) -> Response:
-    """Versioning applies to the changes of every protocol."""
+    """Enables or suspends versioning, which then applies to writes of every protocol."""
     root = (await call.xml("VersioningConfiguration")).allow("Status", "MfaDelete")
     if root.text_of("MfaDelete") not in (None, "Disabled"):
         raise not_implemented("MFA delete")

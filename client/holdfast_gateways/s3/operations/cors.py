@@ -1,7 +1,7 @@
 """Cross-origin resource sharing: a bucket's rules, preflight requests, and actual requests.
 
-Bucket names are per tenant, and a preflight request is not signed. Unless its URL is presigned,
-the rules cannot be found, so the browser is let through and the actual request is judged.
+Bucket names are per tenant, and a preflight request is not signed. Unless its URL is presigned, the
+rules cannot be found, so the preflight succeeds and the actual request is checked instead.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class _Rule:
 
 @operation("PutBucketCors", "PUT /bucket cors")
 async def put_bucket_cors(call: Call) -> Response:
-    """Replaces the rules."""
+    """Replaces the bucket's CORS rules."""
     text = element(_ROOT, *(rule.xml() for rule in _rules_of(await call.xml(_ROOT))))
     await call.set_property(_PROPERTY, text)
     return Response()
@@ -71,7 +71,7 @@ async def put_bucket_cors(call: Call) -> Response:
 
 @operation("GetBucketCors", "GET /bucket cors")
 async def get_bucket_cors(call: Call) -> Response:
-    """Returns the rules."""
+    """Returns the bucket's CORS rules."""
     if not (rules := _stored_rules(await call.get_property(_PROPERTY))):
         raise S3Error("NoSuchCORSConfiguration", "the bucket has no CORS rules")
     return document(_ROOT, *(rule.xml() for rule in rules))
@@ -79,14 +79,14 @@ async def get_bucket_cors(call: Call) -> Response:
 
 @operation("DeleteBucketCors", "DELETE /bucket cors")
 async def delete_bucket_cors(call: Call) -> Response:
-    """Removes the rules."""
+    """Removes the bucket's CORS rules."""
     await call.set_property(_PROPERTY, "")
     return Response(204)
 
 
 @dataclass(frozen=True, slots=True)
 class Preflight:
-    """A browser's question whether a page may send a request."""
+    """A preflight request, with which a browser asks whether a page may send a request."""
 
     origin: str
     method: str
@@ -94,7 +94,7 @@ class Preflight:
 
     @classmethod
     def of(cls, request: Request) -> Preflight:
-        """Raises BadRequest if an OPTIONS request is not a preflight request."""
+        """Parses an OPTIONS request. Raises BadRequest if it is not a preflight request."""
         origin = request.headers.get("origin")
         method = request.headers.get("access-control-request-method", "")
         names = request.headers.get("access-control-request-headers", "")
@@ -110,7 +110,7 @@ class Preflight:
         raise _forbidden()
 
     def deferred(self) -> Response:
-        """Lets the browser send the request, which still needs a signature and a rule."""
+        """Allows the preflight. The actual request still needs a signature and a rule."""
         return self._response(_permission(self.origin, self.method))
 
     def _response(self, headers: dict[str, str]) -> Response:

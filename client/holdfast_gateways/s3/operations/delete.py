@@ -22,7 +22,7 @@ _Outcome = ObjectInfo | HoldfastError | None
 
 @operation("DeleteObject", "DELETE /bucket/key", ["versionId"], _CONDITION_HEADERS)
 async def delete_object(call: Call) -> Response:
-    """A missing object is no error."""
+    """Deletes an object or one version. A missing object is not an error."""
     conditions = map(call.headers.get, _CONDITION_HEADERS)
     delete = _delete_of(call.key, call.query.get("versionId"), *conditions)
     info = await call.on_objects(lambda it: it.aio.delete(delete))
@@ -34,7 +34,7 @@ async def delete_object(call: Call) -> Response:
 
 @operation("DeleteObjects", "POST /bucket delete")
 async def delete_objects(call: Call) -> Response:
-    """Each object succeeds or fails on its own."""
+    """Deletes up to 1,000 objects, each of which succeeds or fails on its own."""
     root = (await call.xml("Delete")).allow("Object", "Quiet")
     deletes, is_quiet = list(map(_parse_object, root.all("Object"))), root.is_true("Quiet")
     if not 0 < len(deletes) <= _OBJECTS_MAX:
@@ -43,7 +43,7 @@ async def delete_objects(call: Call) -> Response:
     def delete_all(volume: Volume) -> list[_Outcome]:
         outcomes = _delete_many(volume, deletes)
         for outcome in outcomes:
-            if isinstance(outcome, NotFound | Unauthenticated):  # It concerns the whole request.
+            if isinstance(outcome, NotFound | Unauthenticated):  # These fail the whole request.
                 raise outcome
         return outcomes
 

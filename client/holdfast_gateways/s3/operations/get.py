@@ -37,7 +37,7 @@ async def get_object(call: Call) -> Response:
     elif start < end:
         pieces = reading.stream(file, start, end)
         call.held.push_async_callback(pieces.aclose)
-        # If the data cannot be read at all, the client gets an error instead of a short body.
+        # Read the first piece now, so that unreadable data gives an error, not a short body.
         response.body = _chained(await anext(pieces), pieces)
     return response
 
@@ -84,7 +84,7 @@ async def get_object_attributes(call: Call) -> Response:
     ["versionId", "annotation-prefix", "max-annotation-results", "continuation-token"],
 )
 async def list_object_annotations(call: Call) -> Response:
-    """No object has annotations. `aws s3 cp --copy-props all` asks for them."""
+    """Returns an empty list of annotations, which `aws s3 cp --copy-props all` asks for."""
     info = await reading.stat(call)
     result = fields(Bucket=call.bucket, Key=call.key, AnnotationCount=0)
     response = document("ListObjectAnnotationsOutput", element("Annotations"), result)
@@ -119,7 +119,7 @@ def _describe(call: Call, info: ObjectInfo) -> tuple[Response, int, int]:
 
 
 def _range(header: str, size: int) -> tuple[int, int] | None:
-    """As in S3, several ranges or a malformed one select the whole object."""
+    """Parses a Range header. As in S3, several ranges or a malformed one are ignored."""
     found = _RANGE.fullmatch(header)
     first, last = found.groups() if found else ("", "")
     if not (first or last) or (first and last and int(first) > int(last)):

@@ -18,10 +18,10 @@ from holdfast_kvstore.runtime.http import Response
 
 _ROOT = "LifecycleConfiguration"
 _MINIMUM_SIZE = "x-amz-transition-default-minimum-object-size"
-"""It has no effect without transitions. Terraform waits until it is returned as it was sent."""
+"""This header has no effect here, but is stored because Terraform waits to read it back."""
 _MINIMUM_SIZES = ("all_storage_classes_128K", "varies_by_storage_class")
 _VARIES = "s3.lifecycle-minimum-size-varies"
-"""A property that is set for the second of those values."""
+"""A bucket property that is set if that header's value is `varies_by_storage_class`."""
 _DAY_MS = 86_400_000
 _ID_CHARACTERS_MAX = 255
 _ACTIONS = ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload")
@@ -30,7 +30,7 @@ _PREDICATES = ("Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan")
 
 @operation("PutBucketLifecycleConfiguration", "PUT /bucket lifecycle", headers=[_MINIMUM_SIZE])
 async def put_bucket_lifecycle(call: Call) -> Response:
-    """Replaces the rules."""
+    """Replaces the bucket's lifecycle rules."""
     nodes = (await call.xml(_ROOT)).allow("Rule").children
     rules = list(map(_parse_rule, nodes))
     if not rules:
@@ -47,7 +47,7 @@ async def put_bucket_lifecycle(call: Call) -> Response:
 
 @operation("GetBucketLifecycleConfiguration", "GET /bucket lifecycle")
 async def get_bucket_lifecycle(call: Call) -> Response:
-    """Returns the rules."""
+    """Returns the bucket's lifecycle rules."""
     settings = await call.on_volume(lambda volume: volume.objects.settings())
     if not settings.lifecycle:
         raise S3Error("NoSuchLifecycleConfiguration", "the bucket has no lifecycle rules")
@@ -59,7 +59,7 @@ async def get_bucket_lifecycle(call: Call) -> Response:
 
 @operation("DeleteBucketLifecycle", "DELETE /bucket lifecycle")
 async def delete_bucket_lifecycle(call: Call) -> Response:
-    """Removes the rules."""
+    """Removes the bucket's lifecycle rules."""
     form = rule_forms.to_properties([]) | {_VARIES: None}
     await call.on_volume(lambda volume: volume.objects.configure(lifecycle=[], properties=form))
     return Response(204)
@@ -170,5 +170,5 @@ def _rule_xml(rule: LifecycleRule, form: Form) -> str:
 
 
 def _days(duration_ms: int) -> int | None:
-    """The Python API can set any duration, which is rounded up."""
+    """Rounds a duration up to whole days, because the Python API can set any duration."""
     return -(-duration_ms // _DAY_MS) or None

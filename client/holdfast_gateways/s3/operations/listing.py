@@ -57,7 +57,7 @@ class _Listing:
         return "".join(element("CommonPrefixes", fields(Prefix=self.name(it))) for it in prefixes)
 
     def entry(self, tag: str, info: ObjectInfo, extra: str) -> str:
-        """Formats directly, because a page has a thousand entries."""
+        """Returns one object's XML. It avoids `fields` for speed, as a page has 1,000 entries."""
         if not info.is_delete_marker:
             extra += (
                 f"<ETag>{escaped(quoted(info.etag))}</ETag><Size>{info.size}</Size>"
@@ -73,12 +73,12 @@ class _Listing:
 
 @operation("ListObjects", "GET /bucket", [*_SHARED, "max-keys", "marker"])
 async def list_objects(call: Call) -> Response:
-    """The first version of the listing."""
+    """Lists objects with version 1 of the API, which pages by `marker`."""
     listing, marker = _Listing(call), call.query.get("marker", "")
     page, prefix = await listing.page(marker), listing.prefix
     head = fields(
         Name=call.bucket,
-        # SDKs do not decode it in this version, so it is encoded only if XML cannot carry it.
+        # SDKs do not decode the prefix in version 1, so encode it only if XML cannot carry it.
         Prefix=listing.name(prefix) if NOT_IN_XML.search(prefix) else prefix,
         Marker=listing.name(marker),
         NextMarker=listing.name(page.last_key) if page.more else None,
@@ -94,7 +94,7 @@ async def list_objects(call: Call) -> Response:
     [*_SHARED, "max-keys", "start-after", "continuation-token", "fetch-owner"],
 )
 async def list_objects_v2(call: Call) -> Response:
-    """A continuation token is the last key or prefix of its page."""
+    """Lists objects. A continuation token encodes the last key or prefix of its page."""
     if call.query["list-type"] != "2":
         raise invalid_argument("list-type", call.query["list-type"], "can only be 2")
     listing = _Listing(call)
@@ -154,7 +154,7 @@ async def list_object_versions(call: Call) -> Response:
     [*_SHARED, "max-uploads", "key-marker", "upload-id-marker"],
 )
 async def list_multipart_uploads(call: Call) -> Response:
-    """Lists by key, and the uploads of one key by id."""
+    """Lists uploads in progress, sorted by key and then by upload id."""
     listing = _Listing(call, "max-uploads")
     key, upload_id = call.query.get("key-marker", ""), call.query.get("upload-id-marker", "")
     after = (key, upload_id if key and upload_id else "~")
@@ -186,7 +186,7 @@ async def list_multipart_uploads(call: Call) -> Response:
 def _first_uploads(
     uploads: Iterable[UploadInfo], listing: _Listing, after: tuple[str, str]
 ) -> list[tuple[str, str, int]]:
-    """Returns (key, id, time) for a page and one more. A common prefix has no id."""
+    """Returns (key, id, time) for one entry more than a page. A common prefix has no id."""
     found: set[tuple[str, str, int]] = set()
     for upload in uploads:
         at = upload.key.find(listing.delimiter, len(listing.prefix)) if listing.delimiter else -1

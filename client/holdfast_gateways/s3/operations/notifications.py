@@ -33,7 +33,7 @@ _KINDS = {
     "s3:ObjectTagging:Put": ("attributes",),
     "s3:ObjectTagging:Delete": ("attributes",),
 }
-"""The change log does not say by which call a change was made."""
+"""The kinds of change for each S3 event. The change log cannot tell Put, Post and Copy apart."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +43,7 @@ class _Rule:
     suffix: str
     kinds: list[str]
     description: str
-    """What only S3 needs, as JSON: the id, the element's name, the ARN and the events."""
+    """The trigger's description: JSON with the S3 id, element name, ARN and events."""
 
 
 @operation(
@@ -52,7 +52,7 @@ class _Rule:
     headers=["x-amz-skip-destination-validation"],
 )
 async def put_bucket_notification(call: Call) -> Response:
-    """Replaces the triggers that earlier requests made. Those that stay keep their progress."""
+    """Replaces the bucket's S3 triggers. Those that remain keep their position in the log."""
     nodes = (await call.xml(_ROOT)).allow(*_DESTINATIONS).children
     rules = dict(_parse(node, call.bucket) for node in nodes)
     if len(rules) < len(nodes) or len(nodes) > VOLUME_TRIGGERS_MAX:
@@ -60,14 +60,15 @@ async def put_bucket_notification(call: Call) -> Response:
             "InvalidArgument",
             f"there can be {VOLUME_TRIGGERS_MAX} configurations, each with an Id of its own",
         )
-    await call.on_volume(lambda volume: volume.objects.configure())  # It needs the action manage.
+    # An empty change checks that the access key has the action `manage`.
+    await call.on_volume(lambda volume: volume.objects.configure())
     await call.on_client(lambda client: _replace(client.cluster, call.bucket, rules))
     return Response()
 
 
 @operation("GetBucketNotificationConfiguration", "GET /bucket notification")
 async def get_bucket_notification(call: Call) -> Response:
-    """Returns the configurations whose triggers the key may see."""
+    """Returns the configurations whose triggers the access key may see."""
     await call.on_volume(lambda volume: volume.info())
     triggers = await call.on_client(lambda client: _triggers_of(client.cluster, call.bucket))
     return document(_ROOT, *map(_xml, triggers))
@@ -130,7 +131,7 @@ def _triggers_of(cluster: Cluster, bucket: str) -> list[Trigger]:
 
 
 def _xml(trigger: Trigger) -> str:
-    """Returns nothing for a trigger that was not made through S3."""
+    """Returns a trigger's configuration as XML, or "" if it was not created through S3."""
     try:
         name, kind, arn, events = json.loads(trigger.description)
         if trigger.name != _name(trigger.volume, name):

@@ -25,7 +25,7 @@ _PAGE_MAX = 1000
 
 @operation("UploadPart", "PUT /bucket/key uploadId", ["partNumber"])
 async def upload_part(call: Call) -> Response:
-    """Replaces any part of the same number."""
+    """Stores a part of an upload, replacing any part with the same number."""
     size = writing.expected_size(call)
     body, number = call.body, multipart.part_number(call)
     upload, _ = await multipart.describe(call, parts=False)
@@ -50,7 +50,7 @@ async def upload_part(call: Call) -> Response:
     [*copy_source.HEADERS, _RANGE_HEADER],
 )
 async def upload_part_copy(call: Call) -> Response:
-    """The part shares the source's data, which is read only if the upload needs a checksum."""
+    """Copies a range into a part. The data is shared, and read only to compute a checksum."""
     return await copy_source.with_source(call, partial(_copy, call))
 
 

@@ -19,7 +19,7 @@ _REDIRECT = re.compile(r"(https?://[!-\"$-~]+)(#[!-~]*)?")
 
 @operation("PostObject", "POST /bucket", headers=[*attributes.HEADERS, "x-amz-checksum-algorithm"])
 async def post_object(call: Call) -> Response:
-    """As `PutObject`. Authentication has made the form's fields the request's key and headers."""
+    """Stores a form's file. Authentication has already turned its fields into key and headers."""
     if (form := call.request.form) is None:
         raise not_implemented("a POST to a bucket that is not multipart/form-data")
     if tagging := form.fields.get("tagging"):

@@ -23,7 +23,7 @@ _SMALL_BYTES_MAX = 256 << 10
 _HEADERS = (*attributes.HEADERS, *conditions.WRITE_HEADERS, "x-amz-checksum-algorithm")
 _METADATA_DIRECTIVE, _TAGGING_DIRECTIVE = "x-amz-metadata-directive", "x-amz-tagging-directive"
 _ANNOTATION_DIRECTIVE = "x-amz-object-annotation-directive"
-"""The aws CLI sends it unasked. No object has annotations, so both of its values are honored."""
+"""The aws CLI always sends this header. No object has annotations, so it has no effect."""
 _DIRECTIVES = (_METADATA_DIRECTIVE, _TAGGING_DIRECTIVE, _ANNOTATION_DIRECTIVE)
 
 
@@ -34,7 +34,7 @@ async def put_object(call: Call) -> Response:
 
 
 async def store(call: Call, size: int) -> Response:
-    """Commits the body only after it has passed every check. A `size` of 0 may mean unknown."""
+    """Stores the body as an object once it passes every check. `size` is 0 if unknown."""
     body, (given, xattrs) = call.body, attributes.from_headers(call.headers)
     xattrs |= public_access.xattrs_for(call)
     if (name := call.headers.get("x-amz-checksum-algorithm")) is not None:
@@ -42,7 +42,7 @@ async def store(call: Call, size: int) -> Response:
     required = await conditions.of_write(call)
 
     def open_writer(volume: Volume) -> ObjectWriter[ObjectInfo]:
-        volume.info()  # A stream cannot be repeated, so a stale handle must fail now.
+        volume.info()  # Detect a stale handle now, because the body cannot be read twice.
         return call.keep(volume.objects.writer(call.key, size=size, **required))
 
     data, writer = b"", None
@@ -67,7 +67,7 @@ async def store(call: Call, size: int) -> Response:
     headers=[*_HEADERS, *copy_source.HEADERS, *_DIRECTIVES],
 )
 async def copy_object(call: Call) -> Response:
-    """The copy shares the source's data, and has its ETag."""
+    """Copies an object. The copy shares the source's data, and has the same ETag."""
     return await copy_source.with_source(call, partial(_copy, call))
 
 

@@ -14,7 +14,7 @@ from holdfast_kvstore.runtime.http import Response
 
 @operation("GetObjectTagging", "GET /bucket/key tagging", ["versionId"])
 async def get_object_tagging(call: Call) -> Response:
-    """Returns the tags by key."""
+    """Returns the object's tags, sorted by key."""
     info = await reading.stat(call)
     response = document("Tagging", tags.to_set(info.tags))
     response.headers |= version_header(info)
@@ -30,13 +30,13 @@ async def put_object_tagging(call: Call) -> Response:
 
 @operation("DeleteObjectTagging", "DELETE /bucket/key tagging", ["versionId"])
 async def delete_object_tagging(call: Call) -> Response:
-    """Removes the tags."""
+    """Removes the object's tags."""
     return Response(204, await _set_object_tags(call, {}))
 
 
 @operation("GetBucketTagging", "GET /bucket tagging")
 async def get_bucket_tagging(call: Call) -> Response:
-    """Returns the tags by key."""
+    """Returns the bucket's tags, sorted by key."""
     if not (text := await call.get_property(tags.BUCKET_PROPERTY)):
         raise S3Error("NoSuchTagSet", "the bucket has no tags")
     stored = tags.from_set(xml_reader.parse(text.encode(), "TagSet"), tags.BUCKET_TAGS_MAX)
@@ -45,7 +45,7 @@ async def get_bucket_tagging(call: Call) -> Response:
 
 @operation("PutBucketTagging", "PUT /bucket tagging")
 async def put_bucket_tagging(call: Call) -> Response:
-    """Replaces the tags."""
+    """Replaces the bucket's tags."""
     given = tags.from_set((await call.xml("Tagging")).child("TagSet"), tags.BUCKET_TAGS_MAX)
     await call.set_property(tags.BUCKET_PROPERTY, tags.to_set(given) if given else "")
     return Response(204)
@@ -53,7 +53,7 @@ async def put_bucket_tagging(call: Call) -> Response:
 
 @operation("DeleteBucketTagging", "DELETE /bucket tagging")
 async def delete_bucket_tagging(call: Call) -> Response:
-    """Removes the tags."""
+    """Removes the bucket's tags."""
     await call.set_property(tags.BUCKET_PROPERTY, "")
     return Response(204)
 

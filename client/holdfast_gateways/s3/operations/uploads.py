@@ -40,7 +40,7 @@ class _NamedPart(NamedTuple):
     headers=[*attributes.HEADERS, _ALGORITHM, _TYPE],
 )
 async def create_multipart_upload(call: Call) -> Response:
-    """Notes the attributes of the future object."""
+    """Starts an upload, and stores with it the attributes of the future object."""
     (given, xattrs), headers = attributes.from_headers(call.headers), {}
     xattrs |= public_access.xattrs_for(call)
     if _ALGORITHM in call.headers:
@@ -72,7 +72,7 @@ async def abort_multipart_upload(call: Call) -> Response:
     headers=[*conditions.WRITE_HEADERS, _TYPE, _SIZE],
 )
 async def complete_multipart_upload(call: Call) -> Response:
-    """The cluster joins the parts atomically, if they still have the ETags that were checked."""
+    """Joins the parts into an object atomically, if they still have the checked ETags."""
     # Here, the checksum headers describe the object instead of the request's body.
     expected = {
         it: call.headers.pop(it.header) for it in ALGORITHMS.values() if it.header in call.headers
@@ -118,7 +118,7 @@ async def _complete(
 
 
 async def _completed(call: Call, etag: str) -> ObjectInfo | None:
-    """Returns the object if this upload has made it: a client repeats a request that timed out."""
+    """Returns the object if this upload already created it, as when a client retries."""
     with contextlib.suppress(NotFound, PermissionDenied):
         info = await reading.stat(call)
         upload_id = info.xattrs.get(multipart.UPLOAD_XATTR)
@@ -150,7 +150,7 @@ def _etag_of(parts: list[_NamedPart]) -> str:
     for part in parts:
         try:
             md5.update(bytes.fromhex(part.etag))
-        except ValueError:  # Another protocol has written the part.
+        except ValueError:  # A part from another protocol has an ETag that is not hex.
             md5.update(part.etag.encode())
     return f"{md5.hexdigest()}-{len(parts)}"
 

@@ -17,7 +17,7 @@ from holdfast_gateways.s3.protocol.errors import S3Error
 _LINE_BYTES_MAX = 1024
 _CHUNK_BYTES_MIN = 1024
 _SMALL_CHUNKS_MAX = 16_384
-"""Each chunk costs time on the event loop, so a body cannot consist of tiny ones."""
+"""The most chunks below `_CHUNK_BYTES_MIN` in a body. Each one costs time on the event loop."""
 _CHUNK_HEAD = re.compile(rb"([0-9a-fA-F]{1,16})(?:;chunk-signature=([0-9a-f]{64}))?\r\n")
 _TRAILER_SIGNATURE = "x-amz-trailer-signature"
 
@@ -27,10 +27,10 @@ def _malformed(reason: str) -> S3Error:
 
 
 class ChunkDecoder:
-    """Takes the body in pieces of any size. Raises S3Error.
+    """Decodes a body that arrives in pieces of any size. Raises S3Error.
 
     Args:
-        verifier: None if the chunks are not signed.
+        verifier: Checks the chunks' signatures. It is None if they are not signed.
     """
 
     def __init__(self, verifier: ChunkChain | None) -> None:
@@ -40,9 +40,9 @@ class ChunkDecoder:
         self._small_chunks = 0
         self._hash = hashlib.sha256()
         self._signature: str | None = None
-        """Of the chunk that is being read; None between chunks."""
+        """The signature of the chunk that is being read, or None between chunks."""
         self._trailer: bytes | None = None
-        """What has followed the last chunk."""
+        """The bytes after the last chunk, or None until that chunk has been read."""
 
     def feed(self, piece: bytes) -> list[memoryview]:
         """Returns the data within the next piece of the body."""

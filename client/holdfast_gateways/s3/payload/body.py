@@ -33,10 +33,10 @@ _IS_SIGNED = {
 
 
 class Body:
-    """Every method raises S3Error.
+    """Reads and verifies a request's body. Every method raises S3Error.
 
-    The caller passes what it `read`s to each of `hashes`, which may be on other threads, and then
-    calls `verify`. `read_all` does all of that.
+    The caller passes what it `read`s to each of `hashes`, possibly in other threads, and then calls
+    `verify`. `read_all` does all of that.
     """
 
     def __init__(self, request: Request, verifier: ChunkChain | None) -> None:
@@ -60,7 +60,7 @@ class Body:
             self.compute(algorithm)
 
     def compute(self, algorithm: Algorithm) -> None:
-        """Also computes a checksum, which must be the request's if it has one."""
+        """Adds a checksum to compute. If the request names an algorithm, it must be the same."""
         if self.algorithm is None:
             self.algorithm, self._checksum = algorithm, algorithm.new()
             self.hashes.append(self._checksum)
@@ -72,7 +72,7 @@ class Body:
 
     @property
     def checksum(self) -> bytes:
-        """The digest of `algorithm`, or nothing."""
+        """The body's digest by `algorithm`, or empty bytes if there is no algorithm."""
         return b"" if self._checksum is None else self._checksum.digest()
 
     async def read(self) -> Sequence[Piece]:
@@ -102,7 +102,7 @@ class Body:
         raise S3Error("MaxMessageLengthExceeded", f"the body is longer than {bytes_max} bytes")
 
     def verify(self) -> None:
-        """Compares the whole content with all that the request has said about it."""
+        """Checks the content against the length and the checksums that the request declared."""
         trailers = {} if self._decoder is None else self._decoder.finish()
         if list(trailers) != ([self._trailer] if self._trailer else []):
             raise S3Error("MalformedTrailerError", "the trailer is not what x-amz-trailer names")
@@ -137,7 +137,7 @@ class Body:
         if form.startswith("STREAMING-"):
             raise not_implemented(f"the payload form {form}")
         if self._trailer or "x-amz-decoded-content-length" in self._headers:
-            # Otherwise the framing of the chunks would end up in the object.
+            # Refuse this, or the framing of the chunks would end up in the object.
             raise S3Error("InvalidRequest", "aws-chunked needs a STREAMING x-amz-content-sha256")
         if _SHA256.fullmatch(form):
             self._sha256 = hashlib.sha256()

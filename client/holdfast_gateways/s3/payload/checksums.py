@@ -49,7 +49,7 @@ class Algorithm:
     name: str
     new: Callable[[], Hash]
     types: tuple[str, ...]
-    """The first is the default."""
+    """The supported values of `x-amz-checksum-type`. The first is the default."""
 
     @property
     def header(self) -> str:
@@ -91,7 +91,7 @@ BY_HEADER = {each.header: each for each in ALGORITHMS.values()}
 
 
 def algorithm_named(name: str) -> Algorithm:
-    """Returns an algorithm. Raises NotImplemented."""
+    """Returns the algorithm with this name. Raises S3's NotImplemented for an unknown one."""
     if (found := ALGORITHMS.get(name.upper())) is None:
         raise not_implemented(f"the checksum algorithm {name}: use {', '.join(ALGORITHMS)}")
     return found

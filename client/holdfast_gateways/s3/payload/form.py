@@ -9,7 +9,7 @@ from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.runtime.http import Exchange
 
 _FIELDS_BYTES_MAX = 64 << 10
-"""Of all that precedes the file, and of all that follows it."""
+"""The most bytes of a form before its file, and separately after it."""
 _BOUNDARY = re.compile(r"[ -~]{1,70}")
 _DISPOSITION = re.compile(r"^content-disposition:([^\r\n]*)", re.IGNORECASE | re.MULTILINE)
 _PARAMETER = re.compile(r';\s*(\w+)=(?:"([^"]*)"|([^;\s]*))')
@@ -21,17 +21,17 @@ def is_form(exchange: Exchange) -> bool:
 
 
 class Form:
-    """Call `read_fields`, and then `read` until the file ends. Every method raises S3Error."""
+    """A streaming form parser. Call `read_fields`, and then `read`. Methods raise S3Error."""
 
     def __init__(self, exchange: Exchange) -> None:
         boundary = _parameters(exchange.headers["content-type"]).get("boundary", "")
         if not _BOUNDARY.fullmatch(boundary):
             raise _malformed("its Content-Type has no valid boundary")
         self.fields: dict[str, str] = {}
-        """By lower-case name."""
+        """The fields that precede the file, by lower-case name."""
         self.file_name = ""
         self.size_min, self.size_max = 0, FILE_BYTES_MAX
-        """What the policy permits."""
+        """The range of file sizes that the signed policy permits."""
         self._exchange = exchange
         self._delimiter = f"\r\n--{boundary}".encode()
         self._buffer = bytearray(b"\r\n")
@@ -108,7 +108,7 @@ class Form:
 
 
 def _parameters(header: str) -> dict[str, str]:
-    """Browsers percent-encode a quote in a value, and do not escape a backslash."""
+    """Parses a header's parameters. Browsers percent-encode quotes, and use no backslashes."""
     return {name.lower(): quoted or bare for name, quoted, bare in _PARAMETER.findall(header)}
 
 

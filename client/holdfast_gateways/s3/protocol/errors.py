@@ -1,4 +1,4 @@
-"""S3's error codes, and their meaning for the errors of the cluster."""
+"""S3's error codes, and the translation of the cluster's errors into them."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _STATUS = {
     "SignatureDoesNotMatch": 403,
     "SlowDown": 503,
 }
-"""Any other code has 404 if it starts with "NoSuch", and otherwise 400."""
+"""The HTTP status by error code. Other codes get 404 if they start with "NoSuch", or else 400."""
 _SUBJECTS = {
     "AccessForbidden": ("Method", "ResourceType"),
     "BucketNotEmpty": ("BucketName",),
@@ -49,7 +49,7 @@ _SUBJECTS = {
     "PreconditionFailed": ("Condition",),
     "SignatureDoesNotMatch": ("AWSAccessKeyId",),
 }
-"""The elements that an error takes from its request, unless it has them itself."""
+"""For each error code, the XML elements that are filled in from the request by default."""
 _CODES: tuple[tuple[type[errors.HoldfastError], str], ...] = (
     (errors.Unauthenticated, "InvalidAccessKeyId"),
     (errors.PermissionDenied, "AccessDenied"),
@@ -65,7 +65,7 @@ _CODES: tuple[tuple[type[errors.HoldfastError], str], ...] = (
     (errors.Unsupported, "NotImplemented"),
     (errors.InvalidArgument, "InvalidArgument"),
 )
-"""The first class that matches decides."""
+"""The S3 error code for each class of cluster error. The first class that matches wins."""
 
 
 class S3Error(Exception):
@@ -81,7 +81,7 @@ class S3Error(Exception):
         self.headers = headers or {}
         self.details = details
         self.subjects: dict[str, Value] = {}
-        """What it is about, where that is not what its request names."""
+        """Overrides the request's bucket, key or version, as for the source of a copy."""
 
     def response(self, resource: str, request_id: str, subjects: Mapping[str, Value]) -> Response:
         """Returns the error as S3 sends it. `subjects` says what the request was about."""
@@ -102,14 +102,14 @@ class S3Error(Exception):
 
 
 def _for_xml(value: Value) -> Value:
-    """Text that a parser of XML 1.0 rejects is left out, so that it still finds the code."""
+    """Returns a value for an error's XML, or None if it would break XML 1.0 parsers."""
     if not isinstance(value, str):
         return value
     return None if NOT_IN_XML.search(value) else shortened(value, _MESSAGE_BYTES_MAX)
 
 
 def invalid_argument(name: str, value: Value, problem: str) -> S3Error:
-    """Returns the error for a parameter or header. `problem` continues a sentence behind `name`."""
+    """Returns the error for a bad parameter or header. Its message is `name`, then `problem`."""
     return S3Error("InvalidArgument", f"{name} {problem}", ArgumentName=name, ArgumentValue=value)
 
 

@@ -1,7 +1,7 @@
-"""Decides on the parameters and headers that a request has, and its operation does not read.
+"""Decides whether to ignore the parameters and headers that an operation does not read.
 
 S3 ignores most of them, and programs rely on that. The gateway refuses only those whose sender
-would be misled by a success: it has asked for a protection, a condition or another operation.
+would be misled by a success, because it asked for a protection, a condition or another operation.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _SUB_RESOURCES = frozenset(
     versioning versions website
     """.split()  # noqa: SIM905
 )
-"""Each selects an operation. Without it, a request would read, replace or delete something else."""
+"""Parameters that select an operation. Ignoring one would act on the wrong resource."""
 _POSITIONS = frozenset(
     [
         "continuation-token",
@@ -31,7 +31,7 @@ _POSITIONS = frozenset(
         "versionid",
     ]
 )
-"""They select a page, a part, an upload or a version. Empty, they select nothing."""
+"""Parameters that select a page, a part, an upload or a version, unless they are empty."""
 _UNSUPPORTED_HEADERS = (
     "x-amz-bucket-namespace",
     "x-amz-checksum-",
@@ -47,7 +47,7 @@ _UNSUPPORTED_HEADERS = (
     "x-amz-website-redirect-location",
     "x-amz-write-offset-bytes",
 )
-"""The beginnings of their names."""
+"""The name prefixes of the headers that are refused instead of ignored."""
 _HARMLESS_HEADERS: dict[str, str | None] = {
     "x-amz-bucket-namespace": "global",
     "x-amz-checksum-algorithm": None,
@@ -57,11 +57,11 @@ _HARMLESS_HEADERS: dict[str, str | None] = {
     "x-amz-object-lock-legal-hold": "off",
     "x-amz-server-side-encryption-bucket-key-enabled": "false",
 }
-"""The exceptions, each with the value that asks for nothing, or None if no value does."""
+"""Exceptions to `_UNSUPPORTED_HEADERS`, each with its harmless value, or None if all are."""
 _CONDITIONS = frozenset(
     ["if-match", "if-modified-since", "if-none-match", "if-unmodified-since", "content-range"]
 )
-"""HTTP's own headers that would restrict a change."""
+"""The standard HTTP headers that make a write conditional or partial."""
 _READS = ("GET", "HEAD")
 
 
@@ -69,7 +69,8 @@ def is_ignorable_parameter(method: str, name: str, value: str) -> bool:
     """Returns whether an operation that does not read this parameter may still go ahead."""
     if name.lower() in _POSITIONS:  # `DELETE /key?VersionId=1` must not delete the current version.
         return not value and method in _READS
-    if name in _SUB_RESOURCES or name.lower().startswith("x-amz-"):  # The latter is not signed.
+    # An x-amz- parameter that is still in the query was not signed.
+    if name in _SUB_RESOURCES or name.lower().startswith("x-amz-"):
         return False
     # A bare name may be a sub-resource that we do not know: `DELETE /bucket?qos` of MinIO, say.
     return bool(value) or method in _READS

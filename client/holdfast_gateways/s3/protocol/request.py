@@ -27,11 +27,11 @@ class Request:
         self.exchange = exchange
         self.method = exchange.method
         self.headers = exchange.headers
-        """After authentication, it includes the headers that a presigned URL has in its query."""
+        """The headers. Authentication adds those that a presigned URL has in its query."""
         self.query = _parse_query(exchange.query) if exchange.query else {}
-        """After authentication, it has only the operation's parameters."""
+        """The query parameters. Authentication removes all but those of the operation."""
         self.form: Form | None = None
-        """Of a browser's upload. Its fields then take the place of the key and the headers."""
+        """The form of a browser's upload, whose fields replace the key and the headers."""
         if not exchange.path.startswith("/"):
             raise S3Error("InvalidURI", "the request's path does not start with a slash")
         self.bucket = bucket_of_host(self.headers.get("host", ""), domains)
@@ -48,8 +48,8 @@ class Request:
     def hops(self) -> int:
         """Returns the hop count that a function has sent. Raises InvalidArgument.
 
-        A presigned URL or an unsigned request has none: its sender could keep a function from
-        being called for an upload.
+        It is 0 for a presigned or unsigned request, whose sender could otherwise keep a function
+        from being called for an upload.
         """
         text = self.headers.get(_HOPS_HEADER)
         if text is None or "authorization" not in self.headers:
@@ -104,7 +104,7 @@ def _parse_query(query: str) -> dict[str, str]:
 
 
 def bucket_of_host(host: str, domains: Sequence[str]) -> str:
-    """Returns the bucket that a `Host` header names, or nothing."""
+    """Returns the bucket that a `Host` header names, or "" if it names none."""
     name = host.partition(":")[0].lower()
     if name not in domains:
         for domain in domains:

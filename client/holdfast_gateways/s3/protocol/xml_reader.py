@@ -8,7 +8,7 @@ from xml.parsers import expat
 from holdfast_gateways.s3.protocol.errors import S3Error, not_implemented
 
 XML_BYTES_MAX = 4 << 20
-"""Enough to complete an upload of 10,000 parts with checksums."""
+"""The largest document. It is enough to complete an upload of 10,000 parts with checksums."""
 _DEPTH_MAX = 8
 _ELEMENTS_MAX = 60_000
 
@@ -105,7 +105,8 @@ def parse(data: bytes, root: str) -> Node:
     parser.StartDoctypeDeclHandler = builder.doctype
     try:
         parser.Parse(data, True)
-    except (expat.ExpatError, ValueError, LookupError) as error:  # the last two: its encoding
+    # A bad encoding raises ValueError or LookupError.
+    except (expat.ExpatError, ValueError, LookupError) as error:
         raise malformed(str(error)) from None
     (found,) = builder.stack[0].children
     if found.name != root:

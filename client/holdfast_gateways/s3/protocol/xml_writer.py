@@ -14,8 +14,8 @@ Value = str | int | bool | None
 
 
 def escaped(text: str) -> str:
-    """Returns text as XML. As in S3, control characters become references that only XML 1.1
-    allows: clients ask for `encoding-type=url` to avoid them."""
+    """Escapes text for XML. As in S3, control characters become references that only XML 1.1
+    allows. Clients avoid them by asking for `encoding-type=url`."""
     return _SPECIAL.sub(lambda found: _ENTITIES.get(found[0]) or f"&#{ord(found[0])};", text)
 
 
@@ -27,7 +27,7 @@ def fields(**values: Value) -> str:
 
 
 def element(name: str, *children: str) -> str:
-    """Returns an element around children that are XML already."""
+    """Returns an element that contains `children`, which must already be XML."""
     return f"<{name}>{''.join(children)}</{name}>"
 
 
