@@ -8,7 +8,6 @@ import json
 import os
 from dataclasses import dataclass
 from pathlib import Path
-from types import TracebackType
 from typing import Self
 
 from holdfast_kvstore.errors import ConfigInvalid, Corrupt, VersionSkew
@@ -60,52 +59,25 @@ class DataDirectory:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._lock = -1
-
-    @property
-    def identity_file(self) -> Path:
+        self.identity_file = path / "identity.json"
         """A JSON file with the fields "version", "node" and "cluster_id"."""
-        return self.path / "identity.json"
-
-    @property
-    def ready_file(self) -> Path:
+        self.ready_file = path / "ready.json"
         """A JSON file with the node's addresses, which exists while the node serves."""
-        return self.path / "ready.json"
-
-    @property
-    def lag_file(self) -> Path:
+        self.lag_file = path / "catching-up"
         """A file that exists while the node is catching up. Its one line gives the reason."""
-        return self.path / "catching-up"
-
-    @property
-    def flash_failed_file(self) -> Path:
+        self.flash_failed_file = path / "flash-failed.json"
         """A JSON file that describes a failure of the flash, until the flash is opened again."""
-        return self.path / "flash-failed.json"
-
-    @property
-    def recovered_file(self) -> Path:
+        self.recovered_file = path / "flash-recovered"
         """The incarnation of the last flash store that held all of this node's durable blocks."""
-        return self.path / "flash-recovered"
-
-    @property
-    def corruption_file(self) -> Path:
+        self.corruption_file = path / "had-corruption"
         """An empty file that exists once the node has dropped a corrupt block."""
-        return self.path / "had-corruption"
-
-    @property
-    def knowledge_file(self) -> Path:
+        self.knowledge_file = path / "cluster-map"
         """The file with the newest cluster map and counters that this node has received."""
-        return self.path / "cluster-map"
-
-    @property
-    def witness_file(self) -> Path:
+        self.witness_file = path / "metadata-position"
         """The file with the newest metadata log position that this node has received."""
-        return self.path / "metadata-position"
-
-    @property
-    def scrubbed_file(self) -> Path:
+        self.scrubbed_file = path / "scrubbed"
         """An empty file whose modification time is that of the last complete scrub."""
-        return self.path / "scrubbed"
+        self._lock = -1
 
     def __enter__(self) -> Self:
         """Makes and locks the folder. Raises ConfigInvalid if another process uses it."""
@@ -125,12 +97,7 @@ class DataDirectory:
         self.ready_file.unlink(missing_ok=True)
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         with contextlib.suppress(OSError):
             self.ready_file.unlink(missing_ok=True)
         self._unlock()

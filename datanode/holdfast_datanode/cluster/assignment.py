@@ -77,15 +77,15 @@ def assignment_of(
         nothing = bitmap(np.zeros(map_.group_count, dtype=np.bool_))
         return Assignment(map_.epoch, map_.group_count, owned=nothing, kept=None)
     mine = map_.owners == slot
-    owned = mine.any(axis=1)
-    kept = mine[:, :owners_max].any(axis=1) | (map_.previous == slot).any(axis=1)
+    was_mine = (map_.previous == slot).any(axis=1)
+    kept = mine[:, :owners_max].any(axis=1) | was_mine
     if map_.durable:
         # Keep groups that lack an owner: nobody took over, so our blocks may be the only ones.
         kept |= (map_.owners[:, : owners_needed or owners_max] == HOLE).any(axis=1)
     is_out = map_.nodes[slot].state is NodeState.OUT
-    pending = np.flatnonzero(owned & (map_.previous != HOLE).any(axis=1)).tolist()
-    was_mine = (map_.previous == slot).any(axis=1)
-    entered = owned & (map_.previous != HOLE).any(axis=1) & ~was_mine
+    moving_in = mine.any(axis=1) & (map_.previous != HOLE).any(axis=1)
+    pending = np.flatnonzero(moving_in).tolist()
+    entered = moving_in & ~was_mine
     if map_.durable:
         # Durable writes since this node became an owner must survive its restart. Dropping is not
         # needed, as blocks that were deleted meanwhile have tombstones on other nodes.

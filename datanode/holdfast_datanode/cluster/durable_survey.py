@@ -23,6 +23,11 @@ def owned_groups(map_: ClusterMap, node_id: int) -> Groups:
     return np.asarray(np.isin(map_.owners, slots).any(axis=1))
 
 
+def serving_epoch(map_: ClusterMap, node_id: int) -> int:
+    """Returns the map's epoch, or 0 if the map says that the node does not serve."""
+    return map_.epoch if any(it.id == node_id and it.is_asked for it in map_.nodes) else 0
+
+
 def durable_survey(
     node: Node,
     view: View,

@@ -121,7 +121,8 @@ class Membership:
         self._stored, self._on_flash = directory.load_identity(), on_flash
         if self._stored and on_flash and self._stored != on_flash:
             raise _foreign_flash(self._stored, on_flash)
-        self._identity = self._stored or on_flash
+        self.identity = self._stored or on_flash
+        """The ids of this node and its cluster, or None before its first join."""
         self.witness = WitnessFile(directory.witness_file)
         self.missed = MissedWrites()
         self._description: Description | None = None
@@ -133,7 +134,8 @@ class Membership:
         self._watched_member = ""
         self._end_watch: Callable[[], None] = lambda: None
         self._behind_since_s: float | None = None
-        self._heartbeats_failed = 0
+        self.heartbeats_failed = 0
+        """The number of heartbeats since the start that no metadata node accepted."""
         self._traffic = TrafficMeter()
         self._cache = CacheUpdates(monotonic_s())
         self._epoch_told = 0
@@ -144,16 +146,6 @@ class Membership:
         """The reply to the last join."""
         self._on_heard: OnHeard = lambda *_: None
         self._denials = Denials(list)
-
-    @property
-    def identity(self) -> Identity | None:
-        """The ids of this node and its cluster, or None before its first join."""
-        return self._identity
-
-    @property
-    def heartbeats_failed(self) -> int:
-        """The number of heartbeats since the start that no metadata node accepted."""
-        return self._heartbeats_failed
 
     def join(
         self, description: Description, deadline_ms: int, cancelled: threading.Event | None = None
@@ -178,8 +170,8 @@ class Membership:
         """If `error` says the cluster was restored, reports this node's map and returns True."""
         if error.reason is not Reason.RESTORED:
             return False
-        if self._identity is not None:
-            report = NodeKnowledge(node=self._identity.node, cluster_id=self._identity.cluster_id)
+        if self.identity is not None:
+            report = NodeKnowledge(node=self.identity.node, cluster_id=self.identity.cluster_id)
             report.MergeFrom(known or load_knowledge(self._directory.knowledge_file))
             try:
                 self._metadata.report_knowledge(report, self._deadline_ms)
@@ -195,12 +187,12 @@ class Membership:
         try:
             return self._join_as_known(description, deadline_ms, ended)
         except NotFound:
-            if self._identity is None:
+            if self.identity is None:
                 raise
             if self._on_flash is not None:
                 raise _removed_flash(self._on_flash) from None
-            self._set_identity_aside(self._identity)
-        self._identity = None
+            self._set_identity_aside(self.identity)
+        self.identity = None
         return self._join_as_known(description, deadline_ms, ended)
 
     def _set_identity_aside(self, removed: Identity) -> None:
@@ -211,7 +203,7 @@ class Membership:
     def _join_as_known(
         self, description: Description, deadline_ms: int, cancelled: threading.Event
     ) -> Identity:
-        known = self._identity
+        known = self.identity
         reply = self._metadata.join(
             meta_pb2.JoinRequest(
                 id=known.node if known is not None else 0,
@@ -236,7 +228,7 @@ class Membership:
             raise WrongCluster(known.cluster_id.hex(), joined.cluster_id.hex())
         if joined != self._stored:
             self._directory.store_identity(joined)
-            self._identity = self._stored = joined
+            self.identity = self._stored = joined
         self._description = description
         self.joined = reply
         self._metadata.members.learn(reply.member_addresses)
@@ -283,36 +275,27 @@ class Membership:
 
     def leave(self, deadline_ms: int) -> None:
         """Tells the cluster that this node stops, so that nobody waits for it. Best effort."""
-        if self._identity is None or self._description is None:
+        if self.identity is None or self._description is None:
             return
-        request = meta_pb2.LeaveRequest(
-            id=self._identity.node, incarnation=self._description.incarnation
-        )
         try:
-            self._metadata.leave(request, deadline_ms)
+            self._metadata.leave(meta_pb2.LeaveRequest(**self._sender()), deadline_ms)
         except HoldfastError as error:
             _log.warning("failed to notify the metadata cluster of shutdown", error=error.message)
 
     def peer_ticket(self) -> meta_pb2.Ticket:
         """Fetches a ticket for reading from other data nodes. Raises HoldfastError."""
-        assert self._identity is not None and self._description is not None
-        request = meta_pb2.PeerTicketRequest(
-            id=self._identity.node, incarnation=self._description.incarnation
-        )
+        request = meta_pb2.PeerTicketRequest(**self._sender())
         return self._metadata.peer_ticket(request, self._deadline_ms)
 
     def report_moves(self, epoch: int, groups: list[int]) -> None:
         """Reports that this node has backfilled the groups. Raises HoldfastError."""
-        assert self._identity is not None and self._description is not None
-        self._metadata.moves_done(
-            meta_pb2.MovesDoneRequest(
-                id=self._identity.node,
-                incarnation=self._description.incarnation,
-                epoch=epoch,
-                groups=groups,
-            ),
-            self._deadline_ms,
-        )
+        request = meta_pb2.MovesDoneRequest(**self._sender(), epoch=epoch, groups=groups)
+        self._metadata.moves_done(request, self._deadline_ms)
+
+    def _sender(self) -> dict[str, Any]:
+        """Returns the fields that identify this node in a request."""
+        assert self.identity is not None and self._description is not None
+        return {"id": self.identity.node, "incarnation": self._description.incarnation}
 
     def _guarded(self, body: Callable[[], None]) -> None:
         """Runs a thread's body, and stops the node if it dies, so that it does not look alive."""
@@ -343,7 +326,7 @@ class Membership:
                 self._send_heartbeat(view, stats())
                 heard_s = self._monotonic_s()
             except HoldfastError as error:
-                self._heartbeats_failed += 1
+                self.heartbeats_failed += 1
                 if isinstance(error, _FATAL):
                     self._on_fatal(error)
                     return
@@ -361,7 +344,7 @@ class Membership:
             self._beat.set()
 
     def _send_heartbeat(self, view: View, stats: dict[str, Any]) -> None:
-        assert self._identity is not None and self._description is not None
+        assert self.identity is not None and self._description is not None
         self._epoch_told = view.epoch
         load: dict[str, Any] = {name: int(stats.get(name, 0)) for name in _LOAD_FIELDS}
         load["epoch"] = self._epoch_told
@@ -379,8 +362,7 @@ class Membership:
         load["traffic"], load["tenant_traffic"] = self._traffic.measure(stats, sent_s)
         reply = self._metadata.heartbeat(
             meta_pb2.HeartbeatRequest(
-                id=self._identity.node,
-                incarnation=self._description.incarnation,
+                **self._sender(),
                 epoch=self._epoch_told,
                 load=meta_pb2.NodeLoad(**load),
                 takes_durable=self._description.takes_durable(),
@@ -397,13 +379,13 @@ class Membership:
         self._denials.delivered()
         self._cache.delivered(reply.cache_term, sent_s)
         self.missed.note_reply(reply)
-        if reply.witness.cluster_id == self._identity.cluster_id:
+        if reply.witness.cluster_id == self.identity.cluster_id:
             self.witness.current = reply.witness
         if not reply.has_usage:
             self._usage_skips = 0
         if reply.unknown:
             _log.warning("this node's registration is missing or outdated; joining again")
-            self._join_again(self._identity, self._description)
+            self._join_again(self.identity, self._description)
             self._beat.set()  # The node counts as down until its next heartbeat.
         else:
             lease_s = reply.lease_ms / 1000 or _SILENT_INTERVALS * self._interval_s
@@ -461,9 +443,9 @@ class Membership:
                 self._stopping.wait(next(pauses))
 
     def _watch(self, view: View) -> Generator[meta_pb2.NodeView, None, None]:
-        assert self._identity is not None
+        assert self.identity is not None
         request = meta_pb2.WatchNodeRequest(
-            id=self._identity.node, known_version=view.version, accepts_deltas=self._accepts_deltas
+            id=self.identity.node, known_version=view.version, accepts_deltas=self._accepts_deltas
         )
         return self._metadata.watch(request, _WATCH_MS, self._note_watch)
 

@@ -72,7 +72,8 @@ class Trust:
         self._lock = threading.Lock()
         self._lease_until_s = -math.inf
         self._heard_epoch: int | None = None
-        self._lapses = 0
+        self.lapses = 0
+        """How often the node lease has ended before it was renewed."""
         self.needed_epoch = math.inf
         """Repair and rebuilding must cover every group under a map of at least this epoch."""
         if recovered_file and (is_old_image or (is_incomplete and not recovered_file.exists())):
@@ -85,11 +86,6 @@ class Trust:
             self._state = SyncState.CURRENT if is_new else SyncState.BEHIND
             self._remember_flash()
         self._publish()
-
-    @property
-    def lapses(self) -> int:
-        """How often the node lease has ended before it was renewed."""
-        return self._lapses
 
     @property
     def has_lease(self) -> bool:
@@ -112,7 +108,7 @@ class Trust:
             if self._heard_epoch is None:
                 self.needed_epoch = epoch
             elif self._monotonic_s() > self._lease_until_s:
-                self._lapses += 1
+                self.lapses += 1
                 if epoch != self._heard_epoch:
                     self._state = min(self._state, SyncState.BEHIND)
                     self.needed_epoch = epoch

@@ -14,7 +14,7 @@ import numpy as np
 import numpy.typing as npt
 import structlog
 
-from holdfast_datanode.cluster.assignment import Assignment, assignment_of
+from holdfast_datanode.cluster.assignment import Assignment, assignment_of, bitmap
 from holdfast_datanode.cluster.tenant_shares import TenantShares
 from holdfast_datanode.native.interface import Serving, SpaceTerms
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
@@ -172,14 +172,14 @@ class LeftBehind:
         self._kept = kept
 
     def _drop(self, groups: npt.NDArray[np.bool_], space_last: int) -> None:
-        others = np.packbits(~groups, bitorder="little").tobytes()
+        others = bitmap(~groups)
         for _ in range(_WRAPS):
             while not self._serving.retain_groups(len(groups), others, space_last):
                 pass
 
 
-def _groups(bitmap: bytes, group_count: int) -> npt.NDArray[np.bool_]:
-    bits = np.frombuffer(bitmap, dtype=np.uint8)
+def _groups(packed: bytes, group_count: int) -> npt.NDArray[np.bool_]:
+    bits = np.frombuffer(packed, dtype=np.uint8)
     return np.unpackbits(bits, count=group_count, bitorder="little").astype(np.bool_)
 
 
@@ -201,17 +201,21 @@ class View:
         """Whether the cluster is in recovery mode, in which nothing is dropped."""
         self.knowledge: NodeKnowledge | None = None
         """The state to report to a restored cluster. It is replaced, never modified in place."""
-        self._node = node
+        self.node = node
+        """This node's id."""
         self._serving = serving
         self._left_behind = LeftBehind(serving, restored=restored)
         self._lock = threading.Lock()
         self._applied = threading.Event()
-        self._version = 0
-        self._map: ClusterMap | None = None
+        self.version = 0
+        """The version of the newest applied view, or 0 before the first."""
+        self.map: ClusterMap | None = None
+        """The newest cluster map; None before the first view."""
         self._map_bytes = b""
         self._owners_max = 0
         self._places: tuple[int, frozenset[int]] | None = None
-        self._assignment: Assignment | None = None
+        self.assignment: Assignment | None = None
+        """The groups that the map assigns to this node, or None before the first view."""
         self._spaces = Spaces()
         self._space_number_max = 0
         self._dropped_pools: deque[int] = deque(maxlen=_DROPPED_POOLS_MAX)
@@ -238,25 +242,10 @@ class View:
         self._listeners.append(listener)
 
     @property
-    def node(self) -> int:
-        """This node's id."""
-        return self._node
-
-    @property
-    def version(self) -> int:
-        """The version of the newest applied view, or 0 before the first."""
-        return self._version
-
-    @property
     def epoch(self) -> int:
         """The epoch of the map that this node serves with, or 0 before the first."""
-        assignment = self._assignment
+        assignment = self.assignment
         return assignment.epoch if assignment is not None else 0
-
-    @property
-    def assignment(self) -> Assignment | None:
-        """The groups that the map assigns to this node, or None before the first view."""
-        return self._assignment
 
     @property
     def spaces(self) -> Mapping[int, SpaceTerms]:
@@ -267,11 +256,6 @@ class View:
     def cut(self) -> Mapping[int, int]:
         """The number of data shards of each erasure-coded space, by space number."""
         return self._spaces.cut
-
-    @property
-    def map(self) -> ClusterMap | None:
-        """The newest cluster map; None before the first view."""
-        return self._map
 
     @property
     def durable(self) -> Mapping[int, int]:
@@ -288,7 +272,7 @@ class View:
     def held(self) -> Iterator[Assignment | None]:
         """Yields the current assignment, and blocks new views until the context ends."""
         with self._lock:
-            yield self._assignment
+            yield self.assignment
 
     def wait_applied(self, timeout_s: float) -> bool:
         """Waits for the first view. Returns False on a timeout."""
@@ -297,22 +281,22 @@ class View:
     def apply(self, view: meta_pb2.NodeView) -> None:
         """Applies a view unless a newer one was applied. Raises HoldfastError for a bad map."""
         with self._lock:
-            if self._version and view.version <= self._version:
+            if self.version and view.version <= self.version:
                 return
-            if view.base_version not in (0, self._version):
+            if view.base_version not in (0, self.version):
                 raise Corrupt(
                     f"cannot apply the changes since view {view.base_version}: this node has "
-                    f"view {self._version}"
+                    f"view {self.version}"
                 )
             spaces = self._spaces.updated(view)
             assignment = self._next_assignment(view, spaces)
-            if not self._version:
+            if not self.version:
                 spared = self._held_spaces() if view.is_recovering else ()
                 self._serving.set_spaces_alive(sorted({*spaces.redundancies, *spared}))
             self._ticket_keys = [(key.key_id, key.public_key) for key in view.ticket_keys]
             if self._accepts_tickets:
                 self._serving.set_ticket_keys(self._ticket_keys)
-            if assignment is not None and assignment is not self._assignment:
+            if assignment is not None and assignment is not self.assignment:
                 self._left_behind.drop_returning(
                     assignment, self._space_number_max, is_recovering=view.is_recovering
                 )
@@ -331,8 +315,8 @@ class View:
                 pools=spaces.pools,
                 dropped_pools=self._dropped_pools,
             )
-            self._assignment = assignment
-            self._version = view.version
+            self.assignment = assignment
+            self.version = view.version
         self._applied.set()
         for listener in self._listeners:
             listener()
@@ -344,15 +328,15 @@ class View:
         self._owners_max = max(self._owners_max, owners)
         if (view.map or view.map_delta) and view.epoch > self.epoch:
             data = view.map or patch_map(self._map_bytes, view.map_delta)
-            self._map, self._map_bytes = decode_map(data), data
+            self.map, self._map_bytes = decode_map(data), data
         elif spaces.places == self._places:
-            return self._assignment
-        if self._map is None:
+            return self.assignment
+        if self.map is None:
             return None
         self._places = spaces.places
         space_last = max(view.space_last, spaces.number_max)
         assignment = assignment_of(
-            self._node, self._map, self._owners_max, cut_owners, space_last, owners
+            self.node, self.map, self._owners_max, cut_owners, space_last, owners
         )
         _log.info(
             "cluster map applied",
@@ -368,7 +352,7 @@ class View:
     def _apply_spaces(self, spaces: Spaces, view: meta_pb2.NodeView) -> None:
         known, last = spaces.redundancies, max(view.space_last, spaces.number_max)
         vanished = set() if spaces is self._spaces else self._spaces.redundancies.keys() - known
-        if self._version and last > self._space_number_max:
+        if self.version and last > self._space_number_max:
             # A space created and deleted between two views is in neither, but may have blocks here.
             first = max(self._space_number_max + 1, last - _NUMBERS_SKIPPED_MAX)
             vanished |= {number for number in range(first, last + 1) if number not in known}
@@ -399,5 +383,5 @@ class View:
                 self._serving.set_tenant_limit(number, limit_bytes or None)
         self._tenants = tenants
         self.tenant_names = {number: it.name for number, it in tenants.items() if it.name}
-        nodes = () if self._map is None else self._map.nodes
+        nodes = () if self.map is None else self.map.nodes
         self.shares.apply_view(tenants.values(), sum(node.is_asked for node in nodes))

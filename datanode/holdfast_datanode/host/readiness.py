@@ -7,7 +7,7 @@ import os
 import socket
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from holdfast_datanode.identity import write_durably
@@ -58,10 +58,8 @@ def _tell_systemd(state: str) -> None:
     address = "\0" + where[1:] if where.startswith("@") else where
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as sender:
         sender.settimeout(1.0)
-        try:
+        with suppress(OSError):  # A failed notification must not stop the node.
             sender.sendto(state.encode(), address)
-        except OSError:
-            return  # A failed notification must not stop the node.
 
 
 def reserve_address(parts: ExitStack, listen: str) -> str:

@@ -96,6 +96,3 @@ class Rebuilder(Protocol):
     ) -> tuple[int, int, int, int, int, int]:
         """Rebuilds some chunks. Returns (chunks still planned, chunks rebuilt, their bytes, bytes
         read, chunks that failed, chunks skipped for lack of room)."""
-
-    def catch_up(self, peer_address: str, peer_node: int, ticket: bytes, deadline_ms: int) -> int:
-        """Applies the deletes that a peer got and this node missed. Returns the blocks dropped."""

@@ -49,6 +49,3 @@ class FlashMarkWorker(Job):
         if is_due and self._node.raise_flash_mark(raised, _DEADLINE_MS):
             self.mark, self._marked = raised, state
         return _LOOK_S
-
-    def status(self) -> dict[str, int]:
-        return {}

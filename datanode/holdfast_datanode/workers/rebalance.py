@@ -14,7 +14,7 @@ import structlog
 
 from holdfast_datanode.cluster.assignment import Assignment, Source, bitmap
 from holdfast_datanode.cluster.view import View
-from holdfast_datanode.config import WorkersConfig
+from holdfast_datanode.config import MIB, WorkersConfig
 from holdfast_datanode.native.interface import BlockMover, SpaceTerms
 from holdfast_datanode.workers.budget import Budget
 from holdfast_kvstore.cluster.cluster_map import NodeState
@@ -23,7 +23,6 @@ from holdfast_kvstore.runtime.jobs import Job
 from holdfast_native import NativeError
 
 _log = structlog.get_logger(__name__)
-_MIB = 1 << 20
 _REPORT_AGAIN_S = 3.0
 """The interval for repeating a report, which may be lost or precede those of other owners."""
 _NEWER_MAP_S = 0.2
@@ -92,7 +91,7 @@ class RebalanceWorker(Job):
         self._config = config
         self._durable = durable
         self._monotonic_s = monotonic_s
-        self._budget = budget or Budget(config.move_mib_per_s * _MIB, monotonic_s)
+        self._budget = budget or Budget(config.move_mib_per_s * MIB, monotonic_s)
         self._assignment: Assignment | None = None
         self._passes: dict[Source, _Pass] = {}
         self._taken: dict[Source, set[int]] = {}
@@ -219,7 +218,7 @@ class RebalanceWorker(Job):
                 assignment.group_count,
                 bitmap(groups),
                 pass_.cursor,
-                self._config.move_step_mib * _MIB,
+                self._config.move_step_mib * MIB,
                 self._config.move_step_deadline_ms,
                 spaces,
             )

@@ -11,15 +11,20 @@ import numpy as np
 import structlog
 
 from holdfast_datanode.cluster.assignment import Assignment, bitmap
+from holdfast_datanode.cluster.durable_survey import owned_groups, serving_epoch
 from holdfast_datanode.cluster.view import View
-from holdfast_datanode.config import WorkersConfig
+from holdfast_datanode.config import MIB, WorkersConfig
 from holdfast_datanode.native.interface import Rebuilder
 from holdfast_datanode.workers.budget import Budget
 from holdfast_kvstore.cluster.cluster_map import ClusterMap, absent
 from holdfast_kvstore.runtime.jobs import Job
 
 _log = structlog.get_logger(__name__)
-_MIB = 1 << 20
+COUNTERS = (
+    *("surveys", "chunks_missing", "chunks_rebuilt", "bytes_read"),
+    *("chunks_failed", "chunks_without_room", "leftovers_dropped"),
+)
+"""The progress counters that this worker and the repair worker both keep."""
 _STEP_DEADLINE_MS = 5_000
 _SETTLE_S = 0.5
 """The delay from a new map to its survey, because maps come in bursts."""
@@ -44,7 +49,7 @@ def rebuild_budget(
     config: WorkersConfig, monotonic_s: Callable[[], float] = time.monotonic
 ) -> Budget:
     """Returns the bandwidth limit that the rebuilds of cache and durable blocks share."""
-    return Budget(config.rebuild_mib_per_s * _MIB, monotonic_s, _BURST_S)
+    return Budget(config.rebuild_mib_per_s * MIB, monotonic_s, _BURST_S)
 
 
 @dataclass
@@ -61,8 +66,7 @@ class _Survey:
 
     @classmethod
     def of(cls, map_: ClusterMap, node: int) -> _Survey:
-        slots = [slot for slot, each in enumerate(map_.nodes) if each.id == node]
-        mine = np.isin(map_.owners, slots).any(axis=1)
+        mine = owned_groups(map_, node)
         left = absent(map_.previous, map_.owners)
         serves = left & np.array([n.is_asked for n in map_.nodes])[map_.previous]
         moving = serves.any(axis=1)
@@ -128,15 +132,7 @@ class RebuildWorker(Job):
         cache may always lack some chunks."""
         self._planned = 0
         self._outcome = _Outcome()
-        self._progress = {
-            "surveys": 0,
-            "chunks_missing": 0,
-            "chunks_rebuilt": 0,
-            "bytes_read": 0,
-            "chunks_failed": 0,
-            "chunks_without_room": 0,
-            "leftovers_dropped": 0,
-        }
+        self._progress = dict.fromkeys(COUNTERS, 0)
 
     def status(self) -> dict[str, int]:
         """Returns counters since the start, except that `chunks_missing` is of the last survey."""
@@ -205,8 +201,7 @@ class RebuildWorker(Job):
         self._rested_s = now_s + _REST_SHARE * (now_s - self._begun_s)
         self._progress["surveys"] += 1
         self._progress["chunks_missing"] = self._planned = missing
-        is_up = any(node.id == view.node and node.is_asked for node in map_.nodes)
-        self._outcome = _Outcome(now_s, survey.unheard, map_.epoch if is_up else 0)
+        self._outcome = _Outcome(now_s, survey.unheard, serving_epoch(map_, view.node))
         if missing:
             _log.info("chunks missing", chunks=missing)
         else:
@@ -214,7 +209,7 @@ class RebuildWorker(Job):
 
     def _rebuild(self) -> float:
         self._planned, made, nbytes, nbytes_read, failed, no_room = self._node.rebuild(
-            self._ticket(), self._config.rebuild_step_mib * _MIB, _STEP_DEADLINE_MS
+            self._ticket(), self._config.rebuild_step_mib * MIB, _STEP_DEADLINE_MS
         )
         self._budget.spend(nbytes_read)
         outcome = self._outcome

@@ -11,19 +11,24 @@ import numpy as np
 import numpy.typing as npt
 import structlog
 
-from holdfast_datanode.cluster.durable_survey import Groups, durable_survey, owned_groups
+from holdfast_datanode.cluster.durable_survey import (
+    Groups,
+    durable_survey,
+    owned_groups,
+    serving_epoch,
+)
 from holdfast_datanode.cluster.missed_writes import MissedWrites
 from holdfast_datanode.cluster.trust import Trust
 from holdfast_datanode.cluster.view import View
-from holdfast_datanode.config import WorkersConfig
+from holdfast_datanode.config import MIB, WorkersConfig
 from holdfast_datanode.workers.budget import Budget
+from holdfast_datanode.workers.rebuild import COUNTERS
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_kvstore.runtime.jobs import Job
 from holdfast_native import DurableSurvey, Node
 
 _log = structlog.get_logger(__name__)
-_MIB = 1 << 20
 _STEP_DEADLINE_MS = 5_000
 _TICK_S = 0.25
 """The longest wait between two polls of the repair needs that the native node has detected."""
@@ -103,24 +108,14 @@ class RepairWorker(Job):
         self._monotonic_s = monotonic_s
         self._map: ClusterMap | None = None
         self._owned = self._suspect = self._incomplete = np.zeros(0, dtype=np.bool_)
-        self._complete: npt.NDArray[np.int64] = np.zeros(0, dtype=np.int64)
+        self.complete: npt.NDArray[np.int64] = np.zeros(0, dtype=np.int64)
+        """For each group, the epoch of the newest survey that left it complete."""
         self._round: _Round | None = None
         self._due_s = self._full_due_s = math.inf
         self._rested_s = 0.0
         self._pauses = _BACKOFF.pauses()
         self._lapses = 0
-        self._progress = dict.fromkeys(
-            (
-                *("surveys", "chunks_missing", "chunks_rebuilt", "bytes_read", "chunks_failed"),
-                *("chunks_without_room", "leftovers_dropped", "blocks_taken", "bytes_taken"),
-            ),
-            0,
-        )
-
-    @property
-    def complete(self) -> npt.NDArray[np.int64]:
-        """For each group, the epoch of the newest survey that left it complete."""
-        return self._complete
+        self._progress = dict.fromkeys((*COUNTERS, "blocks_taken", "bytes_taken"), 0)
 
     def status(self) -> dict[str, int]:
         """Counts since start; `chunks_missing` and `groups_incomplete` are of the last survey."""
@@ -149,8 +144,8 @@ class RepairWorker(Job):
         """Schedules an earlier survey for new maps, lapses, missed writes and damaged blocks."""
         if map_ is not self._map:
             self._map, self._owned = map_, owned_groups(map_, self._view.node)
-            if map_.group_count != len(self._complete):
-                self._complete = np.zeros(map_.group_count, dtype=np.int64)
+            if map_.group_count != len(self.complete):
+                self.complete = np.zeros(map_.group_count, dtype=np.int64)
                 self._suspect, self._incomplete = self._owned.copy(), self._owned.copy()
                 self._round = None
             self._pauses = _BACKOFF.pauses()
@@ -169,7 +164,7 @@ class RepairWorker(Job):
             self._on_damage()
         if has_many_tombstones:
             self._full_due_s = min(self._full_due_s, now_s + _TOMBSTONES_S)
-        self._trust.note_repaired(int(self._complete[self._owned].min(initial=map_.epoch)))
+        self._trust.note_repaired(int(self.complete[self._owned].min(initial=map_.epoch)))
 
     def _begin(self, map_: ClusterMap, now_s: float) -> None:
         groups: Groups = self._owned.copy()
@@ -180,14 +175,13 @@ class RepairWorker(Job):
             groups &= self._suspect | self._incomplete
         self._due_s, self._incomplete = math.inf, groups
         self._suspect[:] = False
-        is_up = any(node.id == self._view.node and node.is_asked for node in map_.nodes)
         # Without durable spaces nobody needs to be asked, and every group is complete.
         asked = groups if self._view.durable else np.zeros_like(groups)
         torn_after_s = self._config.torn_after_s
         survey = durable_survey(
             self._node, self._view, map_, asked, torn_after_s, _STEP_DEADLINE_MS
         )
-        self._round = _Round(survey, map_.epoch if is_up else 0, now_s)
+        self._round = _Round(survey, serving_epoch(map_, self._view.node), now_s)
         self._note_complete(self._round, np.flatnonzero(groups & ~asked).tolist())
 
     def _survey(self, round_: _Round, survey: DurableSurvey) -> None:
@@ -211,7 +205,7 @@ class RepairWorker(Job):
             return 0
         step_mib = self._config.move_step_mib if round_.is_move else self._config.rebuild_step_mib
         counts, is_move, complete = self._node.repair(
-            self._ticket(), step_mib * _MIB, _STEP_DEADLINE_MS
+            self._ticket(), step_mib * MIB, _STEP_DEADLINE_MS
         )
         planned, chunks, nbytes, bytes_read, failed, without_room = counts
         round_.is_move = is_move
@@ -232,7 +226,7 @@ class RepairWorker(Job):
 
     def _note_complete(self, round_: _Round, groups: list[int]) -> None:
         self._incomplete[groups] = False
-        self._complete[groups] = np.maximum(self._complete[groups], round_.epoch)
+        self.complete[groups] = np.maximum(self.complete[groups], round_.epoch)
 
     def _end(self, round_: _Round) -> None:
         self._round, now_s = None, self._monotonic_s()

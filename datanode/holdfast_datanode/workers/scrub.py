@@ -52,12 +52,10 @@ class ScrubWorker(Job):
         self._bytes_per_s_max = mib_per_s << 20
         self._monotonic_s = monotonic_s
         self._cursor = 0
-        self._passes = 0
-        self._blocks = 0
-        self._bytes = 0
-        self._corrupt = 0
+        self._progress = dict.fromkeys(
+            ("passes", "blocks_read", "bytes_read", "blocks_corrupt", "last_pass_s"), 0
+        )
         self._began_s = monotonic_s()
-        self._last_pass_s = 0.0
         self._is_damage_reported = self._is_urgent = False
 
     def hurry(self) -> None:
@@ -71,14 +69,14 @@ class ScrubWorker(Job):
         if self._is_damage_reported:
             self._cursor, self._is_urgent, self._is_damage_reported = 0, True, False
         self._cursor, blocks, nbytes, corrupt = self._node.scrub(self._cursor, _STEP_BYTES)
-        self._blocks += blocks
-        self._bytes += nbytes
-        self._corrupt += corrupt
+        self._progress["blocks_read"] += blocks
+        self._progress["bytes_read"] += nbytes
+        self._progress["blocks_corrupt"] += corrupt
         if self._cursor == 0:
             self._is_urgent = False
-            self._passes += 1
+            self._progress["passes"] += 1
             self._touch()
-            self._last_pass_s = self._monotonic_s() - self._began_s
+            self._progress["last_pass_s"] = int(self._monotonic_s() - self._began_s)
             self._began_s = self._monotonic_s()
         if self._is_urgent:
             return nbytes / self._bytes_per_s_max
@@ -86,7 +84,7 @@ class ScrubWorker(Job):
             return min(_REST_S_MAX, self._pass_s)
         stats = self._node.stats()
         used_bytes = int(stats["used_bytes"]) + int(stats.get("flash_used_bytes", 0))
-        pass_s = self._pass_s if self._passes else self._first_pass_s
+        pass_s = self._pass_s if self._progress["passes"] else self._first_pass_s
         bytes_per_s = min(max(used_bytes, nbytes) / pass_s, self._bytes_per_s_max)
         return min(_REST_S_MAX, nbytes / bytes_per_s)
 
@@ -103,10 +101,4 @@ class ScrubWorker(Job):
 
     def status(self) -> dict[str, int]:
         """Returns the counters since the start, and the duration of the last pass in seconds."""
-        return {
-            "passes": self._passes,
-            "blocks_read": self._blocks,
-            "bytes_read": self._bytes,
-            "blocks_corrupt": self._corrupt,
-            "last_pass_s": int(self._last_pass_s),
-        }
+        return dict(self._progress)
