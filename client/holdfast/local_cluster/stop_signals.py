@@ -7,7 +7,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType
 
-_NUMBERS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+
+def stop_signals() -> list[signal.Signals]:
+    """Returns the signals that stop a process. SIGHUP is left out if `nohup` has it ignored."""
+    is_nohup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
+    return [signal.SIGTERM, signal.SIGINT, *([] if is_nohup else [signal.SIGHUP])]
 
 
 class StopSignals:
@@ -24,11 +28,7 @@ class StopSignals:
     @contextmanager
     def installed(self) -> Iterator[None]:
         """Installs the signal handlers, and restores the old ones on exit. Main thread only."""
-        before = {number: signal.getsignal(number) for number in _NUMBERS}
-        if before[signal.SIGHUP] is signal.SIG_IGN:  # Under `nohup`, SIGHUP must stay ignored.
-            del before[signal.SIGHUP]
-        for number in before:
-            signal.signal(number, self._note)
+        before = {number: signal.signal(number, self._note) for number in stop_signals()}
         try:
             yield
         finally:

@@ -13,13 +13,13 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
 
 import structlog
 
 from holdfast_gateways.csi import linux
 from holdfast_gateways.csi.linux import opened
-from holdfast_gateways.csi.mount_point import GUARD, MountPoint, detach, unescaped
+from holdfast_gateways.csi.mount_point import GUARD, MountPoint, detach
+from holdfast_gateways.runtime.mounts import Mount, parse_mounts
 
 _LOG = structlog.get_logger("csi")
 _SELF = Path("/proc/self")
@@ -27,19 +27,13 @@ _NS_GET_USERNS = 0xB701
 _SCAN_INTERVAL_S = 1.0
 
 
-class _Mount(NamedTuple):
-    """A line of a `mountinfo` file."""
+class _Mount(Mount):
+    """A mount, and what it is to the driver."""
 
-    id: int
-    parent: int
-    device: bytes
-    root: bytes
-    """The path within the file system."""
-    point: bytes
-    options: list[str]
-    source: bytes
-    is_volume: bool
-    """Whether this is a Holdfast mount made by root. The source alone can be forged by any user."""
+    @property
+    def is_volume(self) -> bool:
+        """Whether root has mounted it as a volume. Any user could forge the source alone."""
+        return self.source.startswith(b"holdfast://") and b"user_id=0" in self.settings.split(b",")
 
     @property
     def label(self) -> str:
@@ -125,17 +119,19 @@ def renew_copies(point: MountPoint, label: str, renewable: set[int]) -> None:
 
 
 def _renew(volume: int, process: Path, mount: _Mount, *, is_detached: bool) -> None:
+    path = mount.root.removesuffix(b"//deleted")  # A lookup in a dead mount makes it look deleted.
     try:
         with (
-            opened(linux.open_beneath(volume, mount.root)) as source,
+            opened(linux.open_beneath(volume, path)) as source,
             opened(os.open(process / "ns/mnt", os.O_RDONLY)) as namespace,
             opened(os.open(process / "root", os.O_PATH)) as root,
             opened(linux.open_beneath(root, mount.point)) as target,
         ):
             # Check the mount id, as the container may have renamed a parent since we read its
             # table.
-            if is_detached or f"mnt_id:\t{mount.id}\n" in (_SELF / f"fdinfo/{target}").read_text():
-                linux.bind(source, target, namespace, mount.options)
+            own_id = b"mnt_id:\t%b\n" % mount.id
+            if is_detached or own_id in (_SELF / f"fdinfo/{target}").read_bytes():
+                linux.bind(source, target, namespace, mount.options.decode().split(","))
     except OSError as error:
         _warn(mount, str(error))
 
@@ -179,14 +175,4 @@ def _other_namespaces() -> Iterator[tuple[int, Path, list[_Mount]]]:
 def _mounts(process: Path) -> list[_Mount]:
     """Returns a process's mounts, or none in the common case of no volume and no guard."""
     table = (process / "mountinfo").read_bytes()
-    return [_parsed(line) for line in table.splitlines()] if b" holdfast" in table else []
-
-
-def _parsed(line: bytes) -> _Mount:
-    head, _, tail = line.partition(b" - ")
-    number, parent, device, root, point, options = map(unescaped, head.split(b" ")[:6])
-    _, source, settings = map(unescaped, tail.split(b" ")[:3])
-    is_volume = source.startswith(b"holdfast://") and b"user_id=0" in settings.split(b",")
-    root = root.removesuffix(b"//deleted")  # A lookup in a dead mount makes a name look deleted.
-    flags = options.decode().split(",")
-    return _Mount(int(number), int(parent), device, root, point, flags, source, is_volume)
+    return list(map(_Mount._make, parse_mounts(table))) if b" holdfast" in table else []

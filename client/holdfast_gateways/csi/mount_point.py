@@ -9,12 +9,12 @@ from __future__ import annotations
 import ctypes
 import errno
 import os
-import re
 from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
 
 from holdfast.errors import FailedPrecondition
+from holdfast_gateways.runtime.mounts import OWN_TABLE, parse_mounts
 
 GUARD = b"holdfast-guard"
 _MS_RDONLY, _MS_REMOUNT, _MS_BIND = 1, 32, 4096
@@ -28,15 +28,9 @@ MountTable = defaultdict[bytes, list[bytes]]
 def mount_table() -> MountTable:
     """Reads the kernel's mount table. Unlike `stat`, this cannot hang on a stuck mount."""
     table: MountTable = defaultdict(list)
-    for line in Path("/proc/self/mounts").read_bytes().splitlines():
-        source, path, _ = line.split(b" ", 2)
-        table[unescaped(path)].append(source)
+    for mount in parse_mounts(OWN_TABLE.read_bytes()):
+        table[mount.point].append(mount.source)
     return table
-
-
-def unescaped(field: bytes) -> bytes:
-    """Decodes a field of one of the kernel's mount tables."""
-    return re.sub(rb"\\([0-7]{3})", lambda it: bytes([int(it[1], 8)]), field)
 
 
 def detach(path: bytes) -> None:

@@ -18,10 +18,9 @@ from holdfast.errors import FailedPrecondition, Unavailable
 from holdfast_gateways.csi.linux import opened
 from holdfast_gateways.csi.mount_point import MountPoint
 from holdfast_gateways.csi.records import Record
+from holdfast_gateways.runtime.mounts import FLUSH_XATTR, xattr_errno
 from holdfast_proto import csi_pb2 as pb
 
-FLUSH_XATTR = "security.holdfast.flush"
-"""Reading this attribute makes a mount commit its changes, and then fail with EOPNOTSUPP."""
 _LOG = structlog.get_logger("csi")
 _HOLDFAST = (sys.executable, "-m", "holdfast")
 _START_S, _FLUSH_S, _KILL_S = 90.0, 20.0, 10.0
@@ -93,11 +92,7 @@ class MountProcess:
         self.point.unmount_volume()
 
     def _flush(self, outcome: Future[int]) -> None:
-        try:
-            os.getxattr(self.point.path, FLUSH_XATTR)
-            outcome.set_result(0)
-        except OSError as error:
-            outcome.set_result(error.errno or 0)
+        outcome.set_result(xattr_errno(self.point.path, FLUSH_XATTR))
 
     def wait_for_exit(self, wait_s: float) -> str:
         """Returns why the process failed, or "". Raises Unavailable if it is still running."""

@@ -23,6 +23,7 @@ from holdfast_gateways.csi.requests import (
     require,
 )
 from holdfast_gateways.csi.server import InFlight, StatusError
+from holdfast_gateways.runtime.mounts import capacity
 from holdfast_proto import csi_pb2 as pb
 from holdfast_proto.csi_pb2_grpc import MounterStub
 
@@ -33,7 +34,6 @@ _STARTS_MAX, _TURN_S = 8, 60.0
 """Concurrent starts are limited, since each takes seconds of CPU and all could time out."""
 _RENEWAL_S = 30.0
 """How long a call of the kubelet waits for the renewal of its mount."""
-_UNLIMITED_BYTES, _UNLIMITED_FILES = 1 << 50, 1 << 32
 
 
 class Node:
@@ -129,13 +129,10 @@ class Node:
         if mount is None or mount.volume_id != request.volume_id:
             raise NotFound(f"volume {request.volume_id!r} has no working mount at {request.path}")
         info, stats = self._cluster.volume(mount.volume_id).info(), pb.VolumeStats()
-        nbytes, files = info.quota_bytes or _UNLIMITED_BYTES, info.quota_files or _UNLIMITED_FILES
-        for unit, total, used, free in (
-            (pb.VolumeUsage.BYTES, nbytes, info.used_bytes, info.free_bytes),
-            (pb.VolumeUsage.INODES, files, info.files, info.free_files),
-        ):
-            available = max(0, total - used) if free is None else free
-            stats.usage.add(unit=unit, total=total, used=used, available=available)
+        nbytes, free_bytes, files, free_files = capacity(info)
+        add, units = stats.usage.add, pb.VolumeUsage
+        add(unit=units.BYTES, total=nbytes, used=info.used_bytes, available=free_bytes)
+        add(unit=units.INODES, total=files, used=info.files, available=free_files)
         return stats
 
     def revoke_unused_keys(self, own_path: str = "") -> None:

@@ -16,6 +16,7 @@ from pathlib import Path
 import structlog
 
 from holdfast.errors import FailedPrecondition
+from holdfast.local_cluster.stop_signals import stop_signals
 from holdfast_gateways.csi.linux import hold, is_held, opened
 from holdfast_gateways.csi.mounter import CLOSE_S, Mounter
 from holdfast_gateways.csi.server import lock_socket
@@ -52,9 +53,8 @@ class Succession:
                     time.sleep(_POLL_S)
         if self._lock < 0:
             self._lock = lock_socket(self._socket)
-        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-            if number != signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:
-                signal.signal(number, self._note_signal)
+        for number in stop_signals():
+            signal.signal(number, self._note_signal)
 
     def wait_while_serving(self) -> None:
         """Blocks until another mounter should serve, or until this one should exit."""

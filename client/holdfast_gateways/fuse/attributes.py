@@ -12,7 +12,6 @@ from holdfast import EntryRef
 from holdfast.errors import QuotaExceeded, StorageFull
 from holdfast_gateways.fuse.files import Files
 from holdfast_gateways.fuse.kernel_cache import ATTRIBUTES_S, LASTING_S
-from holdfast_gateways.fuse.mount_points import FLUSH_XATTR
 from holdfast_gateways.fuse.mounted import AGE_S_MAX, MountedVolume
 from holdfast_gateways.fuse.protocol import (
     NAME_BYTES_MAX,
@@ -24,6 +23,7 @@ from holdfast_gateways.fuse.protocol import (
     without_set_ids,
 )
 from holdfast_gateways.fuse.tree import Node
+from holdfast_gateways.runtime.mounts import FLUSH_XATTR, capacity
 from holdfast_native import FuseRequest
 
 _XATTR_PREFIXES = (b"user.", b"trusted.")
@@ -31,7 +31,6 @@ _FLUSH_XATTR = FLUSH_XATTR.encode()
 _BLOCK_BYTES = 4096
 _SIZE = 6
 """The index of the size in a `Stat`."""
-_UNLIMITED_BYTES, _UNLIMITED_FILES = 1 << 50, 1 << 32
 
 
 class Attributes:
@@ -200,12 +199,9 @@ class Attributes:
         """Returns the usage of the file system, whose size is the volume's quota."""
         with contextlib.suppress(QuotaExceeded, StorageFull):
             self._mount.posix.flush()
-        info = self._mount.headroom.read()
-        nbytes, files = info.quota_bytes or _UNLIMITED_BYTES, info.quota_files or _UNLIMITED_FILES
-        free_bytes = nbytes - info.used_bytes if info.free_bytes is None else info.free_bytes
-        free_files = files - info.files if info.free_files is None else info.free_files
-        free_blocks, free_files = max(0, free_bytes) // _BLOCK_BYTES, max(0, free_files)
-        return _BLOCK_BYTES, nbytes // _BLOCK_BYTES, free_blocks, files, free_files, NAME_BYTES_MAX
+        nbytes, free_bytes, files, free_files = capacity(self._mount.headroom.read())
+        blocks, free_blocks = nbytes // _BLOCK_BYTES, free_bytes // _BLOCK_BYTES
+        return _BLOCK_BYTES, blocks, free_blocks, files, free_files, NAME_BYTES_MAX
 
     # ------------------------------------------------------------------------ extended attributes
 

@@ -7,7 +7,6 @@ import ctypes
 import errno
 import fcntl
 import os
-import queue
 import re
 import shutil
 import subprocess
@@ -23,13 +22,13 @@ from holdfast.errors import (
     NotFound,
     Unsupported,
 )
+from holdfast_gateways.runtime.mounts import FLUSH_XATTR, OWN_TABLE, parse_mounts, xattr_errno
 
 SUBTYPE = "holdfast"
+_KINDS = (b"fuse", f"fuse.{SUBTYPE}".encode())
 DEVICE = Path("/dev/fuse")
 _CAP_SYS_ADMIN = 21
 _MNT_FORCE, _MNT_DETACH = 1, 2
-FLUSH_XATTR = "security.holdfast.flush"
-"""Reading this attribute commits deferred changes. The read gives EOPNOTSUPP on success."""
 _DEAD = (errno.ENOTCONN, errno.ECONNABORTED)
 _RESPONSE_S = 30.0
 _POLL_S = 0.02
@@ -56,17 +55,11 @@ def find(directory: Path) -> Mounted | None:
 def _mount_table() -> dict[Path, Mounted | None]:
     """Returns the topmost mount at each mount point, or None if it is not one of Holdfast."""
     mounts: dict[Path, Mounted | None] = {}
-    for line in Path("/proc/self/mountinfo").read_bytes().splitlines():
-        head, _, tail = line.partition(b" - ")
-        _, _, device, _, point = map(_unescaped, head.split(b" ")[:5])
-        kind, source = map(_unescaped, tail.split(b" ")[:2])
-        is_ours = kind in ("fuse", f"fuse.{SUBTYPE}") and source.startswith("holdfast://")
-        mounts[Path(point)] = Mounted(Path(point), source, device) if is_ours else None
+    for mount in parse_mounts(OWN_TABLE.read_bytes()):
+        path, source = Path(os.fsdecode(mount.point)), os.fsdecode(mount.source)
+        is_ours = mount.kind in _KINDS and source.startswith("holdfast://")
+        mounts[path] = Mounted(path, source, mount.device.decode()) if is_ours else None
     return mounts
-
-
-def _unescaped(field: bytes) -> str:
-    return os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda code: bytes([int(code[1], 8)]), field))
 
 
 def missing_requirement() -> tuple[str, str] | None:
@@ -159,22 +152,16 @@ def _flush(mounted: Mounted, wait_s: float) -> None:
 
 
 def _ask(mounted: Mounted, name: str, wait_s: float, problem: str) -> int:
-    """Reads an extended attribute, which the kernel never caches, and returns the errno."""
-    outcomes: queue.SimpleQueue[int] = queue.SimpleQueue()
-
-    def probe() -> None:
-        try:
-            os.getxattr(mounted.path, name)
-            outcomes.put(0)
-        except OSError as error:
-            outcomes.put(error.errno or 0)
-
-    thread = threading.Thread(target=probe, daemon=True)
+    """Returns `xattr_errno` of a mount, or raises DeadlineExceeded with `problem`."""
+    outcomes: list[int] = []
+    thread = threading.Thread(
+        target=lambda: outcomes.append(xattr_errno(mounted.path, name)), daemon=True
+    )
     thread.start()
     thread.join(wait_s)
-    if outcomes.empty():
+    if not outcomes:
         raise DeadlineExceeded(f"the mount at {mounted.path} {problem}")
-    return outcomes.get()
+    return outcomes[0]
 
 
 def hold(directory: Path) -> int | None:

@@ -14,7 +14,6 @@ import pytest
 
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_gateways.csi.mount_keys import MountKeys
-from holdfast_gateways.csi.mount_process import FLUSH_XATTR
 from holdfast_gateways.fuse import mount_points
 from tests.support.csi.driver import MIB, WAIT_S, Role, capability, children_of, fails_with, refused
 
@@ -295,10 +294,6 @@ def test_mounts_start_eight_at_a_time(node, mounter, volume, pods):
         call.result()
         node.unpublish(volume.name, path)
     assert 1 < max(starting) <= 8
-
-
-def test_the_mounter_asks_for_a_flush_as_the_mount_expects():
-    assert FLUSH_XATTR == mount_points.FLUSH_XATTR
 
 
 @pytest.mark.full
