@@ -118,10 +118,8 @@ class Listings:
         """Opens a directory. Under a subtree lease, the kernel may reuse an unchanged listing."""
         mount, number = self._mount, next(self._numbers)
         with mount.tree.lock:
-            offsets, is_stable = (
-                self._open.get(node) or self._closed.pop(node.number),
-                self._is_stable(),
-            )
+            offsets = self._open.get(node) or self._closed.pop(node.number)
+            is_stable = self._is_stable()
             is_cached = is_kept = (
                 offsets is not None and is_stable and mount.is_current(node, offsets.cached_at_s)
             )

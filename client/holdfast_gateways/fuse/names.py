@@ -192,12 +192,8 @@ class Names:
 
     def symlink(self, request: FuseRequest, directory: Node, raw: bytes, to: bytes) -> EntryReply:
         """Creates a symbolic link."""
-        posix, target, owned = (
-            self._mount.posix,
-            text_of(to),
-            self._owned(request, directory, 0o777),
-        )
-        return self._add(directory, raw, lambda n: posix.symlink(target, n, **owned))
+        target, owned = text_of(to), self._owned(request, directory, 0o777)
+        return self._add(directory, raw, lambda n: self._mount.posix.symlink(target, n, **owned))
 
     def link(self, _: FuseRequest, node: Node, parent: int, raw: bytes) -> EntryReply:
         """Gives a file another name."""

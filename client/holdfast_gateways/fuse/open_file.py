@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 from concurrent.futures import Executor
 from contextlib import ExitStack
-from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from threading import Lock
@@ -18,7 +17,7 @@ from holdfast import EntryRef, FileStat, FileWrite, LockSession, PinnedFile
 from holdfast.errors import Expired, HoldfastError, NotFound
 from holdfast_gateways.fuse.content import LocalContent, StoredContent
 from holdfast_gateways.fuse.mounted import MountedVolume
-from holdfast_gateways.fuse.overlay import Overlay
+from holdfast_gateways.fuse.overlay import Changes
 from holdfast_gateways.fuse.processes import CALLER
 from holdfast_gateways.fuse.protocol import failure, is_stale, number_of, without_set_ids
 from holdfast_gateways.fuse.tree import Node
@@ -30,21 +29,6 @@ _STAGED_BYTES_MIN = 1 << 20
 """A range of this size is uploaded from where it is. Smaller ones are gathered first."""
 _UPLOADS_MAX = 20
 """The most uploads for one commit. An outage can outlast the slice lease that keeps the data."""
-
-
-@dataclass(slots=True)
-class _Changes:
-    """The buffered changes that one commit will store."""
-
-    overlay: Overlay = field(default_factory=Overlay)
-    attributes: dict[str, Any] = field(default_factory=dict)
-    is_append: bool = False
-    """Whether the overlay is one range, which goes wherever the file ends at the commit."""
-    ctime_ns: int = 0
-    """The time of the latest change, or 0 while there are no changes."""
-    began_at_s: float = 0.0
-    writers: set[int] = field(default_factory=set)
-    """The ids of the threads that made the changes."""
 
 
 class OpenFile:
@@ -63,8 +47,8 @@ class OpenFile:
         """Held while the content is being replaced. Take it before `_lock`."""
         self._content = content
         self._as_of_s = -inf
-        self._sending: _Changes | None = None
-        self._pending = _Changes()
+        self._sending: Changes | None = None
+        self._pending = Changes()
         self.is_new = False
         """Whether this mount created the file and has not flushed it, so attributes can wait."""
         self.failures = 0
@@ -93,9 +77,9 @@ class OpenFile:
         with self._lock:
             entry, stored = self.node.entry, self._content.stored_bytes
             for changes in self._layers():
-                entry = _with_attributes(entry, changes)
+                entry = changes.applied_to(entry)
                 stored += changes.overlay.data_bytes
-            size = self._size()
+            size = self.size
         hole_bytes = max(0, size - stored)
         is_same = size == entry.size and hole_bytes == entry.hole_bytes
         return entry if is_same else entry._replace(size=size, hole_bytes=hole_bytes)
@@ -143,28 +127,23 @@ class OpenFile:
             ranges = self._content.ranges()
             for changes in self._layers():
                 ranges += [(each.start, each.end) for each in changes.overlay.ranges if each.data]
-            return sorted(ranges), self._size()
+            return sorted(ranges), self.size
 
-    def _layers(self) -> list[_Changes]:
+    def _layers(self) -> list[Changes]:
         return [each for each in (self._sending, self._pending) if each and each.ctime_ns]
-
-    def _size(self) -> int:
-        size, sending = self._content.size, self._sending
-        return self._pending.overlay.size(size if sending is None else sending.overlay.size(size))
 
     # ------------------------------------------------------------------------ changing
 
     @property
     def size(self) -> int:
         """The file's size, including uncommitted changes."""
-        return self._size()
+        size, sending = self._content.size, self._sending
+        return self._pending.overlay.size(size if sending is None else sending.overlay.size(size))
 
     @property
     def growth_bytes(self) -> int:
         """By how much the uncommitted changes may make the volume's usage grow."""
-        return (
-            0 if self.node.is_deleted else max(self.held_bytes, self._size() - self._content.size)
-        )
+        return 0 if self.node.is_deleted else max(self.held_bytes, self.size - self._content.size)
 
     @property
     def is_local(self) -> bool:
@@ -197,7 +176,7 @@ class OpenFile:
         """Buffers a write."""
         self._lock_for_change(is_append=is_append)
         try:
-            start = self._size() if is_append else offset
+            start = self.size if is_append else offset
             _check_size(start + len(data))
             self._change(is_append=is_append).overlay.write(start, data)
         finally:
@@ -222,7 +201,7 @@ class OpenFile:
         try:
             overlay = self._change().overlay
             if is_zeroed:
-                overlay.punch(start, min(end, self._size()))
+                overlay.punch(start, min(end, self.size))
             if may_grow:
                 overlay.end = max(overlay.end, end)
         finally:
@@ -252,13 +231,13 @@ class OpenFile:
             self._lock.release()
             self.commit()
 
-    def _touch(self) -> _Changes:
+    def _touch(self) -> Changes:
         changes = self._pending
         changes.ctime_ns, changes.began_at_s = time_ns(), changes.began_at_s or monotonic()
         changes.writers.add(CALLER.get())
         return changes
 
-    def _change(self, *, is_append: bool = False) -> _Changes:
+    def _change(self, *, is_append: bool = False) -> Changes:
         changes = self._touch()
         changes.is_append = is_append and (changes.is_append or not changes.overlay)
         changes.attributes["mtime_ns"] = changes.ctime_ns
@@ -329,7 +308,7 @@ class OpenFile:
         """Closes the content, and discards the changes of an unlinked file."""
         if self.node.is_deleted:
             with self._commit_lock:
-                self._pending = _Changes()
+                self._pending = Changes()
         self._content.close()
 
     # ------------------------------------------------------------------------ committing
@@ -355,8 +334,8 @@ class OpenFile:
                 local = self._local_content()
                 with self._lock:
                     local.apply(self._pending.overlay)
-                    self.node.entry = _with_attributes(self.node.entry, self._pending)
-                    self._pending = _Changes()
+                    self.node.entry = self._pending.applied_to(self.node.entry)
+                    self._pending = Changes()
             return self._content
 
     def write_back(self, executor: Executor, *, wait: bool) -> None:
@@ -374,15 +353,15 @@ class OpenFile:
 
         executor.submit(send)
 
-    def _take(self) -> _Changes | None:
+    def _take(self) -> Changes | None:
         with self._lock:
             if not self._pending.ctime_ns:
                 return None
             self._sending = changes = self._pending
-            self._pending = _Changes()
+            self._pending = Changes()
             return changes
 
-    def _send(self, changes: _Changes) -> None:
+    def _send(self, changes: Changes) -> None:
         try:
             try:
                 self._store_patiently(changes)
@@ -399,7 +378,7 @@ class OpenFile:
                 exc_info=not is_expected,
             )
             with self._lock:
-                self._sending, self._pending = None, _Changes()
+                self._sending, self._pending = None, Changes()
                 self.errno, self.failures = number_of(error), self.failures + 1
             self._mount.losses.add(self.node.number, self.errno)
             if self.errno in (errno.EDQUOT, errno.ENOSPC):
@@ -407,7 +386,7 @@ class OpenFile:
             self.node.read_at_s = -inf
             self._note_foreign_change()
 
-    def _store_patiently(self, changes: _Changes) -> None:
+    def _store_patiently(self, changes: Changes) -> None:
         for left in reversed(range(_UPLOADS_MAX)):
             try:
                 with ExitStack() as staged:
@@ -417,7 +396,7 @@ class OpenFile:
                 if error.reason in (Reason.LOCKS_LOST, Reason.LEASE_LOST) or not left:
                     raise
 
-    def _store(self, changes: _Changes, staged: ExitStack) -> None:
+    def _store(self, changes: Changes, staged: ExitStack) -> None:
         mount, node, overlay = self._mount, self.node, changes.overlay
         if node.is_deleted or node.is_retired:
             raise failure(errno.ESTALE)
@@ -457,7 +436,7 @@ class OpenFile:
         since_s = monotonic()
         self._adopt(mount.calls.on_open(update, node), since_s, is_written=True)
 
-    def _writes(self, changes: _Changes, staged: ExitStack) -> list[FileWrite]:
+    def _writes(self, changes: Changes, staged: ExitStack) -> list[FileWrite]:
         writes = []
         for each in changes.overlay.ranges:
             data: Any = each.data
@@ -467,10 +446,10 @@ class OpenFile:
             writes.append(FileWrite(offset, data, each.end - each.start))
         return writes
 
-    def _keep_locally(self, changes: _Changes) -> None:
+    def _keep_locally(self, changes: Changes) -> None:
         self._local_content().apply(changes.overlay)
         with self._lock:
-            self.node.entry, self._sending = _with_attributes(self.node.entry, changes), None
+            self.node.entry, self._sending = changes.applied_to(self.node.entry), None
 
     def _local_content(self) -> LocalContent:
         if isinstance(content := self._content, StoredContent):
@@ -478,13 +457,6 @@ class OpenFile:
             self._content = content
             stored.close()
         return content
-
-
-def _with_attributes(entry: FileStat, changes: _Changes) -> FileStat:
-    attributes = {**changes.attributes, "ctime_ns": changes.ctime_ns}
-    if "mode" in attributes:
-        attributes["mode"] |= entry.mode & ~0o7777
-    return entry._replace(**attributes)
 
 
 def _check_size(size: int) -> None:

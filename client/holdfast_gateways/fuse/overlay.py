@@ -1,11 +1,15 @@
-"""The changes to a file's content that are not committed yet."""
+"""The changes to a file's content and attributes that are not committed yet."""
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from operator import attrgetter
+from typing import Any
 
+from holdfast import FileStat
+
+_START, _END = attrgetter("start"), attrgetter("end")
 _RANGE_COST_BYTES = 8192
 """The cost added for each range, so that a limit on a commit's bytes also limits its ranges."""
 
@@ -51,7 +55,7 @@ class Overlay:
             last.data += data
             last.end, self.data_bytes = end, self.data_bytes + len(data)
             return
-        index = bisect_right(self.ranges, offset, key=_start) - 1
+        index = bisect_right(self.ranges, offset, key=_START) - 1
         before = self.ranges[index] if index >= 0 else None
         if before is None or before.data is None or before.end < offset:
             self.ranges.insert(self._clear(offset, end), Range(offset, end, bytearray(data)))
@@ -105,16 +109,16 @@ class Overlay:
                 else each.data[first - each.start : last - each.start]
             )
 
-    def _within(self, start: int, end: int) -> Iterator[Range]:
-        first = bisect_right(self.ranges, start, key=_end)
-        return iter(self.ranges[first : bisect_left(self.ranges, end, key=_start)])
+    def _within(self, start: int, end: int) -> list[Range]:
+        first = bisect_right(self.ranges, start, key=_END)
+        return self.ranges[first : bisect_left(self.ranges, end, key=_START)]
 
     def _clear(self, start: int, end: int) -> int:
         """Removes what lies within a range, and returns the index at which the range belongs."""
         if not self.ranges:
             return 0
-        first = bisect_right(self.ranges, start, key=_end)
-        last = bisect_left(self.ranges, end, key=_start)
+        first = bisect_right(self.ranges, start, key=_END)
+        last = bisect_left(self.ranges, end, key=_START)
         removed = self.ranges[first:last]
         self.data_bytes -= sum(len(each.data or b"") for each in removed)
         head = [_part(each, each.start, start) for each in removed[:1] if each.start < start]
@@ -124,12 +128,26 @@ class Overlay:
         return first + len(head)
 
 
-def _start(each: Range) -> int:
-    return each.start
+@dataclass(slots=True)
+class Changes:
+    """The buffered changes that one commit will store."""
 
+    overlay: Overlay = field(default_factory=Overlay)
+    attributes: dict[str, Any] = field(default_factory=dict)
+    is_append: bool = False
+    """Whether the overlay is one range, which goes wherever the file ends at the commit."""
+    ctime_ns: int = 0
+    """The time of the latest change, or 0 while there are no changes."""
+    began_at_s: float = 0.0
+    writers: set[int] = field(default_factory=set)
+    """The ids of the threads that made the changes."""
 
-def _end(each: Range) -> int:
-    return each.end
+    def applied_to(self, entry: FileStat) -> FileStat:
+        """Returns a file's attributes with the changed mode, owner and times."""
+        attributes = {**self.attributes, "ctime_ns": self.ctime_ns}
+        if "mode" in attributes:
+            attributes["mode"] |= entry.mode & ~0o7777
+        return entry._replace(**attributes)
 
 
 def _part(whole: Range, start: int, end: int) -> Range:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import fields
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from google.protobuf.message import Message
 
@@ -39,14 +39,10 @@ def optional(request: Message, name: str) -> Any:
 
 def attributes_of(message: pb.Attributes) -> Attributes:
     """Returns the attributes that a request sets, as keyword arguments."""
-    return Attributes(
-        metadata=dict(message.metadata) if message.metadata or message.clear_metadata else None,
-        mode=optional(message, "mode"),
-        uid=optional(message, "uid"),
-        gid=optional(message, "gid"),
-        mtime_ns=optional(message, "mtime_ns"),
-        atime_ns=optional(message, "atime_ns"),
-    )
+    attributes = given(message, "mode", "uid", "gid", "mtime_ns", "atime_ns")
+    if message.metadata or message.clear_metadata:
+        attributes["metadata"] = dict(message.metadata)
+    return cast(Attributes, attributes)
 
 
 def check_data_size(nbytes: int, advice: str) -> None:

@@ -119,11 +119,7 @@ class TenantWorkers:
         self._modules = [__name__, handler.__module__, *libraries]
         self._token = upstream.token
         self._work = partial(
-            _work,
-            handler,
-            replace(upstream, token=None),
-            config.calls_max,
-            config.clients_max,
+            _work, handler, replace(upstream, token=None), config.calls_max, config.clients_max
         )
         self._workers_max, self._memory_bytes = config.clients_max, memory_bytes
         self._workers: dict[str, _Worker] = {}

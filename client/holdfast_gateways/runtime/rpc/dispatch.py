@@ -174,11 +174,8 @@ def _reporting_errors(
         raise
     except Exception:
         _LOG.exception("request failed", method=method.name)
-        _abort(
-            context,
-            Internal("internal error in the gateway: see its log, and report the bug"),
-            tally,
-        )
+        internal = Internal("internal error in the gateway: see its log, and report the bug")
+        _abort(context, internal, tally)
 
 
 def _abort(context: grpc.ServicerContext, error: HoldfastError, tally: _Tally) -> NoReturn:

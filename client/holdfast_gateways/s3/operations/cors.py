@@ -131,9 +131,8 @@ async def enforce(call: Call) -> dict[str, str]:
         if rule.allows(origin, method):
             return rule.response_headers(origin, method)
     is_signed_form = call.request.form is not None and not call.is_anonymous
-    if is_signed_form:
-        return {"Vary": _VARY}
-    if method in ("GET", "HEAD") or origin.partition("://")[2] == call.headers.get("host"):
+    is_same_origin = origin.partition("://")[2] == call.headers.get("host")
+    if is_signed_form or is_same_origin or method in ("GET", "HEAD"):
         return {"Vary": _VARY}
     raise _forbidden()
 

@@ -41,7 +41,7 @@ async def delete_objects(call: Call) -> Response:
         raise malformed(f"it must name 1 to {_OBJECTS_MAX} objects")
 
     def delete_all(volume: Volume) -> list[_Outcome]:
-        outcomes = _delete_many(volume, deletes)
+        outcomes = volume.objects.delete_many(deletes)
         for outcome in outcomes:
             if isinstance(outcome, NotFound | Unauthenticated):  # These fail the whole request.
                 raise outcome
@@ -53,10 +53,6 @@ async def delete_objects(call: Call) -> Response:
         if not is_quiet or isinstance(outcome, HoldfastError)
     ]
     return document("DeleteResult", *results)
-
-
-def _delete_many(volume: Volume, deletes: list[ObjectDelete]) -> list[_Outcome]:
-    return volume.objects.delete_many(deletes)
 
 
 def _parse_object(node: Node) -> ObjectDelete:

@@ -23,6 +23,7 @@ _HEADERS = (*conditions.READ_HEADERS, "x-amz-checksum-mode")
 _CACHE_HEADERS = ("ETag", "Last-Modified", "Cache-Control", "Expires", "x-amz-version-id")
 _RANGE = re.compile(r"bytes=([0-9]{0,20})-([0-9]{0,20})")
 _ATTRIBUTES = {"ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"}
+_MAX_PARTS, _PART_MARKER = "x-amz-max-parts", "x-amz-part-number-marker"
 _PAGE_MAX = 1000
 
 
@@ -54,7 +55,7 @@ async def head_object(call: Call) -> Response:
     "GetObjectAttributes",
     "GET /bucket/key attributes",
     ["versionId"],
-    ["x-amz-object-attributes", "x-amz-max-parts", "x-amz-part-number-marker"],
+    ["x-amz-object-attributes", _MAX_PARTS, _PART_MARKER],
 )
 async def get_object_attributes(call: Call) -> Response:
     """Returns the attributes that the request names."""
@@ -72,10 +73,10 @@ async def get_object_attributes(call: Call) -> Response:
         "StorageClass": fields(StorageClass="STANDARD"),
         "ObjectSize": fields(ObjectSize=info.size),
     }
-    response = document("GetObjectAttributesResponse", *(found[it] for it in found if it in wanted))
-    response.headers["Last-Modified"] = http_date(attributes.modified_s(info))
-    response.headers |= attributes.version_header(info)
-    return response
+    chosen = (found[it] for it in found if it in wanted)
+    headers = {"Last-Modified": http_date(attributes.modified_s(info))}
+    headers |= attributes.version_header(info)
+    return document("GetObjectAttributesResponse", *chosen, headers=headers)
 
 
 @operation(
@@ -87,9 +88,8 @@ async def list_object_annotations(call: Call) -> Response:
     """Returns an empty list of annotations, which `aws s3 cp --copy-props all` asks for."""
     info = await reading.stat(call)
     result = fields(Bucket=call.bucket, Key=call.key, AnnotationCount=0)
-    response = document("ListObjectAnnotationsOutput", element("Annotations"), result)
-    response.headers |= attributes.version_header(info, "x-amz-object-version-id")
-    return response
+    headers = attributes.version_header(info, "x-amz-object-version-id")
+    return document("ListObjectAnnotationsOutput", element("Annotations"), result, headers=headers)
 
 
 def _describe(call: Call, info: ObjectInfo) -> tuple[Response, int, int]:
@@ -152,13 +152,8 @@ def _part(call: Call, info: ObjectInfo, headers: dict[str, str]) -> tuple[int, i
 
 
 def _object_parts(call: Call, content: Content) -> str:
-    limit, marker = (
-        whole_number(name, call.headers.get(name, default))
-        for name, default in (
-            ("x-amz-max-parts", str(_PAGE_MAX)),
-            ("x-amz-part-number-marker", "0"),
-        )
-    )
+    limit = whole_number(_MAX_PARTS, call.headers.get(_MAX_PARTS, str(_PAGE_MAX)))
+    marker = whole_number(_PART_MARKER, call.headers.get(_PART_MARKER, "0"))
     count = len(content.part_sizes)
     last = min(count, marker + min(limit, _PAGE_MAX))
     parts = [

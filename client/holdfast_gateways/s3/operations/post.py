@@ -38,8 +38,7 @@ async def post_object(call: Call) -> Response:
         response.status = 303
     elif status == "201":
         result = fields(Location=location, Bucket=call.bucket, Key=call.key, ETag=etag)
-        response = document("PostResponse", result, namespace=False)
-        response.status = 201
+        response = document("PostResponse", result, status=201, namespace=False)
     else:
         response.status = 200 if status == "200" else 204
     response.headers |= headers | {"Location": location}

@@ -101,9 +101,7 @@ async def _copy(call: Call, source: Source) -> Response:
         LastModified=iso_date(attributes.modified_s(info)),
         **content.elements(),
     )
-    response = document("CopyObjectResult", result)
-    response.headers |= attributes.version_header(info)
-    return response
+    return document("CopyObjectResult", result, headers=attributes.version_header(info))
 
 
 def _is_copied(call: Call, header: str) -> bool:

@@ -16,9 +16,7 @@ from holdfast_kvstore.runtime.http import Response
 async def get_object_tagging(call: Call) -> Response:
     """Returns the object's tags, sorted by key."""
     info = await reading.stat(call)
-    response = document("Tagging", tags.to_set(info.tags))
-    response.headers |= version_header(info)
-    return response
+    return document("Tagging", tags.to_set(info.tags), headers=version_header(info))
 
 
 @operation("PutObjectTagging", "PUT /bucket/key tagging", ["versionId"])

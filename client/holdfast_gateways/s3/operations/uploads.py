@@ -53,9 +53,7 @@ async def create_multipart_upload(call: Call) -> Response:
     given["xattrs"] = xattrs
     upload = await call.on_volume(lambda volume: volume.objects.uploads.create(call.key, **given))
     result = fields(Bucket=call.bucket, Key=call.key, UploadId=upload.id)
-    response = document("InitiateMultipartUploadResult", result)
-    response.headers |= headers
-    return response
+    return document("InitiateMultipartUploadResult", result, headers=headers)
 
 
 @operation("AbortMultipartUpload", "DELETE /bucket/key uploadId")
@@ -94,9 +92,9 @@ async def complete_multipart_upload(call: Call) -> Response:
         ETag=attributes.quoted(etag),
         **Content.load(info.xattrs, etag).elements(),
     )
-    response = document("CompleteMultipartUploadResult", result)
-    response.headers |= attributes.version_header(info)
-    return response
+    return document(
+        "CompleteMultipartUploadResult", result, headers=attributes.version_header(info)
+    )
 
 
 async def _complete(
@@ -161,10 +159,8 @@ def _chosen_parts(named: list[_NamedPart], stored: dict[int, PartInfo]) -> list[
             message = f"part {number} was not uploaded, or has another ETag"
             raise S3Error("InvalidPart", message, PartNumber=number, ETag=etag)
         for algorithm, checksum in expected.items():
-            if checksum not in (
-                "",
-                checksums.encoded(multipart.digest_of(stored[number], algorithm)),
-            ):
+            digest = multipart.digest_of(stored[number], algorithm)
+            if checksum not in ("", checksums.encoded(digest)):
                 message = f"part {number} has another {algorithm.element}"
                 raise S3Error("InvalidPart", message, PartNumber=number, ETag=etag)
     parts = [stored[each.number] for each in named]

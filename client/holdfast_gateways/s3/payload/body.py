@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import binascii
 import hashlib
 import re
 from collections.abc import Sequence
@@ -168,7 +167,7 @@ def _content_md5(text: str | None) -> bytes | None:
         return None
     try:
         digest = base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+    except ValueError:
         digest = b""
     if len(digest) != 16:
         message = "Content-MD5 is not 16 bytes in base64"

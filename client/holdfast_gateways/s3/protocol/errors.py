@@ -95,10 +95,7 @@ class S3Error(Exception):
             RequestId=request_id,
             HostId=request_id,
         )
-        response = document("Error", content, namespace=False)
-        response.status = self.status
-        response.headers |= self.headers
-        return response
+        return document("Error", content, status=self.status, headers=self.headers, namespace=False)
 
 
 def _for_xml(value: Value) -> Value:

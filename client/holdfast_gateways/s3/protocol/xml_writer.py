@@ -31,11 +31,17 @@ def element(name: str, *children: str) -> str:
     return f"<{name}>{''.join(children)}</{name}>"
 
 
-def document(root: str, *children: str, namespace: bool = True) -> Response:
-    """Returns a successful response with an XML document."""
+def document(
+    root: str,
+    *children: str,
+    status: int = 200,
+    headers: dict[str, str] | None = None,
+    namespace: bool = True,
+) -> Response:
+    """Returns a response with an XML document."""
     start = f'<?xml version="1.0" encoding="UTF-8"?>\n<{root}{_NAMESPACE if namespace else ""}>'
     body = f"{start}{''.join(children)}</{root}>".encode(errors="replace")
-    return Response(200, {"Content-Type": "application/xml"}, body)
+    return Response(status, {"Content-Type": "application/xml", **(headers or {})}, body)
 
 
 def _text(value: str | int | bool) -> str:
