@@ -10,7 +10,7 @@ from holdfast_proto import handover_pb2 as pb
 
 _FILES_MAX = 100_000
 _ANY = 0
-"""A placeholder inode number that stands for the whole mount."""
+"""The inode number that stands for the whole mount."""
 
 
 class Losses:
