@@ -1,4 +1,4 @@
-"""Who this node is: kept in its data directory, which one process at a time may use."""
+"""The node's identity and its data directory, which only one process may use at a time."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ import json
 import os
 from dataclasses import dataclass
 from pathlib import Path
-from types import TracebackType
 from typing import Self
 
 from holdfast_kvstore.errors import ConfigInvalid, Corrupt, VersionSkew
@@ -20,22 +19,22 @@ _SUPERBLOCKS_BYTES = 8192
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """What the cluster gave this node at its first join. Its directory and its flash have it."""
+    """The ids that a node gets at its first join. Its directory and its flash both store them."""
 
     node: int
     """The node's id, at least 1."""
     cluster_id: bytes
-    """16 bytes."""
+    """The cluster's id, which has 16 bytes."""
 
 
 def identity_on_flash(path: Path | None) -> Identity | None:
-    """Returns whose store a flash file or device holds, or None. It changes nothing."""
+    """Returns the identity stored in a flash file or device, or None. It only reads."""
     try:
         if path is None or not (path.is_file() or path.is_block_device()):
             return None
         with path.open("rb", buffering=0) as flash:
             owner = flash_owner(flash.read(_SUPERBLOCKS_BYTES))
-    except OSError:  # Opening the store reports it, or reads the second superblock alone.
+    except OSError:  # Opening the store later reports the error, or uses the second superblock.
         return None
     return None if owner is None else Identity(owner[1], owner[0])
 
@@ -60,52 +59,25 @@ class DataDirectory:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._lock = -1
-
-    @property
-    def identity_file(self) -> Path:
-        """JSON {"version", "node", "cluster_id"}."""
-        return self.path / "identity.json"
-
-    @property
-    def ready_file(self) -> Path:
-        """Exists while the node serves; JSON with its addresses."""
-        return self.path / "ready.json"
-
-    @property
-    def lag_file(self) -> Path:
-        """Exists while the node has not caught up; one line with the reason."""
-        return self.path / "catching-up"
-
-    @property
-    def flash_failed_file(self) -> Path:
-        """Exists when the flash failed and was not opened since; JSON with what failed."""
-        return self.path / "flash-failed.json"
-
-    @property
-    def recovered_file(self) -> Path:
+        self.identity_file = path / "identity.json"
+        """A JSON file with the fields "version", "node" and "cluster_id"."""
+        self.ready_file = path / "ready.json"
+        """A JSON file with the node's addresses, which exists while the node serves."""
+        self.lag_file = path / "catching-up"
+        """A file that exists while the node is catching up. Its one line gives the reason."""
+        self.flash_failed_file = path / "flash-failed.json"
+        """A JSON file that describes a failure of the flash, until the flash is opened again."""
+        self.recovered_file = path / "flash-recovered"
         """The incarnation of the last flash store that held all of this node's durable blocks."""
-        return self.path / "flash-recovered"
-
-    @property
-    def corruption_file(self) -> Path:
-        """Empty; exists once the node has dropped a corrupt block."""
-        return self.path / "had-corruption"
-
-    @property
-    def knowledge_file(self) -> Path:
-        """The newest cluster map and counters that this node has heard of."""
-        return self.path / "cluster-map"
-
-    @property
-    def witness_file(self) -> Path:
-        """The newest position of the metadata log that this node has heard of."""
-        return self.path / "metadata-position"
-
-    @property
-    def scrubbed_file(self) -> Path:
-        """Empty; as old as the last pass that read every block."""
-        return self.path / "scrubbed"
+        self.corruption_file = path / "had-corruption"
+        """An empty file that exists once the node has dropped a corrupt block."""
+        self.knowledge_file = path / "cluster-map"
+        """The file with the newest cluster map and counters that this node has received."""
+        self.witness_file = path / "metadata-position"
+        """The file with the newest metadata log position that this node has received."""
+        self.scrubbed_file = path / "scrubbed"
+        """An empty file whose modification time is that of the last complete scrub."""
+        self._lock = -1
 
     def __enter__(self) -> Self:
         """Makes and locks the folder. Raises ConfigInvalid if another process uses it."""
@@ -125,12 +97,7 @@ class DataDirectory:
         self.ready_file.unlink(missing_ok=True)
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         with contextlib.suppress(OSError):
             self.ready_file.unlink(missing_ok=True)
         self._unlock()
@@ -161,13 +128,13 @@ class DataDirectory:
         )
 
     def set_identity_aside(self, identity: Identity) -> Path:
-        """Forgets `identity`, which the cluster removed; returns the file that remembers it."""
+        """Renames the identity file of a node that was removed, and returns the new path."""
         aside = self.path / f"identity-removed-{identity.node}.json"
         self.identity_file.replace(aside)
         return aside
 
     def store_identity(self, identity: Identity) -> None:
-        """Keeps `identity` durably."""
+        """Writes `identity` to the identity file durably."""
         form = {
             "version": _FORM_VERSION,
             "node": identity.node,

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 from concurrent.futures import Executor
 from contextlib import ExitStack
-from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from threading import Lock
@@ -18,7 +17,7 @@ from holdfast import EntryRef, FileStat, FileWrite, LockSession, PinnedFile
 from holdfast.errors import Expired, HoldfastError, NotFound
 from holdfast_gateways.fuse.content import LocalContent, StoredContent
 from holdfast_gateways.fuse.mounted import MountedVolume
-from holdfast_gateways.fuse.overlay import Overlay
+from holdfast_gateways.fuse.overlay import Changes
 from holdfast_gateways.fuse.processes import CALLER
 from holdfast_gateways.fuse.protocol import failure, is_stale, number_of, without_set_ids
 from holdfast_gateways.fuse.tree import Node
@@ -29,26 +28,11 @@ _LOG = structlog.get_logger("mount")
 _STAGED_BYTES_MIN = 1 << 20
 """A range of this size is uploaded from where it is. Smaller ones are gathered first."""
 _UPLOADS_MAX = 20
-"""Of one commit. Uploaded data is collected during an outage that outlasts its lease."""
-
-
-@dataclass(slots=True)
-class _Changes:
-    """What one commit will carry."""
-
-    overlay: Overlay = field(default_factory=Overlay)
-    attributes: dict[str, Any] = field(default_factory=dict)
-    is_append: bool = False
-    """Whether the overlay is one range, which goes wherever the file ends at the commit."""
-    ctime_ns: int = 0
-    """0 while there are no changes."""
-    began_at_s: float = 0.0
-    writers: set[int] = field(default_factory=set)
-    """The threads that have made them."""
+"""The most uploads for one commit. An outage can outlast the slice lease that keeps the data."""
 
 
 class OpenFile:
-    """Shared by all handles of an inode. Thread-safe.
+    """The state that all handles of an inode share. Thread-safe.
 
     A read sees the content, then the changes that are being committed, then the newer ones.
     """
@@ -63,14 +47,14 @@ class OpenFile:
         """Held while the content is being replaced. Take it before `_lock`."""
         self._content = content
         self._as_of_s = -inf
-        self._sending: _Changes | None = None
-        self._pending = _Changes()
+        self._sending: Changes | None = None
+        self._pending = Changes()
         self.is_new = False
-        """Whether it was created here and has not been flushed, so that attributes can wait."""
+        """Whether this mount created the file and has not flushed it, so attributes can wait."""
         self.failures = 0
         """The number of commits that have failed."""
         self.errno = 0
-        """Why the last of them did."""
+        """The error number of the last failed commit."""
         self.direct_handles = 0
         self.fence: LockSession | None = None
         """The session of this mount's locks on the file."""
@@ -79,7 +63,7 @@ class OpenFile:
     def opened(
         cls, mount: MountedVolume, node: Node, pinned: PinnedFile[FileStat], since_s: float
     ) -> OpenFile:
-        """Returns the state of a file that a call has just opened, which began at `since_s`."""
+        """Returns the state of a file that was just opened by a call that began at `since_s`."""
         file = cls(mount, node, StoredContent(pinned, mount.blocks))
         file._as_of_s = since_s
         if file._note(pinned.info, since_s, is_written=False):
@@ -93,9 +77,9 @@ class OpenFile:
         with self._lock:
             entry, stored = self.node.entry, self._content.stored_bytes
             for changes in self._layers():
-                entry = _with_attributes(entry, changes)
+                entry = changes.applied_to(entry)
                 stored += changes.overlay.data_bytes
-            size = self._size()
+            size = self.size
         hole_bytes = max(0, size - stored)
         is_same = size == entry.size and hole_bytes == entry.hole_bytes
         return entry if is_same else entry._replace(size=size, hole_bytes=hole_bytes)
@@ -109,7 +93,7 @@ class OpenFile:
             self.commit()
         try:
             return self._read(start, length)
-        except Expired:  # this process was paused, and what it had pinned is collected
+        except Expired:  # This process was paused for so long that its pinned data was collected.
             self.refresh(is_expired=True)
             return self._read(start, length)
 
@@ -138,43 +122,38 @@ class OpenFile:
         return buffer
 
     def data_ranges(self) -> tuple[list[tuple[int, int]], int]:
-        """Returns ranges, in order of their starts, outside of which all is zero, and the size."""
+        """Returns the ranges that may hold data, sorted by their start, and the file's size."""
         with self._lock:
             ranges = self._content.ranges()
             for changes in self._layers():
                 ranges += [(each.start, each.end) for each in changes.overlay.ranges if each.data]
-            return sorted(ranges), self._size()
+            return sorted(ranges), self.size
 
-    def _layers(self) -> list[_Changes]:
+    def _layers(self) -> list[Changes]:
         return [each for each in (self._sending, self._pending) if each and each.ctime_ns]
-
-    def _size(self) -> int:
-        size, sending = self._content.size, self._sending
-        return self._pending.overlay.size(size if sending is None else sending.overlay.size(size))
 
     # ------------------------------------------------------------------------ changing
 
     @property
     def size(self) -> int:
-        """With all changes."""
-        return self._size()
+        """The file's size, including uncommitted changes."""
+        size, sending = self._content.size, self._sending
+        return self._pending.overlay.size(size if sending is None else sending.overlay.size(size))
 
     @property
     def growth_bytes(self) -> int:
         """By how much the uncommitted changes may make the volume's usage grow."""
-        return (
-            0 if self.node.is_deleted else max(self.held_bytes, self._size() - self._content.size)
-        )
+        return 0 if self.node.is_deleted else max(self.held_bytes, self.size - self._content.size)
 
     @property
     def is_local(self) -> bool:
-        """Whether it is unlinked and has changes, which only this machine keeps."""
+        """Whether the file is unlinked and has changes, which only this machine keeps."""
         has_changes = self.held_bytes > 0 or isinstance(self._content, LocalContent)
         return self.node.is_deleted and has_changes
 
     @property
     def pending_bytes(self) -> int:
-        """The cost of the changes that no commit has taken yet."""
+        """The memory cost of the changes that no commit has taken yet."""
         return self._pending.overlay.nbytes
 
     @property
@@ -197,12 +176,12 @@ class OpenFile:
         """Buffers a write."""
         self._lock_for_change(is_append=is_append)
         try:
-            start = self._size() if is_append else offset
+            start = self.size if is_append else offset
             _check_size(start + len(data))
             self._change(is_append=is_append).overlay.write(start, data)
         finally:
             self._lock.release()
-        if start != offset:  # the kernel has cached the data at an outdated end
+        if start != offset:  # The kernel has cached the data at an outdated end of the file.
             self._note_foreign_change()
 
     def truncate(self, size: int) -> None:
@@ -222,7 +201,7 @@ class OpenFile:
         try:
             overlay = self._change().overlay
             if is_zeroed:
-                overlay.punch(start, min(end, self._size()))
+                overlay.punch(start, min(end, self.size))
             if may_grow:
                 overlay.end = max(overlay.end, end)
         finally:
@@ -234,7 +213,7 @@ class OpenFile:
             self._touch().attributes.update(attributes)
 
     def clear_set_ids(self) -> None:
-        """Buffers the end of the set-ID bits, which comes with a change of the content."""
+        """Buffers the removal of the set-ID bits, which accompanies a change of the content."""
         mode = self.node.entry.mode
         for changes in self._layers():
             mode = changes.attributes.get("mode", mode)
@@ -243,7 +222,7 @@ class OpenFile:
             self._mount.kernel.drop_attributes(self.node)
 
     def _lock_for_change(self, *, is_append: bool = False) -> None:
-        """Acquires `_lock`. Appends share no commit with changes at fixed offsets."""
+        """Acquires `_lock`. It commits first if appends and other changes would be mixed."""
         while True:
             self._lock.acquire()
             pending = self._pending
@@ -252,13 +231,13 @@ class OpenFile:
             self._lock.release()
             self.commit()
 
-    def _touch(self) -> _Changes:
+    def _touch(self) -> Changes:
         changes = self._pending
         changes.ctime_ns, changes.began_at_s = time_ns(), changes.began_at_s or monotonic()
         changes.writers.add(CALLER.get())
         return changes
 
-    def _change(self, *, is_append: bool = False) -> _Changes:
+    def _change(self, *, is_append: bool = False) -> Changes:
         changes = self._touch()
         changes.is_append = is_append and (changes.is_append or not changes.overlay)
         changes.attributes["mtime_ns"] = changes.ctime_ns
@@ -267,9 +246,9 @@ class OpenFile:
     # ------------------------------------------------------------------------ versions
 
     def refresh(self, *, is_expired: bool = False, is_replying: bool = False) -> None:
-        """Moves on to the present version. A file that is gone keeps the one that it has.
+        """Switches to the file's current version. A deleted file keeps the version it has.
 
-        With `is_replying`, the caller gives the kernel the new attributes.
+        `is_replying` means that the caller will give the kernel the new attributes.
         """
         mount = self._mount
         with self._commit_lock:
@@ -284,7 +263,7 @@ class OpenFile:
             self._adopt(pinned, since_s, is_expired=is_expired, is_replying=is_replying)
 
     def offer(self, pinned: PinnedFile[FileStat], since_s: float) -> None:
-        """Moves on to a version that was opened at `since_s`, unless it has a later one."""
+        """Switches to a version opened at `since_s`, or closes it if the file has a later one."""
         with self._commit_lock:
             if since_s > self._as_of_s:
                 self._adopt(pinned, since_s)
@@ -313,7 +292,7 @@ class OpenFile:
         (pinned if is_same else old).close()
 
     def _note(self, entry: FileStat, since_s: float, *, is_written: bool) -> bool:
-        """Returns whether the kernel's attributes are outdated."""
+        """Records the attributes of a version. Returns whether the kernel's are outdated."""
         node, before, etag = self.node, self.node.entry, self.node.etag
         self._mount.tree.record(node, entry, since_s, is_written=is_written)
         is_foreign = etag != (entry.previous_etag if is_written else entry.etag)
@@ -326,18 +305,18 @@ class OpenFile:
         self._mount.kernel.drop_attributes(self.node)
 
     def close(self) -> None:
-        """Lets go of the content, and of the changes of an unlinked file."""
+        """Closes the content, and discards the changes of an unlinked file."""
         if self.node.is_deleted:
             with self._commit_lock:
-                self._pending = _Changes()
+                self._pending = Changes()
         self._content.close()
 
     # ------------------------------------------------------------------------ committing
 
     def commit(self) -> None:
-        """Returns once all changes are durable, or lost, which `failures` then counts.
+        """Stores all changes. If that fails, they are lost, and `failures` is incremented.
 
-        The changes of an unlinked file stay where they are.
+        The changes of an unlinked file are not stored.
         """
         if self._sending is not None or self._pending.ctime_ns:
             with self._commit_lock:
@@ -347,7 +326,7 @@ class OpenFile:
     def settle(self) -> StoredContent | LocalContent:
         """Commits, or moves the changes of an unlinked file to disk. Returns the content.
 
-        If the disk does not take them, this raises, and they stay in memory.
+        If the write to disk fails, this raises, and the changes stay in memory.
         """
         self.commit()
         with self._commit_lock:
@@ -355,12 +334,12 @@ class OpenFile:
                 local = self._local_content()
                 with self._lock:
                     local.apply(self._pending.overlay)
-                    self.node.entry = _with_attributes(self.node.entry, self._pending)
-                    self._pending = _Changes()
+                    self.node.entry = self._pending.applied_to(self.node.entry)
+                    self._pending = Changes()
             return self._content
 
     def write_back(self, executor: Executor, *, wait: bool) -> None:
-        """Starts a commit. One that is running is waited for, or else nothing is started."""
+        """Starts a background commit. If one is running, it waits with `wait`, or else returns."""
         if not self._commit_lock.acquire(blocking=wait):
             return
         changes = self._take()
@@ -374,15 +353,15 @@ class OpenFile:
 
         executor.submit(send)
 
-    def _take(self) -> _Changes | None:
+    def _take(self) -> Changes | None:
         with self._lock:
             if not self._pending.ctime_ns:
                 return None
             self._sending = changes = self._pending
-            self._pending = _Changes()
+            self._pending = Changes()
             return changes
 
-    def _send(self, changes: _Changes) -> None:
+    def _send(self, changes: Changes) -> None:
         try:
             try:
                 self._store_patiently(changes)
@@ -399,7 +378,7 @@ class OpenFile:
                 exc_info=not is_expected,
             )
             with self._lock:
-                self._sending, self._pending = None, _Changes()
+                self._sending, self._pending = None, Changes()
                 self.errno, self.failures = number_of(error), self.failures + 1
             self._mount.losses.add(self.node.number, self.errno)
             if self.errno in (errno.EDQUOT, errno.ENOSPC):
@@ -407,7 +386,7 @@ class OpenFile:
             self.node.read_at_s = -inf
             self._note_foreign_change()
 
-    def _store_patiently(self, changes: _Changes) -> None:
+    def _store_patiently(self, changes: Changes) -> None:
         for left in reversed(range(_UPLOADS_MAX)):
             try:
                 with ExitStack() as staged:
@@ -417,7 +396,7 @@ class OpenFile:
                 if error.reason in (Reason.LOCKS_LOST, Reason.LEASE_LOST) or not left:
                     raise
 
-    def _store(self, changes: _Changes, staged: ExitStack) -> None:
+    def _store(self, changes: Changes, staged: ExitStack) -> None:
         mount, node, overlay = self._mount, self.node, changes.overlay
         if node.is_deleted or node.is_retired:
             raise failure(errno.ESTALE)
@@ -457,7 +436,7 @@ class OpenFile:
         since_s = monotonic()
         self._adopt(mount.calls.on_open(update, node), since_s, is_written=True)
 
-    def _writes(self, changes: _Changes, staged: ExitStack) -> list[FileWrite]:
+    def _writes(self, changes: Changes, staged: ExitStack) -> list[FileWrite]:
         writes = []
         for each in changes.overlay.ranges:
             data: Any = each.data
@@ -467,10 +446,10 @@ class OpenFile:
             writes.append(FileWrite(offset, data, each.end - each.start))
         return writes
 
-    def _keep_locally(self, changes: _Changes) -> None:
+    def _keep_locally(self, changes: Changes) -> None:
         self._local_content().apply(changes.overlay)
         with self._lock:
-            self.node.entry, self._sending = _with_attributes(self.node.entry, changes), None
+            self.node.entry, self._sending = changes.applied_to(self.node.entry), None
 
     def _local_content(self) -> LocalContent:
         if isinstance(content := self._content, StoredContent):
@@ -478,13 +457,6 @@ class OpenFile:
             self._content = content
             stored.close()
         return content
-
-
-def _with_attributes(entry: FileStat, changes: _Changes) -> FileStat:
-    attributes = {**changes.attributes, "ctime_ns": changes.ctime_ns}
-    if "mode" in attributes:
-        attributes["mode"] |= entry.mode & ~0o7777
-    return entry._replace(**attributes)
 
 
 def _check_size(size: int) -> None:

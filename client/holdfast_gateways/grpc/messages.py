@@ -1,10 +1,10 @@
-"""What the methods share: the limit on data, and conversions between messages and public values."""
+"""The limit on data in a message, and conversions between messages and the client's values."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import fields
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from google.protobuf.message import Message
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 Reply = TypeVar("Reply", bound=Message)
 DATA_BYTES_MAX = 16 << 20
-"""The data in one request, and the blocks in one reply."""
+"""The most data in one request, or in the blocks of one reply."""
 
 
 def message_of(kind: type[Reply], value: DataclassInstance) -> Reply:
@@ -39,14 +39,10 @@ def optional(request: Message, name: str) -> Any:
 
 def attributes_of(message: pb.Attributes) -> Attributes:
     """Returns the attributes that a request sets, as keyword arguments."""
-    return Attributes(
-        metadata=dict(message.metadata) if message.metadata or message.clear_metadata else None,
-        mode=optional(message, "mode"),
-        uid=optional(message, "uid"),
-        gid=optional(message, "gid"),
-        mtime_ns=optional(message, "mtime_ns"),
-        atime_ns=optional(message, "atime_ns"),
-    )
+    attributes = given(message, "mode", "uid", "gid", "mtime_ns", "atime_ns")
+    if message.metadata or message.clear_metadata:
+        attributes["metadata"] = dict(message.metadata)
+    return cast(Attributes, attributes)
 
 
 def check_data_size(nbytes: int, advice: str) -> None:
@@ -59,7 +55,7 @@ def check_data_size(nbytes: int, advice: str) -> None:
 
 
 def on_volume(method: Callable[[Volume, Any], Any]) -> Callable[[Call, Any], Any]:
-    """Adapts a function that takes the volume which its request names."""
+    """Turns a function of a volume and a request into a method that opens `request.volume`."""
 
     def adapted(call: Call, request: Any) -> Any:
         return call.client.volumes.run(request.volume, lambda volume: method(volume, request))

@@ -14,7 +14,7 @@ import numpy as np
 import numpy.typing as npt
 import structlog
 
-from holdfast_datanode.cluster.assignment import Assignment, assignment_of
+from holdfast_datanode.cluster.assignment import Assignment, assignment_of, bitmap
 from holdfast_datanode.cluster.tenant_shares import TenantShares
 from holdfast_datanode.native.interface import Serving, SpaceTerms
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
@@ -29,7 +29,7 @@ from holdfast_proto.recovery_pb2 import NodeKnowledge, ReportedPool
 
 _parse = lru_cache(maxsize=512)(Redundancy.parse)
 _WRAPS = 2
-"""The release worker moves the same cursor, so the first end may be of a walk begun elsewhere."""
+"""A drop makes two passes. The first may be partial, as the release worker shares the cursor."""
 _log = structlog.get_logger(__name__)
 _DROPPED_POOLS_MAX = 4096
 _NUMBERS_SKIPPED_MAX = 4_096
@@ -44,7 +44,7 @@ class Spaces:
     """
 
     redundancies: dict[int, str] = field(default_factory=dict)
-    """Of all spaces. The other mappings leave out those whose redundancy this version lacks."""
+    """Every space's redundancy. The other mappings omit spaces whose scheme is unknown here."""
     terms: dict[int, SpaceTerms] = field(default_factory=dict)
     cut: dict[int, int] = field(default_factory=dict)
     """The number of data shards of each erasure-coded space."""
@@ -82,7 +82,7 @@ class Spaces:
 
     @cached_property
     def pools(self) -> list[ReportedPool]:
-        """The pools. The spaces of each were numbered in the order of their size classes."""
+        """The storage pools, each found as consecutive spaces with ascending size classes."""
         found = []
         for first in (it for it, size in self.pooled.items() if size == CHUNK_BYTES[0]):
             classes = 1
@@ -106,7 +106,7 @@ class Spaces:
         try:
             redundancy = _parse(info.redundancy)
         except InvalidArgument as error:
-            # Of a newer version: served as the tickets say, but not taken over from other nodes.
+            # A newer release's scheme. Clients can use the space, but it is not backfilled here.
             _log.warning(
                 "a space uses a redundancy that this version does not support",
                 space=number,
@@ -127,15 +127,15 @@ class Spaces:
 
 
 class LeftBehind:
-    """Drops what stayed behind of a group before this node has to do with that group again.
+    """Drops the stale blocks of a group before this node becomes responsible for it again.
 
-    Nobody tells this node of deletes in groups that it neither owns nor owned before the moves
-    under way. What it keeps of them for callers with older maps would come back as if it had never
-    been deleted, or in place of what was written elsewhere since.
+    A node gets no deletes for groups that it neither owns nor is handing over, but keeps their
+    blocks for a while for clients with older maps. If the group returned, those blocks would undo
+    deletes, or replace newer writes.
     """
 
     def __init__(self, serving: Serving, *, restored: bool) -> None:
-        """restored: the node may have started with blocks of an earlier life, on flash."""
+        """`restored` means that the node may have started with old blocks on flash."""
         self._serving = serving
         self._restored = restored
         self._kept: npt.NDArray[np.bool_] | None = None
@@ -144,11 +144,10 @@ class LeftBehind:
     def drop_returning(
         self, assignment: Assignment, space_known: int, *, is_recovering: bool = False
     ) -> None:
-        """To be called before the route of `assignment` is installed.
+        """Drops the stale blocks of groups that return. Call it before installing the route.
 
-        space_known: highest number of the spaces that were known before. Blocks of a newer one did
-        not stay behind: they were put here just now.
-        is_recovering: nothing is dropped, and a returning group keeps what stayed behind.
+        `space_known` is the highest space number known so far: blocks of newer spaces are never
+        stale. With `is_recovering`, nothing is dropped.
         """
         if assignment.kept is None:
             return
@@ -158,11 +157,11 @@ class LeftBehind:
             self._left = ~kept if self._restored else np.zeros_like(kept)
             entered = _groups(assignment.entered, assignment.group_count)
             if self._restored and entered.any() and not is_recovering:
-                # Somebody else had them while this node was away, and was told of deletes.
+                # Another node owned these groups while this one was away, and got the deletes.
                 self._drop(entered, assignment.space_last)
             return
         if len(self._kept) != len(kept):
-            # Groups were split, each into neighbours.
+            # Each group was split into `parts` groups with consecutive numbers.
             parts = len(kept) // len(self._kept)
             self._kept, self._left = (np.repeat(each, parts) for each in (self._kept, self._left))
         self._left |= self._kept & ~kept
@@ -173,19 +172,19 @@ class LeftBehind:
         self._kept = kept
 
     def _drop(self, groups: npt.NDArray[np.bool_], space_last: int) -> None:
-        others = np.packbits(~groups, bitorder="little").tobytes()
+        others = bitmap(~groups)
         for _ in range(_WRAPS):
             while not self._serving.retain_groups(len(groups), others, space_last):
                 pass
 
 
-def _groups(bitmap: bytes, group_count: int) -> npt.NDArray[np.bool_]:
-    bits = np.frombuffer(bitmap, dtype=np.uint8)
+def _groups(packed: bytes, group_count: int) -> npt.NDArray[np.bool_]:
+    bits = np.frombuffer(packed, dtype=np.uint8)
     return np.unpackbits(bits, count=group_count, bitorder="little").astype(np.bool_)
 
 
 class View:
-    """What this node knows of its cluster. One thread applies; any thread reads."""
+    """This node's copy of the cluster's state. One thread updates it, and any may read it."""
 
     def __init__(
         self,
@@ -195,32 +194,34 @@ class View:
         restored: bool = False,
         held_spaces: Callable[[], Iterable[int]] = tuple,
     ) -> None:
-        """restored: the node may have started with blocks of an earlier life, on flash.
-
-        held_spaces: returns the numbers of the spaces that have blocks here.
-        """
+        """`restored` means that the node may have started with old blocks on flash. `held_spaces`
+        returns the numbers of the spaces that have blocks here."""
         self._held_spaces = held_spaces
         self.is_recovering = False
         """Whether the cluster is in recovery mode, in which nothing is dropped."""
         self.knowledge: NodeKnowledge | None = None
-        """What a restored cluster needs to know. It is replaced, never changed."""
-        self._node = node
+        """The state to report to a restored cluster. It is replaced, never modified in place."""
+        self.node = node
+        """This node's id."""
         self._serving = serving
         self._left_behind = LeftBehind(serving, restored=restored)
         self._lock = threading.Lock()
         self._applied = threading.Event()
-        self._version = 0
-        self._map: ClusterMap | None = None
+        self.version = 0
+        """The version of the newest applied view, or 0 before the first."""
+        self.map: ClusterMap | None = None
+        """The newest cluster map; None before the first view."""
         self._map_bytes = b""
         self._owners_max = 0
         self._places: tuple[int, frozenset[int]] | None = None
-        self._assignment: Assignment | None = None
+        self.assignment: Assignment | None = None
+        """The groups that the map assigns to this node, or None before the first view."""
         self._spaces = Spaces()
         self._space_number_max = 0
         self._dropped_pools: deque[int] = deque(maxlen=_DROPPED_POOLS_MAX)
         self._tenants: dict[int, meta_pb2.TenantInfo] = {}
         self.tenant_names: Mapping[int, str] = {}
-        """By number. The mapping is replaced, never changed."""
+        """The tenants' names by number. The mapping is replaced, never modified in place."""
         self.shares = TenantShares(serving)
         self._listeners: list[Callable[[], None]] = []
         self._ticket_keys: list[tuple[int, bytes]] = []
@@ -231,35 +232,20 @@ class View:
         self._accepts_tickets = False
 
     def accept_tickets(self) -> None:
-        """Ends `withhold_ticket_keys`."""
+        """Installs the ticket keys that `withhold_ticket_keys` has held back."""
         with self._lock:
             self._accepts_tickets = True
             self._serving.set_ticket_keys(self._ticket_keys)
 
     def on_change(self, listener: Callable[[], None]) -> None:
-        """Has `listener` called after each view, in the thread that applied it."""
+        """Registers a listener, which the applying thread calls after each view."""
         self._listeners.append(listener)
 
     @property
-    def node(self) -> int:
-        """This node's id."""
-        return self._node
-
-    @property
-    def version(self) -> int:
-        """Of the newest view applied; 0 before the first."""
-        return self._version
-
-    @property
     def epoch(self) -> int:
-        """Of the map that this node serves by; 0 before the first."""
-        assignment = self._assignment
+        """The epoch of the map that this node serves with, or 0 before the first."""
+        assignment = self.assignment
         return assignment.epoch if assignment is not None else 0
-
-    @property
-    def assignment(self) -> Assignment | None:
-        """What the map asks of this node; None before the first view."""
-        return self._assignment
 
     @property
     def spaces(self) -> Mapping[int, SpaceTerms]:
@@ -268,14 +254,8 @@ class View:
 
     @property
     def cut(self) -> Mapping[int, int]:
-        """Of the spaces whose blocks are cut, so that no two owners hold the same, by number: how
-        many chunks give a block back."""
+        """The number of data shards of each erasure-coded space, by space number."""
         return self._spaces.cut
-
-    @property
-    def map(self) -> ClusterMap | None:
-        """The newest cluster map; None before the first view."""
-        return self._map
 
     @property
     def durable(self) -> Mapping[int, int]:
@@ -290,33 +270,33 @@ class View:
 
     @contextmanager
     def held(self) -> Iterator[Assignment | None]:
-        """What the map asks of this node, and goes on asking until the context ends."""
+        """Yields the current assignment, and blocks new views until the context ends."""
         with self._lock:
-            yield self._assignment
+            yield self.assignment
 
     def wait_applied(self, timeout_s: float) -> bool:
-        """Waits for the first view; False when the time is over."""
+        """Waits for the first view. Returns False on a timeout."""
         return self._applied.wait(timeout_s)
 
     def apply(self, view: meta_pb2.NodeView) -> None:
-        """Takes over a view unless a newer one was applied. Raises HoldfastError for a bad map."""
+        """Applies a view unless a newer one was applied. Raises HoldfastError for a bad map."""
         with self._lock:
-            if self._version and view.version <= self._version:
+            if self.version and view.version <= self.version:
                 return
-            if view.base_version not in (0, self._version):
+            if view.base_version not in (0, self.version):
                 raise Corrupt(
                     f"cannot apply the changes since view {view.base_version}: this node has "
-                    f"view {self._version}"
+                    f"view {self.version}"
                 )
             spaces = self._spaces.updated(view)
             assignment = self._next_assignment(view, spaces)
-            if not self._version:
+            if not self.version:
                 spared = self._held_spaces() if view.is_recovering else ()
                 self._serving.set_spaces_alive(sorted({*spaces.redundancies, *spared}))
             self._ticket_keys = [(key.key_id, key.public_key) for key in view.ticket_keys]
             if self._accepts_tickets:
                 self._serving.set_ticket_keys(self._ticket_keys)
-            if assignment is not None and assignment is not self._assignment:
+            if assignment is not None and assignment is not self.assignment:
                 self._left_behind.drop_returning(
                     assignment, self._space_number_max, is_recovering=view.is_recovering
                 )
@@ -335,28 +315,28 @@ class View:
                 pools=spaces.pools,
                 dropped_pools=self._dropped_pools,
             )
-            self._assignment = assignment
-            self._version = view.version
+            self.assignment = assignment
+            self.version = view.version
         self._applied.set()
         for listener in self._listeners:
             listener()
 
     def _next_assignment(self, view: meta_pb2.NodeView, spaces: Spaces) -> Assignment | None:
         owners, cut_owners = spaces.places
-        # Never fewer than before: the space that had most may be made anew, and what is put into it
-        # before its view comes must not be taken for what stayed behind of the one before.
+        # Never lower this. The widest space may be recreated, and blocks that arrive before its
+        # view must not be mistaken for stale ones.
         self._owners_max = max(self._owners_max, owners)
         if (view.map or view.map_delta) and view.epoch > self.epoch:
             data = view.map or patch_map(self._map_bytes, view.map_delta)
-            self._map, self._map_bytes = decode_map(data), data
+            self.map, self._map_bytes = decode_map(data), data
         elif spaces.places == self._places:
-            return self._assignment
-        if self._map is None:
+            return self.assignment
+        if self.map is None:
             return None
         self._places = spaces.places
         space_last = max(view.space_last, spaces.number_max)
         assignment = assignment_of(
-            self._node, self._map, self._owners_max, cut_owners, space_last, owners
+            self.node, self.map, self._owners_max, cut_owners, space_last, owners
         )
         _log.info(
             "cluster map applied",
@@ -372,8 +352,8 @@ class View:
     def _apply_spaces(self, spaces: Spaces, view: meta_pb2.NodeView) -> None:
         known, last = spaces.redundancies, max(view.space_last, spaces.number_max)
         vanished = set() if spaces is self._spaces else self._spaces.redundancies.keys() - known
-        if self._version and last > self._space_number_max:
-            # Made and deleted between two views: its blocks may be here, and nobody names it.
+        if self.version and last > self._space_number_max:
+            # A space created and deleted between two views is in neither, but may have blocks here.
             first = max(self._space_number_max + 1, last - _NUMBERS_SKIPPED_MAX)
             vanished |= {number for number in range(first, last + 1) if number not in known}
         if view.is_recovering:
@@ -395,7 +375,7 @@ class View:
         tenants = dict(before)
         for number in deleted:
             tenants.pop(number, None)
-        # Copies, because a part of a message would keep the whole message in memory.
+        # Copy each tenant, because a submessage would keep the whole view in memory.
         tenants |= {tenant.number: copy.copy(tenant) for tenant in view.tenants}
         for number in {*deleted, *(tenant.number for tenant in view.tenants)}:
             limit_bytes = tenants.get(number, _NO_TENANT).limit_bytes
@@ -403,5 +383,5 @@ class View:
                 self._serving.set_tenant_limit(number, limit_bytes or None)
         self._tenants = tenants
         self.tenant_names = {number: it.name for number, it in tenants.items() if it.name}
-        nodes = () if self._map is None else self._map.nodes
+        nodes = () if self.map is None else self.map.nodes
         self.shares.apply_view(tenants.values(), sum(node.is_asked for node in nodes))

@@ -11,34 +11,39 @@ import numpy as np
 import numpy.typing as npt
 import structlog
 
-from holdfast_datanode.cluster.durable_survey import Groups, durable_survey, owned_groups
+from holdfast_datanode.cluster.durable_survey import (
+    Groups,
+    durable_survey,
+    owned_groups,
+    serving_epoch,
+)
 from holdfast_datanode.cluster.missed_writes import MissedWrites
 from holdfast_datanode.cluster.trust import Trust
 from holdfast_datanode.cluster.view import View
-from holdfast_datanode.config import WorkersConfig
+from holdfast_datanode.config import MIB, WorkersConfig
 from holdfast_datanode.workers.budget import Budget
+from holdfast_datanode.workers.rebuild import COUNTERS
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_kvstore.runtime.jobs import Job
 from holdfast_native import DurableSurvey, Node
 
 _log = structlog.get_logger(__name__)
-_MIB = 1 << 20
 _STEP_DEADLINE_MS = 5_000
 _TICK_S = 0.25
-"""Longest wait between two looks at what the native node has found out by itself."""
+"""The longest wait between two polls of the repair needs that the native node has detected."""
 _SETTLE_S = 0.2
-"""From a new map to the survey that it asks for: maps come in bursts."""
+"""The delay from a new map to its survey, because maps come in bursts."""
 _SUSPECT_S = 1.0
-"""From a sign of a missed write to its survey: most such writes are only still on their way."""
+"""The delay from a sign of a missed write to its survey. Most such writes are merely in flight."""
 _RETURN_S = 3.0
-"""From a lapse of the lease to its survey: clients use this node again by then."""
+"""The delay from a lapse of the node lease to its survey. By then, clients use this node again."""
 _TOMBSTONES_S = 10.0
-"""Between surveys while tombstones take more than half of their room."""
+"""The interval of surveys while tombstones fill more than half of their space."""
 _BACKOFF = Backoff(1.0, 30.0)
-"""Pause after a survey that left groups incomplete; it doubles."""
+"""The growing pause after a survey that left groups incomplete."""
 _REST_SHARE = 9
-"""Rest after a survey, in times of its length: maps may change all the time while groups move."""
+"""The pause after a survey, as a multiple of its duration. Moving groups cause many new maps."""
 _PLAN_S_MIN = 10.0
 """How long a plan is worked on before a survey that has become due replaces it."""
 
@@ -53,12 +58,12 @@ class RepairBudgets:
 
 @dataclass
 class _Round:
-    """One survey, and then the work on its plan."""
+    """One survey, and then the fetching of what it found missing."""
 
     survey: DurableSurvey | None
-    """None once it has ended."""
+    """The survey in progress, or None once it has ended."""
     epoch: int
-    """Of its map; 0 if that map says that this node is down."""
+    """The epoch of the survey's map, or 0 if that map says that this node is down."""
     since_s: float
     """When the survey began, and later when it ended."""
     is_move: bool = False
@@ -66,7 +71,7 @@ class _Round:
 
 
 class RepairWorker(Job):
-    """Rebuilds what a disk lost, applies missed writes and takes groups over, all in one way.
+    """Rebuilds lost durable blocks, applies missed writes and backfills groups, all by surveys.
 
     A survey compares records with the other nodes and plans what to fetch. It covers all groups
     when the map has changed, after missed writes and at an interval, and single groups when they
@@ -103,31 +108,21 @@ class RepairWorker(Job):
         self._monotonic_s = monotonic_s
         self._map: ClusterMap | None = None
         self._owned = self._suspect = self._incomplete = np.zeros(0, dtype=np.bool_)
-        self._complete: npt.NDArray[np.int64] = np.zeros(0, dtype=np.int64)
+        self.complete: npt.NDArray[np.int64] = np.zeros(0, dtype=np.int64)
+        """For each group, the epoch of the newest survey that left it complete."""
         self._round: _Round | None = None
         self._due_s = self._full_due_s = math.inf
         self._rested_s = 0.0
         self._pauses = _BACKOFF.pauses()
         self._lapses = 0
-        self._progress = dict.fromkeys(
-            (
-                *("surveys", "chunks_missing", "chunks_rebuilt", "bytes_read", "chunks_failed"),
-                *("chunks_without_room", "leftovers_dropped", "blocks_taken", "bytes_taken"),
-            ),
-            0,
-        )
-
-    @property
-    def complete(self) -> npt.NDArray[np.int64]:
-        """int64[group_count]: the epoch of the newest survey that left each group complete."""
-        return self._complete
+        self._progress = dict.fromkeys((*COUNTERS, "blocks_taken", "bytes_taken"), 0)
 
     def status(self) -> dict[str, int]:
         """Counts since start; `chunks_missing` and `groups_incomplete` are of the last survey."""
         return self._progress | {"groups_incomplete": int(self._incomplete.sum())}
 
     def work(self) -> float | None:
-        """One step of a survey, or of fetching what it found missing."""
+        """Runs one step of a survey, or of fetching what the survey found missing."""
         round_ = self._round
         if round_ is not None and round_.survey is not None:
             self._survey(round_, round_.survey)
@@ -146,11 +141,11 @@ class RepairWorker(Job):
         return min(due_s - now_s, _TICK_S)
 
     def _note_news(self, map_: ClusterMap, now_s: float) -> None:
-        """Brings the next survey forward for whatever has happened since the last look."""
+        """Schedules an earlier survey for new maps, lapses, missed writes and damaged blocks."""
         if map_ is not self._map:
             self._map, self._owned = map_, owned_groups(map_, self._view.node)
-            if map_.group_count != len(self._complete):
-                self._complete = np.zeros(map_.group_count, dtype=np.int64)
+            if map_.group_count != len(self.complete):
+                self.complete = np.zeros(map_.group_count, dtype=np.int64)
                 self._suspect, self._incomplete = self._owned.copy(), self._owned.copy()
                 self._round = None
             self._pauses = _BACKOFF.pauses()
@@ -169,7 +164,7 @@ class RepairWorker(Job):
             self._on_damage()
         if has_many_tombstones:
             self._full_due_s = min(self._full_due_s, now_s + _TOMBSTONES_S)
-        self._trust.note_repaired(int(self._complete[self._owned].min(initial=map_.epoch)))
+        self._trust.note_repaired(int(self.complete[self._owned].min(initial=map_.epoch)))
 
     def _begin(self, map_: ClusterMap, now_s: float) -> None:
         groups: Groups = self._owned.copy()
@@ -180,14 +175,13 @@ class RepairWorker(Job):
             groups &= self._suspect | self._incomplete
         self._due_s, self._incomplete = math.inf, groups
         self._suspect[:] = False
-        is_up = any(node.id == self._view.node and node.is_asked for node in map_.nodes)
         # Without durable spaces nobody needs to be asked, and every group is complete.
         asked = groups if self._view.durable else np.zeros_like(groups)
         torn_after_s = self._config.torn_after_s
         survey = durable_survey(
             self._node, self._view, map_, asked, torn_after_s, _STEP_DEADLINE_MS
         )
-        self._round = _Round(survey, map_.epoch if is_up else 0, now_s)
+        self._round = _Round(survey, serving_epoch(map_, self._view.node), now_s)
         self._note_complete(self._round, np.flatnonzero(groups & ~asked).tolist())
 
     def _survey(self, round_: _Round, survey: DurableSurvey) -> None:
@@ -197,7 +191,7 @@ class RepairWorker(Job):
         if not has_ended:
             return
         now_s = self._monotonic_s()
-        # The time that was spent waiting for a silent node has cost nobody anything.
+        # Skip the pause if a node did not respond, as waiting for it caused no load.
         self._rested_s = now_s + (0 if unheard else _REST_SHARE * (now_s - round_.since_s))
         round_.survey, round_.since_s = None, now_s
         self._progress["surveys"] += 1
@@ -211,7 +205,7 @@ class RepairWorker(Job):
             return 0
         step_mib = self._config.move_step_mib if round_.is_move else self._config.rebuild_step_mib
         counts, is_move, complete = self._node.repair(
-            self._ticket(), step_mib * _MIB, _STEP_DEADLINE_MS
+            self._ticket(), step_mib * MIB, _STEP_DEADLINE_MS
         )
         planned, chunks, nbytes, bytes_read, failed, without_room = counts
         round_.is_move = is_move
@@ -232,7 +226,7 @@ class RepairWorker(Job):
 
     def _note_complete(self, round_: _Round, groups: list[int]) -> None:
         self._incomplete[groups] = False
-        self._complete[groups] = np.maximum(self._complete[groups], round_.epoch)
+        self.complete[groups] = np.maximum(self.complete[groups], round_.epoch)
 
     def _end(self, round_: _Round) -> None:
         self._round, now_s = None, self._monotonic_s()

@@ -19,7 +19,7 @@ _REDIRECT = re.compile(r"(https?://[!-\"$-~]+)(#[!-~]*)?")
 
 @operation("PostObject", "POST /bucket", headers=[*attributes.HEADERS, "x-amz-checksum-algorithm"])
 async def post_object(call: Call) -> Response:
-    """As `PutObject`. Authentication has made the form's fields the request's key and headers."""
+    """Stores a form's file. Authentication has already turned its fields into key and headers."""
     if (form := call.request.form) is None:
         raise not_implemented("a POST to a bucket that is not multipart/form-data")
     if tagging := form.fields.get("tagging"):
@@ -38,8 +38,7 @@ async def post_object(call: Call) -> Response:
         response.status = 303
     elif status == "201":
         result = fields(Location=location, Bucket=call.bucket, Key=call.key, ETag=etag)
-        response = document("PostResponse", result, namespace=False)
-        response.status = 201
+        response = document("PostResponse", result, status=201, namespace=False)
     else:
         response.status = 200 if status == "200" else 204
     response.headers |= headers | {"Location": location}

@@ -14,8 +14,8 @@ Value = str | int | bool | None
 
 
 def escaped(text: str) -> str:
-    """Returns text as XML. As in S3, control characters become references that only XML 1.1
-    allows: clients ask for `encoding-type=url` to avoid them."""
+    """Escapes text for XML. As in S3, control characters become references that only XML 1.1
+    allows. Clients avoid them by asking for `encoding-type=url`."""
     return _SPECIAL.sub(lambda found: _ENTITIES.get(found[0]) or f"&#{ord(found[0])};", text)
 
 
@@ -27,15 +27,21 @@ def fields(**values: Value) -> str:
 
 
 def element(name: str, *children: str) -> str:
-    """Returns an element around children that are XML already."""
+    """Returns an element that contains `children`, which must already be XML."""
     return f"<{name}>{''.join(children)}</{name}>"
 
 
-def document(root: str, *children: str, namespace: bool = True) -> Response:
-    """Returns a successful response with an XML document."""
+def document(
+    root: str,
+    *children: str,
+    status: int = 200,
+    headers: dict[str, str] | None = None,
+    namespace: bool = True,
+) -> Response:
+    """Returns a response with an XML document."""
     start = f'<?xml version="1.0" encoding="UTF-8"?>\n<{root}{_NAMESPACE if namespace else ""}>'
     body = f"{start}{''.join(children)}</{root}>".encode(errors="replace")
-    return Response(200, {"Content-Type": "application/xml"}, body)
+    return Response(status, {"Content-Type": "application/xml", **(headers or {})}, body)
 
 
 def _text(value: str | int | bool) -> str:
