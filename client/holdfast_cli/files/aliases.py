@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import os
-import re
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache
 from itertools import islice
-from pathlib import Path
 from typing import NamedTuple
 
 from holdfast import Volume
 from holdfast.errors import InvalidArgument, NotFound, PermissionDenied
 from holdfast_cli.files.locations import Location
 from holdfast_cli.files.store import SCHEME
+from holdfast_gateways.runtime.mounts import OWN_TABLE, parse_mounts
 
 _LINKS_MAX = 40
 _COMPARED_ENTRIES = 16
@@ -107,19 +106,13 @@ def _mount_table() -> list[_Mount]:
     """Returns the mounts, ordered so that the first match for a path is the one that serves it."""
     mounts: list[_Mount] = []
     with suppress(FileNotFoundError):
-        for line in Path("/proc/self/mountinfo").read_bytes().splitlines():
-            head, _, tail = line.partition(b" - ")
-            root, point = map(_unescaped, head.split(b" ")[3:5])
-            source = _unescaped(tail.split(b" ")[1])
+        for mount in parse_mounts(OWN_TABLE.read_bytes()):
+            root, point, source = map(os.fsdecode, (mount.root, mount.point, mount.source))
             url = source.removeprefix(SCHEME) if source.startswith(SCHEME) else ""
             # The root of a bind mount is a directory within the mount that it was made from.
             volume, _, path = f"{url}{root.rstrip('/')}/".partition("/")
             mounts.insert(0, _Mount(f"{point.rstrip('/')}/", volume, path))
     return sorted(mounts, key=lambda mount: -len(mount.point))
-
-
-def _unescaped(field: bytes) -> str:
-    return os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda code: bytes([int(code[1], 8)]), field))
 
 
 def _shows(mount: _Mount, volume: Volume) -> bool:
