@@ -29,6 +29,7 @@ NOT_EMULATED = (
     "disks::uring",
     "files::with_uring",
     "races::appends_reads_and_deletes_at_the_same_time",
+    "races::workers_check_and_encrypt_large_blocks_at_the_same_time",
     "tiers::blocks_go_from_the_arena_to_flash_and_back",
 )
 """The tests that need io_uring, which qemu-user lacks."""
