@@ -83,6 +83,7 @@ class Gpu:
         self.index = index
         self._device = cuda_device(index)
         self._direct = direct
+        self._stream_wait_s = stream_wait_s
         self._probes: dict[str, DirectReach] = {}
         """The results of the GPUDirect test, by the `rdma_device` setting that was tested."""
         self._process = os.getpid()

@@ -53,6 +53,7 @@ class FileStat(NamedTuple):
 
     @property
     def is_dir(self) -> bool:
+        """Whether it is a directory."""
         return stat.S_ISDIR(self.mode)
 
     def checked_target(self, root: str) -> str:
