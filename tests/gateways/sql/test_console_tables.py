@@ -3,6 +3,7 @@
 import pytest
 from playwright.sync_api import expect
 
+from holdfast.local_cluster.waiting import wait_for
 from tests.support.gateways.console_browser import chromium, console_page, log_in
 from tests.support.gateways.console_keyboard import follow, press
 from tests.support.gateways.console_user import User
@@ -38,6 +39,30 @@ def test_tables_are_listed_and_described(served, volume, orders):
     fed = user("GET table", volume=volume.name, namespace="shop", name="fed")
     assert ([it["name"] for it in fed["topics"]], fed["snapshots"]) == ([volume.name], [])
     user("GET table", 404, **orders | {"name": "missing"})
+
+
+def test_a_key_with_prefixes_sees_its_tables_without_a_refusal(served, sql, library, volume):
+    for namespace in ("open", "secret", '"secret.eu"', "secrets"):
+        sql(f"CREATE TABLE {namespace}.pay (id BIGINT)")
+    for rules, namespaces in (
+        (["read,list prefix=secret/ prefix=secret/eu/"], ["secret", "secret.eu"]),
+        (["read,list prefix=secret/eu/ prefix=missing/ prefix=.git/"], ["secret.eu"]),
+        (["read,list prefix=sec"], ["secret", "secret.eu", "secrets"]),
+        (["list", "read prefix=secrets/"], ["secrets"]),
+        (["read", "list prefix=open/"], ["open"]),
+        (["read prefix=secret/", "list prefix=secret/pay/"], []),
+    ):
+        key = library.keys.create(rules=[f"{it} volume={volume.name}" for it in rules])
+        tables = User(served, key.token)("GET tables")["tables"]
+        assert [it["namespace"] for it in tables] == namespaces, rules
+    # Refusals are recorded in the background, so the test waits for a later one.
+    User(served, key.token)("GET file", 403, volume=volume.name, path="last")
+
+    def refused():
+        return [it.path for it in library.audit.records(volume=volume.name, category="refusal")]
+
+    wait_for("the last refusal", lambda: "last" in refused(), 120)
+    assert refused() == ["last"]
 
 
 @pytest.mark.heavy

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import product
 from typing import NamedTuple
 
 import pyarrow as pa
 from pyiceberg.exceptions import NoSuchNamespaceError, NoSuchTableError
 
+from holdfast import Volume
 from holdfast.errors import InvalidArgument, NotFound, PermissionDenied
 from holdfast_gateways.runtime.reachable import if_served
 from holdfast_gateways.sql.sources import system
@@ -19,6 +21,7 @@ from holdfast_gateways.sql.sources.scope import Scope, refusal
 from holdfast_gateways.sql.sources.source import Bound, Share, Source
 from holdfast_gateways.sql.sources.topics import topic_source
 from holdfast_gateways.tables import Warehouse
+from holdfast_gateways.tables.entries import is_name
 
 DEFAULT = "(default)"
 """Stands for a part of a name that was left out."""
@@ -96,23 +99,36 @@ def find_source(scope: Scope, name: Name, share: Share | None = None) -> Source:
     return table_source(scope, name.volume, name.identifier, share)
 
 
+def _top_directories(volume: Volume) -> Iterator[str]:
+    """Yields the highest directories that the key may list and read. A marker needs `read`."""
+    for pair in product(volume.permitted_prefixes("list"), volume.permitted_prefixes("read")):
+        if not (prefix := max(pair)).startswith(min(pair)):
+            continue
+        is_partial = prefix and not prefix.endswith("/")
+        yield from (it.path for it in volume.list(prefix) if it.is_dir) if is_partial else [prefix]
+
+
 def list_namespaces(scope: Scope, is_wanted_volume: Wanted) -> Iterator[tuple[str, str]]:
     """Yields each volume and namespace in order, beginning with the built-in ones."""
 
     def below(warehouse: Warehouse, parent: tuple[str, ...]) -> Iterator[str]:
-        for namespace in warehouse.list_namespaces(parent):
-            yield ".".join(namespace)
-            yield from below(warehouse, namespace)
+        with suppress(NoSuchNamespaceError, PermissionDenied):
+            for namespace in warehouse.list_namespaces(parent):
+                yield from below(warehouse, namespace)
+            yield from [".".join(parent)] if parent else ()
 
     def namespaces_of(volume: str) -> list[str]:
-        return sorted(below(Warehouse(scope.volume(volume)), ()))
+        warehouse = Warehouse(scope.volume(volume))
+        tops = {tuple(it.split("/")[:-1]) for it in _top_directories(warehouse.volume)}
+        valid = (top for top in tops if all(map(is_name, top)))
+        return sorted({name for top in valid for name in below(warehouse, top)})
 
     # A shared volume whose home is unreachable is skipped, unless the caller has named it.
     if is_of_all := is_wanted_volume(""):
         yield from (("", namespace) for namespace in sorted(_BUILT_IN))
     for volume in scope.cluster.describe_volumes():
         if is_wanted_volume(volume.name):
-            with suppress(NoSuchNamespaceError, NotFound, PermissionDenied):
+            with suppress(NotFound, PermissionDenied):
                 read = partial(namespaces_of, volume.name)
                 names = if_served(scope.cluster, volume, read) if is_of_all else read()
                 yield from ((volume.name, namespace) for namespace in names or ())
