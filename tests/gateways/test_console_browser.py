@@ -348,8 +348,45 @@ def test_an_upload_shows_its_progress_and_ends_with_its_dialog(page, local, clus
     expect(progress).to_have_attribute("value", re.compile(r"0\.\d+"))
     with page.expect_event("requestfailed"):
         press(page, "Close")
-    expect(page.get_by_text("The upload of 2 files was cancelled.")).to_be_visible()
+    expect(page.locator("#toast")).to_have_text(
+        "The upload of slow was interrupted. If all of it had arrived, it is still stored. "
+        "The upload of 1 file was cancelled."
+    )
     assert volume.info().files == 0
+
+
+CLOSE_AFTER_THE_LAST_BYTE = """() => {
+  const { send } = XMLHttpRequest.prototype;
+  XMLHttpRequest.prototype.send = function (body) {
+    this.upload.addEventListener("load", () => document.querySelector("dialog").close());
+    send.call(this, body);
+  };
+}"""
+
+
+def test_a_file_that_was_sent_completely_is_not_reported_as_cancelled(page, local, cluster):
+    volume = cluster.volume("sent", create=True)
+    volume.put("file", b"old")
+    log_in(page, local.key)
+    follow(page, "Volumes")
+    follow(page, "sent")
+    press(page, "Upload")
+    page.evaluate(CLOSE_AFTER_THE_LAST_BYTE)
+    choose(page, {"file": bytes(12 << 20)})
+    press(page, "Replace file")
+    expect(page.locator("#toast")).to_have_text("file was uploaded.")
+    assert volume.stat("file").size == 12 << 20
+
+
+def test_buttons_appear_only_where_the_key_can_use_them(page, local, cluster):
+    cluster.volume("partly", create=True).put("mine/a", b"")
+    rules = ["list volume=partly", "write,manage topic=t", "write volume=partly prefix=mine/"]
+    log_in(page, cluster.keys.create(rules=rules).token)
+    follow(page, "partly")
+    expect(page.get_by_role("link", name="mine/")).to_be_visible()
+    expect(page.get_by_role("button", name=re.compile("Upload|Take snapshot"))).to_have_count(0)
+    follow(page, "mine/")
+    expect(page.get_by_role("button", name="Upload", exact=True)).to_be_visible()
 
 
 def test_a_role_is_created_and_deleted(page, local, cluster):
@@ -384,8 +421,16 @@ def test_a_snippet_is_copied_and_missing_gateways_are_explained(page, local, clu
     assert copied == page.locator("pre").first.text_content()
     assert f'"http://{local.gateway_address("s3")}"' in copied
     expect(page.get_by_role("main")).to_contain_text("holdfast gateway kafka")
+    expect(page.get_by_text("holdfast gateway iceberg")).to_contain_text("--s3-url")
     follow(page, "Tables")
     expect(page.get_by_text("No SQL gateway is running")).to_be_visible()
+    page.evaluate("location.hash = '#/table?volume=zebra&namespace=a&name=b'")
+    expect(page.get_by_role("heading", name="zebra.a.b")).to_be_visible()
+    expect(page.get_by_text("No SQL gateway is running")).to_be_visible()
+    error = {"code": "invalid_argument", "message": "one line\nand another"}
+    page.route("**/api/tables?", lambda route: route.fulfill(status=400, json=error))
+    follow(page, "Tables")
+    expect(page.get_by_role("alert")).to_contain_text("One line and another.")
     press(page, "Log out")
     log_in(page, admin_token(local))
     follow(page, "Nodes")
@@ -395,8 +440,12 @@ def test_a_snippet_is_copied_and_missing_gateways_are_explained(page, local, clu
 def test_the_audit_list_names_new_and_revoked_keys(page, local, cluster):
     key = cluster.keys.create(description="nightly backup")
     cluster.keys.revoke(key.id)
+    cluster.keys.revoke(bare := cluster.keys.create().id)
     log_in(page, local.key)
     follow(page, "Audit log")
     for action in ("CreateAccessKey", "RevokeAccessKey"):
         row = page.get_by_role("row").filter(has_text=action).filter(has_text=key.id)
         expect(row).to_contain_text("nightly backup")
+        row = page.get_by_role("row").filter(has_text=action).filter(has_text=bare)
+        expect(row).to_be_visible()
+        expect(row).not_to_contain_text("description=")

@@ -38,6 +38,14 @@ def test_snippets_name_the_cluster_and_hold_neither_a_secret_nor_a_links_text(se
     assert "$(false)" not in text and served.key not in text
 
 
+def test_snippets_stay_within_the_prefix_of_a_key(served, library):
+    library.volume("snippets", create=True)
+    key = library.keys.create(volumes=["snippets"], prefixes=["a", "it's/"])
+    clients = clients_of(User(served, key.token))
+    assert 'Prefix="it\'s/"' in clients["S3"]["snippet"]
+    assert "holdfast://snippets/it's" in shlex.split(clients["Mount"]["snippet"])
+
+
 def test_a_gateway_on_a_wildcard_address_is_shown_by_its_hosts_name(served):
     """Only the announcement is made: nothing listens there."""
     token = token_from_secret(f"file:{served.secret_path}")
@@ -73,15 +81,15 @@ def test_the_snippets_in_python_run(daemons, tmp_path, has_tls):
         cluster.topic("a-topic", create=True)
         cluster.vector_index("lake", "index", create=True, dimension=2)
         key, user = cluster.keys.create(), User(local, local.key)
-        variables = {"ACCESS_KEY_ID": key.id, "SECRET_ACCESS_KEY": key.secret, "API_KEY": key.token}
         environment = {name: os.environ.get(name, "") for name in ("PATH", "PYTHONPATH")}
-        environment |= {f"HOLDFAST_{name}": value for name, value in variables.items()}
         environment["AWS_EC2_METADATA_DISABLED"] = "true"
 
         def run(title, further=""):
             wait_for(title, lambda: clients_of(user)[title]["addresses"], 120)
             command = [sys.executable, "-c", f"{clients_of(user)[title]['snippet']}\n{further}"]
-            return subprocess.check_output(command, cwd=tmp_path, env=environment, timeout=120)
+            own = {"ACCESS_KEY_ID": key.id, "SECRET_ACCESS_KEY": key.secret, "API_KEY": key.token}
+            variables = environment | {f"HOLDFAST_{name}": value for name, value in own.items()}
+            return subprocess.check_output(command, cwd=tmp_path, env=variables, timeout=120)
 
         assert b"a-file" in run("S3")
         assert b"a-topic" in run("Kafka")
@@ -90,3 +98,7 @@ def test_the_snippets_in_python_run(daemons, tmp_path, has_tls):
         with gateway_processes(local, tmp_path, iceberg=[*tls, "--s3-url", s3_url]):
             read = "print(catalog.load_table('shop.t').scan().to_arrow())"
             assert b"4242" in run("Iceberg", read)
+            key = cluster.keys.create(rules=["read,list volume=lake prefix=shop/"])
+            user = User(local, key.token)
+            assert b"('shop', 't')" in run("Iceberg")
+            assert b"shop/t.iceberg" in run("S3")

@@ -74,6 +74,22 @@ def test_refusals_come_before_the_data(served, library, user, volume):
     assert volume.info().files == 0
 
 
+def test_a_file_and_a_folder_do_not_get_one_name(served, library, user, volume):
+    volume.put("src/main.py", b"")
+    volume.mkdir("empty")
+    volume.symlink("src", "link")
+    for code, paths in (
+        ("is_a_directory", ("src", "empty")),
+        ("not_a_directory", ("src/main.py/a", "src/main.py/a/b", "link/a")),
+    ):
+        for path, replace in itertools.product(paths, ("", "yes")):
+            values = {"volume": volume.name, "path": path, "replace": replace}
+            assert user("POST file/check", 409, **values)["code"] == code, path
+            assert upload(user, volume, path, replace=replace) == code, path
+    key = library.keys.create(actions=["write"], prefixes=["src/deep/"])
+    assert upload(User(served, key.token), volume, "src/deep/new") is None
+
+
 def test_an_upload_that_does_not_finish_changes_nothing(user, volume):
     volume.put("file", b"old")
     with begin(user, volume, len(LARGE) + 1, replace="yes") as connection:

@@ -26,6 +26,7 @@ class _Target:
     tls: bool
     tenant: str
     volume: str
+    prefix: str
 
     @property
     def url(self) -> str:
@@ -51,7 +52,8 @@ print(client.{call})"""
 
 
 def _s3(to: _Target) -> str:
-    return _boto3(to, "s3", f'list_objects_v2(Bucket={json.dumps(to.volume)}).get("Contents")')
+    where = f"Bucket={json.dumps(to.volume)}, Prefix={json.dumps(to.prefix, ensure_ascii=False)}"
+    return _boto3(to, "s3", f'list_objects_v2({where}).get("Contents")')
 
 
 def _vectors(to: _Target) -> str:
@@ -76,6 +78,7 @@ print(producer.list_topics(timeout=30).topics)"""
 def _iceberg(to: _Target) -> str:
     trust = to.if_tls(f'\nos.environ["SSL_CERT_FILE"] = "{_CA}"  # For pyarrow, before its import.')
     verify = to.if_tls(f'\n    ssl={{"cabundle": "{_CA}"}},')
+    levels = tuple(to.prefix.removesuffix("/").split("/"))
     return f"""import os{trust}
 from pyiceberg.catalog import load_catalog
 
@@ -84,7 +87,7 @@ catalog = load_catalog(
     warehouse={json.dumps(to.volume)},
     token={_TOKEN},{verify}
 )
-print(catalog.list_namespaces())"""
+print(catalog.{f"list_tables({levels!r})" if to.prefix else "list_namespaces()"})"""
 
 
 def _sql(to: _Target) -> str:
@@ -111,7 +114,7 @@ def _grpc(to: _Target) -> str:
 
 def _mount(to: _Target) -> str:
     return f"""mkdir -p mnt
-holdfast mount {shlex.quote(f"holdfast://{to.volume}")} mnt \\
+holdfast mount {shlex.quote(f"holdfast://{to.volume}/{to.prefix}".removesuffix("/"))} mnt \\
     --address {shlex.quote(to.address)}{to.if_tls(f" --ca-cert {_CA}")} \\
     --tenant {shlex.quote(to.tenant)} --key env:HOLDFAST_API_KEY"""
 
@@ -146,6 +149,8 @@ def list_all(call: Call) -> object:
     cluster, upstream, wanted = call.cluster, call.upstream, call.arguments.text("volume")
     volumes = [it.name for it in cluster.describe_volumes()]
     volume = wanted if wanted in volumes else next(iter(volumes), "VOLUME")
+    prefixes = cluster.volume(volume).permitted_prefixes("list") if volumes else ()
+    prefix = min(prefixes, key=lambda it: not it.endswith("/"), default="")  # Prefers a folder.
     clients = []
     for title, gateway, snippet in _CLIENTS:
         found = [(upstream.address, upstream.tls is not None)]
@@ -154,7 +159,7 @@ def list_all(call: Call) -> object:
         found.sort(key=lambda it: (_is_local(it[0]), it))
         client: dict[str, object] = {"title": title, "gateway": gateway, "addresses": found}
         if found:
-            target = _Target(*found[0], cluster.tenant, volume)
+            target = _Target(*found[0], cluster.tenant, volume, prefix)
             client |= {"snippet": snippet(target), "is_local": _is_local(target.address)}
         clients.append(client)
     return {"clients": clients, "volumes": volumes, "volume": volume}

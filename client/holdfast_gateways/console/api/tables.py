@@ -35,6 +35,8 @@ def list_all(call: Call) -> object:
 
 def describe(call: Call) -> object:
     """Returns a table's columns, its newest snapshots, and the topics that feed it."""
+    if not call.cluster.gateways("sql"):
+        return {"columns": None}
     volume, namespace, name = map(call.arguments.text, ("volume", "namespace", "name"))
     quoted, path = _quoted(volume, namespace, name), (volume, *namespace.split("."), name)
     topics = call.cluster.streams.describe_all()

@@ -5,9 +5,10 @@ from __future__ import annotations
 import codecs
 from typing import Any
 
-from holdfast import Volume
-from holdfast.errors import InvalidArgument, IsADirectory, PermissionDenied
+from holdfast import Entry, Volume
+from holdfast.errors import InvalidArgument, IsADirectory, NotADirectory, NotFound, PermissionDenied
 from holdfast_gateways.console.api.call import Call, plain
+from holdfast_kvstore.objects.names import is_valid_path
 
 _ENTRIES = 200
 _PREVIEW_BYTES = 64 << 10
@@ -35,6 +36,7 @@ def describe(call: Call) -> object:
     volume, arguments = _volume(call), call.arguments
     live = call.cluster.volume(volume.name.partition("@")[0]) if volume.is_snapshot else volume
     values = {"info": volume.info(), "snapshots": live.snapshots()}
+    values["permitted"] = {it: live.permitted_prefixes(it) for it in ("list", "create")}
     try:
         page = volume.list_page(
             arguments.text("prefix"), token=arguments.text("token") or None, limit=_ENTRIES
@@ -85,7 +87,23 @@ def open_upload(call: Call) -> Any:
         raise InvalidArgument(
             f'the file is larger than {_UPLOAD_GIB_MAX} GiB: upload it with "holdfast cp"'
         )
-    return _volume(call).open(arguments.text("path"), "wb" if arguments.text("replace") else "xb")
+    volume, path = _volume(call), arguments.text("path")
+    _check_name(volume, path)
+    return volume.open(path, "wb" if arguments.text("replace") else "xb")
+
+
+def _check_name(volume: Volume, path: str) -> None:
+    """Refuses to give a file and a folder one name, because a mount shows only one of them."""
+    visible = (*volume.permitted_prefixes("read"), *volume.permitted_prefixes("list"))
+    names = [path[:end] for end, it in enumerate(path) if it == "/"] if is_valid_path(path) else []
+    names = [it for it in (*names, f"{path}/") if it.startswith(visible) and is_valid_path(it)]
+    for name, found in zip(names, volume.batch.stat(names, return_exceptions=True), strict=True):
+        if not isinstance(found, Entry | NotFound | PermissionDenied):
+            raise found
+        if isinstance(found, Entry) and name.endswith("/"):
+            raise IsADirectory(f"{path!r} is a folder, which a file cannot replace")
+        if isinstance(found, Entry) and not found.is_dir:
+            raise NotADirectory(f"{name!r} is a file or a symbolic link, not a folder")
 
 
 def check_upload(call: Call) -> None:

@@ -76,7 +76,8 @@ async function request(url, options, send = fetch) {
     throw new Error("The console's server does not respond.");
   }
   if (response.status === 200) return body;
-  const message = body.message[0].toUpperCase() + body.message.slice(1).replace(/\.?$/, ".");
+  const line = body.message.trim().replace(/[\t\n\r]+/g, " ");
+  const message = line[0].toUpperCase() + line.slice(1).replace(/\.?$/, ".");
   if (response.status === 401 && !LOGINS.includes(url) && token === localStorage.getItem(TOKEN)) {
     localStorage.removeItem(TOKEN);
     dispatchEvent(new CustomEvent("session-ended", { detail: message }));

@@ -106,13 +106,14 @@ function filterForm(filters, isOperator) {
   );
 }
 
+const targetOf = (it) => it.target !== "description=" && it.target;
 const objectOf = (it) =>
-  it.category === "query" ? it.detail : it.target || (it.volume && `${it.volume}/${it.path}`);
+  it.category === "query" ? it.detail : targetOf(it) || (it.volume && `${it.volume}/${it.path}`);
 
 /** The detail of an act begins with the keys that it concerns, or a revoked key's description. */
 const keysOf = (it) =>
   ["admin", "operator"].includes(it.category) &&
-  it.detail.match(/^(description=.+|((id|revoked)=\S+ ?)+)/)?.[0];
+  it.detail.match(/^(?:description= )?(description=.+|((id|revoked)=\S+ ?)+)/)?.[1];
 
 function columns(isOperator) {
   return [

@@ -37,7 +37,8 @@ export const connect = {
 
 function client({ title, gateway, addresses, snippet, is_local: isLocal }) {
   if (!snippet) {
-    const command = code(`holdfast gateway ${gateway} --token file:gateway.token`);
+    const further = gateway === "iceberg" ? " --s3-url S3_GATEWAY_URL" : "";
+    const command = code(`holdfast gateway ${gateway} --token file:gateway.token${further}`);
     const advice = ["No gateway has announced itself. An operator starts one with ", command, "."];
     return section(title, h("p.card.muted", advice));
   }

@@ -70,7 +70,7 @@ export const query = {
         ),
       ),
       outcome.isRunning && h("div.loading", { role: "status" }, "Running…"),
-      outcome.error && notice("bad", outcome.error.message.replaceAll("\n", " ")),
+      outcome.error && notice("bad", outcome.error.message),
       outcome.result && resultOf(outcome.result),
     ];
   },

@@ -31,6 +31,14 @@ const SNAPSHOT_COLUMNS = [
   { name: "Rows", style: "number", cell: rowsOf },
 ];
 
+const noGateway = () =>
+  empty(
+    "No SQL gateway is running",
+    ["This page reads tables through one. An operator starts it with "],
+    [h("code", "holdfast gateway sql"), ", or for a local cluster with "],
+    [h("code", "holdfast up --serve console,sql"), "."],
+  );
+
 export const tables = {
   title: "Tables",
   load: () => get("tables"),
@@ -45,12 +53,7 @@ export const tables = {
           search: fullName,
           none: ["No tables yet", "Create one with ", link("a query", "query"), " or pyiceberg."],
         })
-      : empty(
-          "No SQL gateway is running",
-          ["This page reads tables through one. An operator starts it with "],
-          [h("code", "holdfast gateway sql"), ", or for a local cluster with "],
-          [h("code", "holdfast up --serve console,sql"), "."],
-        ),
+      : noGateway(),
   ],
 };
 
@@ -64,6 +67,7 @@ export const icebergTable = {
   parent: "tables",
   load: (parameters) => get("table", parameters),
   render({ columns, snapshots, topics, statement }, parameters) {
+    if (!columns) return [heading(fullName(parameters)), noGateway()];
     const current = snapshots.find((it) => it.is_current) ?? { records: 0, size: 0 };
     const total = snapshots[0]?.snapshots ?? 0;
     const key = (it) => it.column_name;

@@ -8,6 +8,7 @@ import { table } from "../table.js";
 import { badge, button, meter, muted, note, reload } from "../widgets.js";
 
 const HINT = "Choose or drop files of up to 5 GiB each. Closing this dialog cancels the upload.";
+const DRAW_MS = 200;
 const STATES = {
   waiting: () => muted("Waiting"),
   sending: ({ sent, file }) => meter(sent, file.size || 1, `Upload of ${file.name}`, false),
@@ -32,18 +33,22 @@ export function dropTarget(take) {
   return { ondrop, ondragover: (event) => event.preventDefault() };
 }
 
+/** Without a response there is no `code`, and the server may have received the whole file. */
+function outcomeOf({ file: { name }, state, code, message }) {
+  if (state === "done") return `${name} was uploaded.`;
+  if (code) return `${name} was not uploaded. ${message}`;
+  return `The upload of ${name} was interrupted. If all of it had arrived, it is still stored.`;
+}
+
 export function upload(volume, folder, dropped = []) {
   const [rows, list, closing] = [[], h("div.uploads"), new AbortController()];
-  let queue = Promise.resolve();
+  let [queue, drawTimer] = [Promise.resolve(), null];
 
   function draw() {
+    drawTimer = null;
     const columns = [
       { name: "File", style: "name", cell: ({ file }) => [file.name, note(bytes(file.size))] },
-      {
-        name: "State",
-        style: "name",
-        cell: (it) => STATES[it.state](it, () => enqueue(it, "yes")),
-      },
+      { name: "State", style: "name", cell: (it) => STATES[it.state](it, () => replace(it)) },
     ];
     const done = rows.filter((it) => it.state === "done").length;
     // A table shows only its first rows, so those that need attention come first.
@@ -57,23 +62,25 @@ export function upload(volume, folder, dropped = []) {
     );
   }
 
+  const replace = (row) => row.state === "exists" && enqueue(row, "yes");
+
   function enqueue(row, replace = "") {
     const update = (changes) => {
       Object.assign(row, changes);
-      draw();
+      drawTimer ??= setTimeout(draw, DRAW_MS); // Drawing takes longer than a small upload.
     };
     const target = { volume, path: folder + row.file.name, replace };
     update({ state: "waiting" });
     queue = queue.then(async () => {
-      if (closing.signal.aborted) return;
       try {
+        if (dialog.open) await post("file/check", { ...target, size: String(row.file.size) });
+        if (!dialog.open) return;
         update({ state: "sending", sent: 0 });
-        await post("file/check", { ...target, size: String(row.file.size) });
         const onprogress = ({ loaded }) => update({ sent: loaded });
         await postFile("file/upload", target, row.file, closing.signal, onprogress);
         update({ state: "done" });
       } catch ({ code, message }) {
-        update({ state: code === "already_exists" ? "exists" : "failed", message });
+        update({ state: code === "already_exists" ? "exists" : "failed", code, message });
       }
     });
   }
@@ -91,10 +98,13 @@ export function upload(volume, folder, dropped = []) {
   };
   const input = field("Files", "files", { type: "file", multiple: true, hint: HINT, onchange });
   const dialog = show(`Upload to ${volume}/${folder}`, [input, list]);
-  Object.assign(dialog, dropTarget(add)).addEventListener("close", () => {
-    closing.abort();
-    const open = rows.filter((it) => ["waiting", "sending"].includes(it.state)).length;
-    if (open) toast(`The upload of ${counted(open, "file")} was cancelled.`);
+  Object.assign(dialog, dropTarget(add)).addEventListener("close", async () => {
+    const last = rows.find((it) => it.state === "sending");
+    const waiting = rows.filter((it) => it.state === "waiting").length;
+    if (last && last.sent < last.file.size) closing.abort();
+    if (last) await queue;
+    const cancelled = waiting > 0 && `The upload of ${counted(waiting, "file")} was cancelled.`;
+    if (last || cancelled) toast([last && `${outcomeOf(last)} `, cancelled]);
     reload();
   });
   add(dropped);

@@ -24,15 +24,10 @@ import { dropTarget, upload } from "./upload.js";
 
 const NAME_HINT = "Letters, digits, '.', '_' or '-'.";
 
-function mayManage({ access_key: key }) {
-  return !key || key.rules.some((it) => it.actions.includes("manage") && !it.prefixes.length);
-}
-
-function mayUpload({ access_key: key }) {
-  return (
-    !key || key.rules.some((it) => it.actions.includes("write") || it.actions.includes("create"))
-  );
-}
+const hasWholeVolumes = (it) =>
+  !it.prefixes.length && (it.volumes.length || !(it.spaces.length || it.topics.length));
+const mayManage = ({ access_key: key }) =>
+  !key || key.rules.some((it) => it.actions.includes("manage") && hasWholeVolumes(it));
 
 export const volumes = {
   title: "Volumes",
@@ -87,9 +82,11 @@ export const volume = {
     const { info, snapshots } = data;
     const [live, snapshot] = info.name.split("@");
     const isManager = mayManage(session);
-    const isWritable = !snapshot && mayUpload(session);
-    const send = (dropped) => upload(live, folderOf(prefix), dropped);
-    const refuse = () => toast(snapshot ? "A snapshot is read-only." : "This key may not write.");
+    const folder = folderOf(prefix);
+    const isHere = (it) => folder.startsWith(it) || folderOf(it) === folder;
+    const isWritable = !snapshot && data.permitted.create.some(isHere);
+    const send = (dropped) => upload(live, folder, dropped);
+    const refuse = () => toast(snapshot ? "A snapshot is read-only." : "This folder is read-only.");
     return [
       heading(
         info.name,
@@ -111,7 +108,7 @@ export const volume = {
         "section",
         { "data-key": "files", ...dropTarget(isWritable ? send : refuse) },
         pathBar(info.name, prefix, snapshots),
-        data.denied ? denied(data, session) : files(data, prefix, token, isWritable),
+        data.denied ? denied(data) : files(data, prefix, token, isWritable),
       ),
       section("Snapshots", snapshotTable(live, snapshots, prefix, isManager)),
     ];
@@ -167,18 +164,11 @@ function versions(shown, prefix, snapshots) {
   );
 }
 
-function denied({ info, denied: reason }, { access_key: key }) {
-  const name = info.name.split("@")[0];
-  const matches = (it) => (it.endsWith("*") ? name.startsWith(it.slice(0, -1)) : name === it);
-  const prefixes = key.rules
-    .filter((it) => it.actions.includes("list") && (!it.volumes.length || it.volumes.some(matches)))
-    .flatMap((it) => it.prefixes);
+function denied({ info, denied: reason, permitted: { list: prefixes } }) {
   if (!prefixes.length) return empty("No permission", reason);
   return empty(
     "This key is limited to some paths",
-    [...new Set(prefixes)].map((prefix) =>
-      h("span.choice", link(prefix, "volume", { volume: info.name, prefix })),
-    ),
+    prefixes.map((it) => h("span.choice", link(it, "volume", { volume: info.name, prefix: it }))),
   );
 }
 
