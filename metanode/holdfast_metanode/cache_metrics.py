@@ -56,7 +56,7 @@ def cache_values(
     tenants: Collection[tuple[str]],
     spaces: Collection[tuple[str, str]],
 ) -> dict[str, Any]:
-    """Returns the values of `METRICS` for these labels. Without recent traffic there are none."""
+    """Returns the values of `METRICS`, omitting tenants and spaces without recent traffic."""
     values: dict[str, Any] = {metric.name: {} for metric in METRICS}
     for (name,) in tenants:
         report = reports.of(view, view.tenant(name))

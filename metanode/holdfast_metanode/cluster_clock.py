@@ -62,7 +62,8 @@ class ClusterClock:
         self._deletes_from_ms = 0
         self._state_ms = 0
         self._proposed: tuple[int, int] | None = None
-        """An offset that most clocks have but that is not accepted yet, and since when."""
+        """The offset that most clocks agree on but that is not adopted yet, and since when they
+        do."""
         self._has_agreed = False
         """Whether this process has seen most clocks agree with the cluster's time."""
         with suppress(OSError, ValueError, TypeError):
@@ -105,7 +106,7 @@ class ClusterClock:
 
     @property
     def may_delete(self) -> bool:
-        """Whether the time is certain enough to delete what has expired by it."""
+        """Whether the cluster's time is reliable enough to delete expired data."""
         is_paused = self.machine.boot_ms() < self._deletes_from_ms
         return self.is_set and not (is_paused or self._proposed or self.state_ahead_ms)
 
@@ -128,7 +129,6 @@ class ClusterClock:
         self._readings[name] = _Reading(unix_ms - now_ms, boot_id, now_ms)
 
     def note_state(self, state_ms: int) -> None:
-        """Notes the metadata's time."""
         self._state_ms = state_ms
 
     def follow(self, unix_ms: int) -> None:

@@ -109,7 +109,6 @@ class ClusterSection(ConfigSection):
 
     @property
     def group_count(self) -> int:
-        """Placement groups that the cluster is bootstrapped with."""
         planned = self.planned_nodes * LIMITS.groups_per_node_planned
         return self.groups or min(planned, LIMITS.groups_max)
 
@@ -174,8 +173,8 @@ class QosSection(ConfigSection):
     """How tenants share this node."""
 
     operations_in_flight: int = Field(default=1024, ge=1, le=1 << 20)
-    """Operations in service while tenants compete; further calls wait in fair order. A call counts
-    as 8 more. A tenant alone may have eight times as many."""
+    """Maximum operations in progress while several tenants are active. Further calls wait in fair
+    order. Each call counts as its operations plus 8. A lone tenant may have eight times as many."""
 
 
 class VolumesSection(ConfigSection):
@@ -322,7 +321,6 @@ class MetanodeConfig(ConfigSection):
 
     @property
     def nodes_ca_file(self) -> Path | None:
-        """The CA that verifies data nodes."""
         return self.nodes.ca_file or (self.tls.authority if self.tls else None)
 
     @property

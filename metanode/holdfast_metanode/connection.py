@@ -25,6 +25,6 @@ class Connection:
     identity: object = None
     """The authenticated holder of a tenant's key, which `services.callers` caches here."""
     origin: tuple[object, bytes] = (None, b"")
-    """A cache: what the sender of this connection's writes was encoded from, and the encoding."""
+    """Caches the encoded sender of this connection's writes: the inputs, and the encoded bytes."""
     on_request: Callable[[bytes], None] | None = None
     """A callback that a stream's handler may set, to receive framed requests outside its task."""

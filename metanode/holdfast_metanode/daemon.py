@@ -143,7 +143,7 @@ class Metanode:
         self._server: Server | None = None
         self._metrics: MetricsServer | None = None
         self.address = ""
-        """Where the others reach this member; known after `start`."""
+        """The address at which other members reach this one. It is set by `start`."""
 
     def _make_host(self) -> RaftHost:
         config = self._config

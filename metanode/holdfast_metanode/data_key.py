@@ -18,7 +18,7 @@ _UNCHANGED = "the folder was not changed"
 def unlock(config: MetanodeConfig) -> holdfast_native.EncryptionKey | None:
     """Returns the data key of the member's claimed folder, or None without encryption.
 
-    A new folder gets a new key. Afterwards, the first master key is the only one that opens it.
+    A new folder gets a new key. After the call, only the first configured master key unwraps it.
 
     Raises:
         ConfigInvalid: The master keys do not fit the folder.

@@ -132,7 +132,6 @@ class MemberCollector(Collector):
         self._tls = tls
 
     def collect(self) -> Iterable[Family]:
-        """Returns the samples of one scrape."""
         member = self._member
         role_status, commit = member.host.role_status, member.host.status.commit
         # Only the leader tracks the other members.

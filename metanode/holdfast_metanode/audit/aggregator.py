@@ -11,7 +11,8 @@ CALLERS_MAX = 96
 """Once this many records wait for one log, further refusals are counted in one summary record."""
 BURST_RECORDS = 256
 RECORD_INTERVAL_MS = 1000
-"""After a burst, a log gets one record in this time on average, from each metadata node."""
+"""After an initial burst, each metadata node writes at most one record to a log in this interval,
+on average."""
 _WAITING_MAX = 8192
 """Once this many records wait in all logs together, new refusals go into summary records."""
 _BATCH_RECORDS = 128

@@ -36,12 +36,13 @@ class AuditCall:
         self.is_from_gateway = False
         """Whether the call has a valid gateway token, which vouches for its client's address."""
         self.act: audit.AuditRecord | None = None
-        """What an audited call does. It is stored by the commands that the call proposes."""
+        """The audit record of the call's action. Each command that the call proposes carries it."""
         self.note = ""
         """The start of the record's `detail` if the call succeeds. The note is part of the Raft
         command, so that members of all releases store the same text."""
         self.is_in_command = False
-        """Whether a command has carried `act`. If none has, the record is queued like a refusal."""
+        """Whether a Raft command has carried `act`. If none has, the record is queued and stored
+        later, like the record of a refused call."""
 
     def caller(self) -> audit.AuditRecord:
         """Returns a record of the caller, without a client address: a batch can have several."""

@@ -10,7 +10,7 @@ _AUDIT = structlog.get_logger("audit")
 
 
 def succeeded(actor: str, method: str, target: str, peer: str) -> None:
-    """`actor` changed `target` by calling `method`."""
+    """Logs that `actor` changed `target` by calling `method`."""
     _AUDIT.info("audit", outcome="done", actor=actor, method=method, target=target, peer=peer)
 
 
@@ -22,6 +22,6 @@ def failed(actor: str, method: str, target: str, peer: str, code: str) -> None:
 
 
 def denied(actor: str, method: str, peer: str, reason: str) -> None:
-    """Access was denied. `actor` is what the caller claims to be."""
+    """Logs that access was denied. `actor` is who the caller claims to be."""
     actor, reason = cleaned(actor), cleaned(reason)
     _AUDIT.warning("audit", outcome="denied", actor=actor, method=method, peer=peer, reason=reason)

@@ -60,7 +60,8 @@ def _arguments(message: Message, left_out: tuple[str, ...] = ()) -> Iterator[str
 
 
 def _item(name: str, items: Any, item: Message | str) -> str:
-    """Formats a list item or map key. Map values may be user data, so only those of labels show."""
+    """Formats a list item or a map entry. A map's values may be user data, so they are omitted,
+    except in the map `labels`."""
     if isinstance(item, Message):
         return f"({' '.join(_arguments(item))})"
     return f"{item}={items[item]}" if name == "labels" else item

@@ -21,7 +21,8 @@ _NAMED_SECRET = re.compile(
     r"[^'\s*()]{1,512}(?=')",
     re.IGNORECASE,
 )
-"""Matches a value named as a secret. It has no spaces or brackets, so it cannot hide any SQL."""
+"""Matches a quoted value after a word such as "password". Values with spaces or parentheses do not
+match, so that a caller cannot use the masking to hide SQL from the audit log."""
 
 
 def cleaned(text: str) -> str:

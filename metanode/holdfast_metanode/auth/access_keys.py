@@ -80,7 +80,8 @@ def record_of(
 
 
 def secret_of(secret: Secret, key: records.AccessKeyRecord) -> str:
-    """Derives a key's secret again, from the line of the cluster secret that it was made with."""
+    """Recomputes a key's secret. It tries each accepted cluster secret, since the cluster secret
+    may have been rotated after the key was created."""
     candidates = [_derive(each, key.info.id, key.secret.salt) for each in secret.accepted]
     matching = [each for each in candidates if api_keys.matches(each, key.secret)]
     return (matching or candidates)[0]
@@ -93,11 +94,12 @@ def _derive(secret: Secret, key_id: str, salt: bytes) -> str:
 
 
 def stored_scope(rules: Sequence[ns.AccessScope]) -> ns.AccessScope:
-    """Returns the scope of a key, in the form of earlier releases if they can understand it."""
+    """Returns the scope to store for `rules`, in the older single-rule format if they fit it."""
     if len(rules) == 1 and _PLAIN_ACTIONS.issuperset(rules[0].actions):
         return rules[0]
-    # To an earlier release, this key has no action and only a volume that cannot exist. Site
-    # gateways cache reads by the prefixes of a key, so those must differ when the rules do.
+    # An earlier release ignores `rules`, so it sees a key that permits nothing. The digest serves
+    # as the prefix because site gateways cache reads by a key's prefixes, and keys with different
+    # rules must not share cached reads.
     digest = hashlib.sha256(ns.AccessScope(rules=rules).SerializeToString()).hexdigest()
     return ns.AccessScope(volumes=["/"], prefixes=[digest], rules=rules)
 

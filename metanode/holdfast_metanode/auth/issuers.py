@@ -77,7 +77,8 @@ class Issuer:
             return
         if self._refresh is None or self._refresh.done():
             self._refresh = asyncio.create_task(self._refresh_keys())
-        # A waiting call occupies a gateway's slot, so few wait if a refresh will hardly help.
+        # Each waiting call occupies a slot in a gateway. So the number of waiters is limited when a
+        # refresh is unlikely to help: the keys are still fresh, or the last refresh failed.
         if has_waited := self._waiting < _WAITING_MAX or not (is_fresh or self._has_failed):
             is_brief = is_signed or self._has_failed
             self._waiting += 1

@@ -40,7 +40,8 @@ class TicketIssuer:
 
     @property
     def key_pause_s(self) -> int:
-        """The least time between key rotations, so that the dropped key's tickets have expired."""
+        """The minimum time between rotations of the signing key. A rotation drops the oldest key,
+        so all tickets that it signed must have expired by then."""
         return NEWEST_SIGNS_AFTER_S + self._life_s
 
     def for_tenant(

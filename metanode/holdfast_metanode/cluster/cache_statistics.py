@@ -57,7 +57,6 @@ class CacheStatistics:
         return max(0, round(now_s - median(starts_s))) if starts_s else 0
 
     def space_traffic(self, tenant: int, space: int, now_s: float) -> pb.CacheTraffic:
-        """Returns the recent traffic of a space."""
         return _traffic(self._recent.get((tenant, space), now_s))
 
     def report(self, tenant: int, size_bytes: int, now_s: float) -> pb.CacheReport:

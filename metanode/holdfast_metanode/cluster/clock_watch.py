@@ -38,7 +38,6 @@ class ClockWatch:
         self._review({})
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
         await self._member.jobs.repeat("watch_clocks", self._step, _INTERVAL_S, at_once=True)
 
     async def _step(self) -> float:

@@ -41,7 +41,7 @@ async def report_state(member: MemberContext, request: StateQuery) -> StateRepor
 
 
 def report_damage(member: MemberContext, damage: str) -> None:
-    """Shows damage that the only member of a cluster cannot repair."""
+    """Reports that the store is damaged and that there is no other member to repair it from."""
     member.problems.report(
         DAMAGED,
         f"the metadata store is damaged, and there is no other member to repair it from: {damage}",
@@ -51,7 +51,8 @@ def report_damage(member: MemberContext, damage: str) -> None:
 
 
 class Comparison:
-    """Compares states on every member. `repaired` describes a repair just made, if any."""
+    """Periodically compares this member's state with that of the other voters. `repaired` describes
+    the repair that this member made before it started, if any."""
 
     def __init__(self, member: MemberContext, channels: Channels, repaired: str) -> None:
         self._member = member

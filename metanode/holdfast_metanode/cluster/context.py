@@ -39,7 +39,8 @@ from holdfast_proto.recovery_pb2 import Problem
 _LOG = structlog.get_logger("cluster")
 _STORE_NEARLY_FULL_SHARE = 0.7
 _STORE_FULL_SHARE = 0.8
-"""Beyond this share of `raft.state_bytes_max`, the rest is kept for deletes and for operators."""
+"""When the store uses more than this share of `raft.state_bytes_max`, tenants cannot add to it. The
+remaining space is reserved for deletes and for operators."""
 _STORE_OVERDRAWN_SHARE = 0.9
 
 
@@ -63,7 +64,6 @@ class Problems:
         )
 
     def clear(self, check: str) -> None:
-        """Clears the problem of a check, if there is one."""
         self._checks.add(check)
         if self._by_check.pop(check, None) is not None:
             _LOG.info("a problem has ended", check=check)
@@ -137,7 +137,6 @@ class MemberContext:
     refusals: Aggregator
 
     def leads(self) -> bool:
-        """Whether this member is the leader."""
         return self.host.role_status.leads
 
     async def confirmed_view(self) -> AbstractContextManager[StateView]:

@@ -18,14 +18,14 @@ def sum_demand(member: MemberContext, report: meta.DemandReport) -> meta.DemandT
 
 
 class DemandExchange:
-    """Reports the demand of rate-limited tenants. Without a leader, their shares are frozen."""
+    """Sends the leader this member's demand for each rate-limited tenant. While there is no leader,
+    the member keeps its current share of each tenant's rate."""
 
     def __init__(self, member: MemberContext, channels: Channels) -> None:
         self._member = member
         self._channels = channels
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
         await self._member.jobs.repeat("exchange_demand", self._step, EXCHANGE_INTERVAL_S)
 
     async def _step(self) -> None:

@@ -220,7 +220,7 @@ class Enrollment:
     def _fetch(self, leader: str, request: OfferCheckpointRequest) -> None:
         config, data = self._config, self._config.member.data
         scratch = data / member_folder.FETCHING
-        # Of an earlier attempt, only an unfinished download is kept.
+        # Remove what an earlier attempt left behind, but keep a partial download to resume it.
         for unfinished in (scratch / "raft", *scratch.glob("state/[cl]*-*")):
             shutil.rmtree(unfinished, ignore_errors=True)
         store = LmdbStore(scratch / "state", config.raft.state_bytes_max, data_key=self._data_key)

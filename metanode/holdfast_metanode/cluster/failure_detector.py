@@ -104,7 +104,6 @@ class FailureDetector:
         return self._heard.get(node_id)
 
     def loads(self) -> dict[int, meta.NodeLoad]:
-        """The last reported load of each node, by id."""
         return {node_id: heard.load for node_id, heard in self._heard.items()}
 
     def awaited(self, cluster_map: ClusterMap, now_ms: int) -> list[Node]:

@@ -15,7 +15,7 @@ _INTERVAL_S = 2.0
 
 
 async def log_flash_marks(member: MemberContext) -> None:
-    """Runs until it is cancelled."""
+    """Periodically logs the reported marks while this member leads. Runs until it is cancelled."""
     step = partial(log_reported_marks, member)
     await member.jobs.repeat("log_flash_marks", step, _INTERVAL_S, when=member.leads)
 

@@ -47,10 +47,9 @@ class UnreportedCopies:
     def __init__(self, member: MemberContext) -> None:
         self._member = member
         self._steps: deque[tuple[int, int]] = deque()
-        """When each step ended, and its bytes."""
+        """The end time of each copy step, and the bytes that it wrote."""
 
     def add(self, nbytes: int) -> None:
-        """Notes a step that has just ended."""
         self._steps.append((self._member.clock.monotonic_ms(), nbytes))
 
     def total(self, cluster_map: ClusterMap) -> int:

@@ -64,7 +64,6 @@ class Registrar:
         )
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
         await self._member.jobs.repeat(
             "register", self._register, _REGISTER_INTERVAL_S, when=self._follows, at_once=True
         )
@@ -85,6 +84,6 @@ class Registrar:
             [leader] if leader else self._member.peer_addresses.addresses_of_others(self._wanted.id)
         )
         if not found or not asked:
-            # This member lags or was removed, so it has no record; or it has nobody to ask.
+            # A member has no record if it lags or was removed. It may also know no peer to ask.
             return
         await self._join_client.try_join(asked)

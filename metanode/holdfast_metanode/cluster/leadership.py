@@ -34,7 +34,6 @@ class Leadership:
         """When the present leadership began, on the monotonic clock."""
 
     async def run(self, jobs: Jobs) -> None:
-        """Runs until it is cancelled."""
 
         async def step() -> None:
             self.look()

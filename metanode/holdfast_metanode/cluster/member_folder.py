@@ -27,7 +27,7 @@ FETCHING = "rejoining"
 
 
 def load_record(data: Path) -> PeerRecord:
-    """Returns the stored record, or an empty one if it is missing or damaged."""
+    """Returns the stored record of peers, or an empty one if it is missing or damaged."""
     try:
         found = json.loads((data / _RECORD).read_bytes())
         marks = {int(name): (int(term), int(at)) for name, (term, at) in found["marks"].items()}
@@ -63,7 +63,7 @@ def note_outdated(data: Path) -> None:
 
 
 def note_fetched(data: Path) -> None:
-    """Makes the next start take the log and the state of the folder `FETCHING`."""
+    """Makes the next start replace the log and the state with those in the folder `FETCHING`."""
     (data / FETCHING).rename(data / _FETCHED)
     sync(data)
 

@@ -54,11 +54,12 @@ async def add_member(member: MemberContext, request: meta.MemberRequest) -> None
 
 
 def rejoin_index(member: MemberContext, member_id: int) -> int:
-    """Returns the applied index if the cluster relies on a member's log, and 0 otherwise.
+    """Returns the log index that a rejoining member's fetched state must reach, or 0 if the cluster
+    does not rely on that member's log.
 
-    Call it after `add_member`, whose entry a majority has committed without that member, because a
-    member without a log ignores Raft messages. All that the member acknowledged earlier lies before
-    that entry, and no candidate that it voted for earlier can still win.
+    Call it after `add_member`. A member without a log ignores Raft messages, so a majority has
+    committed the entry of `add_member` without it. Everything that the member acknowledged earlier
+    precedes that entry, and no candidate that it voted for earlier can still win.
     """
     applied = member.machine.applied()
     configuration = RaftConfiguration.decode(applied.configuration)

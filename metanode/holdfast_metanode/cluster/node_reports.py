@@ -11,7 +11,7 @@ from holdfast_kvstore.cluster.map_codec import decode_map
 from holdfast_proto.recovery_pb2 import NodeKnowledge
 
 _WAIT_FOR_ALL_MS = 10_000
-"""After this time from the first report, a majority of the nodes is enough."""
+"""This long after the first report, reports from a majority of the nodes are enough."""
 _COUNTERS = ("view_version", "generation", "space_last", "tenant_last")
 
 

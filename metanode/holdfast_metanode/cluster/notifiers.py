@@ -14,7 +14,8 @@ Partition = tuple[int, int]
 _WAITING_MAX = 20_000
 """The most reads of one tenant that may wait at this member."""
 _WAKES_PER_TURN_MAX = 64
-"""Waking a watcher takes 0.1 ms, so thousands at once would outlast an election timeout."""
+"""Limits the watchers woken in one turn of the event loop. Each takes 0.1 ms, so waking thousands
+at once would block the loop for longer than an election timeout."""
 
 
 class _PacedWaiters:
@@ -41,7 +42,6 @@ class _PacedWaiters:
         await future
 
     def wake(self) -> None:
-        """Queues all waiting tasks to be woken."""
         parked, self._parked = self._parked, {}
         self._queue(parked)
 
@@ -100,7 +100,6 @@ class WatchNotifier:
         await asyncio.wait([self._turn], timeout=timeout_s)
 
     def close(self) -> None:
-        """Ends every watch."""
         self._closed = True
         self._of_view.wake()
         self._of_map.wake()
@@ -141,7 +140,6 @@ class AppendNotifier:
         self._why_not = ""
 
     def has_waiters(self) -> bool:
-        """Returns whether any read waits."""
         return bool(self._events)
 
     def notify(self, partitions: Iterable[Partition] | None) -> None:

@@ -70,7 +70,7 @@ def note_diverged(data: Path) -> None:
 
 
 def forget_peers(data: Path) -> None:
-    """Forgets all that is noted of other members, for a member that goes on alone."""
+    """Deletes all files about other members, for a member that continues as a cluster of one."""
     member_folder.forget(data)
     for name in (_PEERS, _DIVERGED):
         (data / "state" / name).unlink(missing_ok=True)

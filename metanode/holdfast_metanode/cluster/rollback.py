@@ -17,7 +17,8 @@ _LOG = structlog.get_logger("cluster")
 
 
 def witness_of(member: MemberContext) -> Witness:
-    """Returns the log position for data nodes to remember, if the feature level can use it."""
+    """Returns the applied log position, which data nodes remember in order to detect a rollback of
+    the metadata. The result is empty below level `DISK_FAULTS`."""
     machine = member.machine
     if (found := machine.memo.get(witness_of)) is None:
         found = Witness()

@@ -36,9 +36,10 @@ class ScanResults:
         self.failure = (0, "")
         """The number of the last scan that failed, and why."""
         self.awaited = 0
-        """The highest number that an operator waits for. No scan up to it pauses."""
+        """The number of the latest scan that an operator waits for. That scan and all earlier ones
+        run without pauses."""
         self.is_outdated = False
-        """Whether something was repaired that the last scan reports."""
+        """Whether damage that the last scan reports has been repaired since."""
         self.ended = asyncio.Event()
         """An event that is set, and replaced by a new one, whenever a scan ends."""
         self.held_bytes: dict[tuple[int, str], int] = {}
@@ -68,7 +69,8 @@ class ScanResults:
             self.is_outdated |= lost.pop(info.id, None) is not None
 
     def summary(self, reader: Reader) -> ScanSummary | None:
-        """Returns the newest summary. The stored one tells a new leader of a loss at once."""
+        """Returns the summary of this member's last scan, or else the stored summary, so that a new
+        leader reports lost data before it has scanned."""
         return self.last.summary if self.last is not None else stored_summary(reader)
 
 

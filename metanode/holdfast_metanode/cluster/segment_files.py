@@ -75,7 +75,7 @@ class AuditSegmentFiles:
         return b"".join([found[key] for key in keys])[: segment.length]
 
     def write(self, segment: audit.AuditSegment, data: bytes) -> None:
-        """Returns once the segment is durable."""
+        """Writes a segment, and returns once it is durable."""
         try:
             self._chunks.put(self.spaces[segment.slice], _keys(segment), data)
         except NativeError as error:

@@ -49,7 +49,6 @@ class Survey:
         self._stored = member_folder.encode_record(self._guard.record)
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
         await self._member.jobs.repeat("survey_members", self._step, _INTERVAL_S, at_once=True)
 
     async def _step(self) -> None:

@@ -43,10 +43,10 @@ _EXEMPT = frozenset(
     )
 )
 _WITH_MARGIN = ("assume_role", "rollback_volume")
-"""Commands that add little, and may use the margin beyond a tenant's limit. A role needs a key to
-read or delete anything, and a rollback may free much."""
+"""Commands that add little metadata, and may exceed a tenant's limit by a margin. Without
+`assume_role`, a role could not even read or delete. A rollback may free a lot of space."""
 _LIMITED_AT_SITES = ("begin_import", "import_rows", "lease_slices")
-"""The site commands that are held to limits. The others must work for a full tenant too."""
+"""The site commands that check a tenant's limits. The others must work even beyond the limits."""
 
 
 def keeps_accounts(view: StateView) -> bool:

@@ -168,7 +168,6 @@ class StateMachine:
         self._prepared = (entry.index, entry.term), transaction
 
     def discard(self) -> None:
-        """Rolls back the prepared entry, if there is one."""
         if (prepared := self._prepared) is not None:
             self._prepared = None
             prepared[1].close()
@@ -256,7 +255,6 @@ class StateMachine:
             writer.put(APPLIED, record.SerializeToString())
 
     def install(self, checkpoint: Checkpoint) -> None:
-        """Replaces the state by a staged checkpoint."""
         self.discard()
         self.release()
         self._store.install(checkpoint.index)
@@ -390,8 +388,8 @@ def _kept(
 ) -> tuple[bytes, int] | None:
     """Returns the result to store for retries, and the bytes to charge the tenant for it.
 
-    Returns None for an overdrawn tenant. It can only delete, renew and lower its settings, which is
-    safe to repeat.
+    Returns None for a tenant that is over its quota. Such a tenant can only delete, renew and lower
+    its settings. These commands are safe to repeat, so they need no stored result.
     """
     if allowance.is_overdrawn():
         return None
@@ -411,7 +409,7 @@ def _find_audited_tenant(change: Change, command: records.Command) -> None:
 
 
 def _record(change: Change, command: records.Command) -> None:
-    """Writes a command's audit record, unless older members that cannot do so may exist."""
+    """Writes a command's audit record, if the feature level ensures that all members can."""
     if change.cluster().level >= levels.VOLUMES:
         _find_audited_tenant(change, command)
         command.audit.outcome = "done"

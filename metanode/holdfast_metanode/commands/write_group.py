@@ -73,12 +73,13 @@ class SharedParts:
         self._counters = self.change.counters()
         self._volumes = OpenVolumes(workspace.ledger)
         self._payer = (0, 0)
-        """The tenant whose growth the ledger has not settled, and its share."""
+        """The tenant that pays for the unsettled growth in the ledger, and its share of the
+        store."""
 
     def apply(self, parts: Sequence[records.Command]) -> list[bytes]:
-        """Applies the parts before the first that must be applied alone, and returns their results.
+        """Applies parts until one must be applied alone, and returns the results so far.
 
-        Raises UndoneError if a part turns out to need that only after it was applied.
+        Raises UndoneError if it finds out only after applying a part that it must be applied alone.
         """
         results: list[bytes] = []
         with self._ledger.savepoint():

@@ -50,7 +50,6 @@ class AuditArchiver:
         self._busy_steps = self._failures = 0
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(AuditMover(self._member, self._store, self._propose).run())
             await self._member.jobs.repeat(
@@ -138,7 +137,7 @@ class AuditArchiver:
         self, begin: audit.AuditCommand, segment: audit.AuditSegment, data: bytes
     ) -> None:
         member = self._member
-        # A chunk that arrived after its slice was collected would be an orphan.
+        # Let the tickets expire before the slice can be collected, so no late put leaves an orphan.
         until_ms = member.clock.unix_ms() + self._grace_ms * 3 // 2
         await self._propose(begin)
         with member.machine.view() as view:
@@ -156,7 +155,8 @@ class AuditArchiver:
 
 
 def _oldest_records(reader: Reader, log: bytes) -> audit.AuditSegmentContent:
-    """Returns the next records to archive, even damaged ones, which verification must find."""
+    """Returns the next records to archive. Damaged ones are included, so verification finds
+    them."""
     content, nbytes, end = audit.AuditSegmentContent(), 0, 0
     for key, value in islice(reader.scan(tables.AUDIT_RECORDS + log), _SEGMENT_RECORDS_MAX):
         position = int.from_bytes(key[-8:], "big")

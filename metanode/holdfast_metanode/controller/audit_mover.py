@@ -43,7 +43,6 @@ class AuditMover:
         self._next = b""
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
         await self._member.jobs.repeat(
             "move_audit_archive", self._step, _IDLE_S, when=self._may_work, retry_s=_RETRY_S
         )
@@ -93,7 +92,8 @@ class AuditMover:
 
 
 def _pools_to_leave(view: StateView) -> set[str]:
-    """Returns the pools with the wrong redundancy. While a node is out, none counts as too high."""
+    """Returns the archive's pools that have the wrong redundancy. While a node is out, the cluster
+    only seems smaller, so pools with a higher redundancy are not returned."""
     prefix = catalog.pool_key(ARCHIVE_TENANT, "")
     names = [key[len(prefix) :].decode() for key, _ in view.reader.scan(prefix)]
     if not names:

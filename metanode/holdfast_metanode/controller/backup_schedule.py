@@ -41,7 +41,6 @@ class BackupSchedule:
         self._prune_at_ms = 0
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
         await self._member.jobs.repeat("back_up", self._look, _LOOK_S)
 
     async def _look(self) -> None:

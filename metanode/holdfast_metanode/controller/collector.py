@@ -74,7 +74,6 @@ class Collector:
         """Counters by metric name. Any thread may read them."""
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
         steps = {
             "sweep_rows": self._sweep_rows,
             "delete_slices": self._delete_slices,
@@ -161,7 +160,8 @@ class Collector:
             await asyncio.sleep(_IDLE_S)
 
     async def _delete_slices(self) -> bool:
-        """Deletes due slices. A step has a high fixed cost, so a pause follows a small one."""
+        """Deletes due slices. Each step has a high fixed cost, so after a step with few slices it
+        pauses to let more become due."""
         if self._member.clock.monotonic_ms() < self._gathers_until_ms:
             return False
         with self._member.machine.view() as view:

@@ -47,7 +47,6 @@ class EventPublisher:
         """Counters by metric name. Any thread may read them."""
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
         async with asyncio.TaskGroup() as tasks:
             await self._member.jobs.repeat(
                 "publish_events", lambda: self._search(tasks), _IDLE_S, when=self._member.leads

@@ -27,7 +27,6 @@ class ExportWatch:
         self._count = 0
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
         await self._member.jobs.repeat("watch_exports", self._look, _LOOK_S)
 
     async def _look(self) -> float | None:

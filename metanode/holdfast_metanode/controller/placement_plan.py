@@ -60,12 +60,12 @@ class PlacementPlanner:
         """The moving groups that must move again to reach the planned placement."""
         self._due_at_ms = 0
         self._redirected = False
-        """Whether the last plan only redirected jammed moves, and left the rest to the next."""
+        """Whether the last plan only redirected stuck moves, and left all other changes to the
+        next."""
 
     def is_due(
         self, cluster_map: ClusterMap, now_ms: int, pressure: Pressure = _NO_PRESSURE
     ) -> bool:
-        """Whether `plan` should look at this map now."""
         if cluster_map is not self._signed[0]:
             self._signed = (cluster_map, _signature(cluster_map))
         signature = self._signed[1]
@@ -88,8 +88,8 @@ class PlacementPlanner:
 
         `moves` holds the records of the map's moving groups.
         """
-        # Stay due until `planned` is called, because this plan may be refused after it has
-        # overwritten the work that the previous plan postponed.
+        # Keep `is_due` true until `planned` is called. This call discards the groups that the last
+        # plan postponed, so if its own plan is refused, planning must run again.
         self._planned, self._postponed, self._redirected = None, _NO_GROUPS, False
         taking = _taking(cluster_map)
         if not any(node.owns for node in taking):
@@ -143,7 +143,7 @@ class PlacementPlanner:
         if pressure.full:
             for group in np.flatnonzero(~is_moving & (owners != before).any(axis=1)).tolist():
                 owners[group] = redirects.around_full_nodes(group, owners[group].tolist())
-        # A group that waits for a full node goes on when the pressure changes.
+        # Postpone the groups that a full node holds back, so that they are planned again later.
         is_moving |= (owners != before).any(axis=1)
         self._postponed = np.flatnonzero(is_moving & (owners != target).any(axis=1))
         return owners
@@ -158,7 +158,8 @@ class PlacementPlanner:
         )
 
     def _goes_on(self, cluster_map: ClusterMap, now_ms: int) -> bool:
-        """Whether postponed groups have finished moving. A stuck group delays the rest briefly."""
+        """Whether to plan again, because all postponed groups have finished moving, or some have
+        and `_PARTIAL_PLAN_MS` has passed."""
         has_moved = (cluster_map.previous[self._postponed] == HOLE).all(axis=1)
         has_waited = now_ms - self._due_at_ms >= _PARTIAL_PLAN_MS
         return bool(has_moved.any() and (has_waited or has_moved.all()))
@@ -171,7 +172,7 @@ class PlacementPlanner:
 
 
 def _taking(cluster_map: ClusterMap) -> list[Node]:
-    """The nodes, with weight 0 for those that are down and own nothing, or lack flash."""
+    """Returns the nodes. Those that lack flash, or are down and own no group, get weight 0."""
     owning = cluster_map.owning_slots
     return [
         node if node.state is not NodeState.DOWN or slot in owning else _without_groups(node)
@@ -219,7 +220,8 @@ def _gained(before: Int32Array, after: Int32Array, slots: list[int]) -> npt.NDAr
 
 
 def _row(before: list[int], wanted: list[int], instead: list[int], down: list[int]) -> list[int]:
-    """Returns a group's owners, in which a node that is down can keep its index but gain none."""
+    """Returns a group's new owners. A node that is down may keep its position among the owners, but
+    never gets a new one."""
     kept = {place: slot for place, slot in enumerate(before) if slot in down and slot in wanted}
     alive = dict.fromkeys(s for s in (*wanted, *instead) if s != HOLE and s not in down)
     if not alive:

@@ -37,7 +37,6 @@ class RecallTimer:
         self._seen: dict[bytes, _Seen] = {}
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
         await self._member.jobs.repeat("expire_recalls", self._step, _IDLE_S, retry_s=_BUSY_S)
 
     async def _step(self) -> float:

@@ -26,13 +26,13 @@ class Pressure:
     """The data nodes that cannot take more durable blocks."""
 
     full: frozenset[int] = frozenset()
-    """The ids of the full nodes."""
     owners: int = 0
     """How many of a group's owners, counted from the first, store durable blocks."""
 
 
 class Redirects:
-    """Chooses rows on the way from one map's owners to `target`, the planned placement."""
+    """Chooses interim owners for groups on their way to `target`, the planned placement. A *row* is
+    the list of one group's owners."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class Redirects:
             return owners
         groups = {group: self._holders(group) for group in sorted(self._moves)}
         jammed = {group: holders for group, holders in groups.items() if self._blockers(holders)}
-        # A node's share goes first to the groups whose blocks it still has.
+        # Redirect first the groups that can go back to a node that still has their blocks.
         for group in sorted(jammed, key=lambda group: not self._returning(jammed[group])):
             holders = jammed[group]
             row = self._first_possible(holders, self._ways_out(holders))
@@ -80,8 +80,8 @@ class Redirects:
         return owners
 
     def amended(self, group: int) -> list[int]:
-        """The row of a moving group with lost owners replaced and holes filled, as far as all its
-        holders can be kept. Every other change waits for the end of the move."""
+        """Returns the owners of a moving group, with lost owners replaced and holes filled, as far
+        as the map can still list all its holders. Other changes wait until the move ends."""
         holders = self._holders(group)
         row = self._in_place(holders.owners, self._target[group].tolist(), self._lost)
         if row == holders.owners:
@@ -96,8 +96,8 @@ class Redirects:
         return self._first_possible(holders, iter(rows))
 
     def around_full_nodes(self, group: int, step: list[int]) -> list[int]:
-        """Returns as much of `step` as promotes no full node, for a group that is not moving.
-        Lost owners are replaced, and holes are filled, in any case."""
+        """Returns the owners for a group that is not moving: as close to `step` as is possible
+        without giving a full node more to store. Lost owners and holes are always replaced."""
         old = self._map.owners[group].tolist()
         if not self._promotes_full(old, step):
             return step
@@ -140,8 +140,8 @@ class Redirects:
             yield reverse  # A full node that gets its group back may have nothing to copy.
 
     def _reversed(self, holders: GroupHolders) -> list[int] | None:
-        """Returns the owners from before the move, if the nodes that left need groups again. A move
-        is reversed at most once, because both its source and its target may be full."""
+        """Returns the owners from before the move, if the nodes that left are below their share. A
+        move is reversed at most once: if both ends are full, it would go back and forth."""
         row = self._row(holders.previous)
         back = set(row[: self._owners]) - set(holders.owners[: self._owners])
         is_whole = row.count(HOLE) <= holders.owners.count(HOLE) and self._lost.isdisjoint(row)
@@ -150,9 +150,11 @@ class Redirects:
         return row
 
     def _in_place(self, old: list[int], new: list[int], may_leave: set[int]) -> list[int]:
-        """Returns `old` with the newcomers of `new`. They first replace the nodes of `may_leave`
-        that are not in `new`, and the rest are appended. Other owners move only if the row
-        shrinks."""
+        """Returns the owners `old`, with the nodes that only `new` has added to them.
+
+        An added node replaces an owner that is in `may_leave` and not in `new`, or is appended if
+        there is none. The other owners keep their positions, unless the list gets shorter.
+        """
         nodes = self._map.nodes
         entering = [slot for slot in new if slot != HOLE and slot not in old]
         row = [slot for slot in old if slot != HOLE]

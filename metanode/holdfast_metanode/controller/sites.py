@@ -35,7 +35,6 @@ class SiteJobs:
         """When this member first saw each recalled read lease, by the lease's serial number."""
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
         repeat, leads = self._member.jobs.repeat, self._member.leads
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(

@@ -46,7 +46,6 @@ class FairGate:
 
     @property
     def has_backlog(self) -> bool:
-        """Whether any call waits."""
         return bool(self._backlogged)
 
     def backlog(self, tenant: int, now_ms: int) -> tuple[int, int]:
@@ -55,7 +54,6 @@ class FairGate:
         return (0, 0) if flow is None else (len(flow.waiting), now_ms - flow.waiting[0].arrived_ms)
 
     def add(self, entry: Entry) -> None:
-        """Queues a call."""
         last_tenant, last_ms = self._last_arrival
         if last_tenant != entry.tenant and entry.arrived_ms - last_ms < _CONTENDED_MS:
             self._contended_until_ms = entry.arrived_ms + _CONTENDED_MS

@@ -11,7 +11,7 @@ from holdfast_kvstore.reasons import Reason
 _SLICE_S = 0.002
 """How long reads may run back to back before the loop serves its sockets and Raft."""
 _PAUSE_S = 0.001
-"""The pause after a read longer than `_SLICE_S`, since a write needs several loop turns."""
+"""The pause after a read longer than `_SLICE_S`. It lets a write finish its several loop turns."""
 _WAITING_MAX = 20_000
 """The most waiting reads of one tenant. One change can wake this many readers at once."""
 

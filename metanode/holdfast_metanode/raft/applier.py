@@ -19,7 +19,8 @@ would take a transaction for each, and hold up the acknowledgement of the next."
 _AWAITED_BYTES_MAX = 4 << 10
 """The size limit of a transaction that callers wait for. It is small, as one entry can be large."""
 _ROWS_WAIT_MS = 300
-"""How long a follower waits for the leader's rows, unless a call at it waits for changes."""
+"""How long a follower waits for the leader's rows before it runs the commands itself. It does not
+wait this long while a client's call is waiting for changes."""
 
 
 class Applier:
@@ -42,7 +43,6 @@ class Applier:
         """Whether a call waits at this member for records or changes."""
 
     def add(self, committed: Sequence[RaftEntry], now_ms: int) -> None:
-        """Queues newly committed entries."""
         if not self.unapplied:
             self.due_ms = now_ms + self._wait_ms(now_ms)
         self.unapplied += committed

@@ -115,11 +115,9 @@ class TlsFiles:
 
     @cached_property
     def client_context(self) -> ssl.SSLContext:
-        """The TLS context for opening framed connections."""
         return TlsPems(self.authority).context()
 
     def channel_credentials(self) -> grpc.ChannelCredentials:
-        """Returns the credentials for opening gRPC channels."""
         return grpc.ssl_channel_credentials(self.authority)
 
 
@@ -163,7 +161,6 @@ class Channels:
         return reader, writer
 
     def open_async(self, address: str) -> grpc.aio.Channel:
-        """Opens a gRPC channel for use on the running event loop."""
         if self._tls is None:
             return grpc.aio.insecure_channel(address, options=OPTIONS)
         return grpc.aio.secure_channel(
@@ -196,7 +193,6 @@ class Channels:
             raise error_of(error) from error
 
     async def close(self) -> None:
-        """Closes the channels that were kept."""
         while self._kept:
             await self._kept.popitem()[1].close()
 

@@ -34,7 +34,6 @@ class HostDriver:
         self._timer_at_s = 0.0
 
     def start(self, host: RaftHost) -> None:
-        """Starts running the turns of `host`."""
         self._host = host
         host.inbox.wake = self._wake
         host.inbox.wake_from_job = lambda: self._call_from_thread(self._wake)

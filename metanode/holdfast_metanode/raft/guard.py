@@ -25,9 +25,10 @@ from holdfast_proto.members_pb2 import LogPosition, MemberReport, Witness
 _FIRST = 1
 """The index and the term of a log that was only prepared for a new cluster."""
 _EVIDENCE_MS = 10_000
-"""How long a reported commit index is trusted. Its reporter keeps repeating it."""
+"""How long a commit index that a peer reported stays valid. The peer keeps repeating it."""
 _YIELD_MS = 5_000
-"""After a start, a peer with a longer log gets this long to win the election."""
+"""After a member starts, it waits this long before it campaigns against a peer with a longer
+log."""
 _BEGIN_CAMPAIGN = ("pre_vote_response", "timeout_now")
 
 

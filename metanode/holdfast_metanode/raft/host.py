@@ -190,7 +190,6 @@ class RaftHost:
 
     @property
     def log_syncs(self) -> int:
-        """The number of syncs of the log since it was opened."""
         return self._log.sync_count
 
     # ------------------------------------------------------------------------ turns
@@ -348,7 +347,7 @@ class RaftHost:
             return
         for _ in range(min(due, _TICKS_PER_TURN_MAX) if self._may_tick() else 0):
             self._core.tick()
-        # Ticks missed during a pause are skipped, because they would only start an election.
+        # Skip the ticks missed during a pause. Replaying them would only trigger an election.
         self._ticked_at_ms += due * self._config.tick_ms
         self._outcomes.extend(self._entries.expire(now_ms))
         self._outcomes.extend(self._reads.expire(now_ms))

@@ -78,7 +78,6 @@ class RoleStatus(NamedTuple):
 
     @property
     def leads(self) -> bool:
-        """Whether this member leads."""
         return self.role == "leader"
 
 
@@ -105,5 +104,4 @@ class ThreadJobs:
         self._executor = executor
 
     def run(self, work: Callable[[], None]) -> None:
-        """Submits `work` to the pool."""
         self._executor.submit(work)

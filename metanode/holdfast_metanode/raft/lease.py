@@ -68,9 +68,11 @@ class LeaderLease:
         return True
 
     def void(self, now_ms: int) -> None:
-        """Cancels the lease when the voters change, as those who promised may be no majority."""
+        """Cancels the lease when the voters change, as its promises may no longer form a
+        majority."""
         self._until_ms, self._void_until_ms, self._asked_ms = 0, now_ms, None
 
     def forfeit(self, term: int) -> None:
-        """Gives up the lease for all of `term`, since a transfer's message can arrive any time."""
+        """Gives up the lease for the rest of `term`, after a leadership transfer has begun. A
+        delayed transfer message could let its target win an election at any time."""
         self._forfeited_term = term

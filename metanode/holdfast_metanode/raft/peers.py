@@ -47,7 +47,7 @@ class PeerAddresses:
         self._lock = threading.Lock()
 
     def learn(self, registered: Iterable[tuple[int, str]]) -> None:
-        """Replaces what the cluster has registered; it overrides the configuration."""
+        """Replaces the registered addresses, which override the configured ones."""
         with self._lock:
             self._registered = dict(registered)
 
@@ -57,7 +57,6 @@ class PeerAddresses:
             self._configured[member_id] = address
 
     def address_of(self, member_id: int) -> str | None:
-        """Returns a member's `host:port`, or None for an unknown member."""
         with self._lock:
             return self._registered.get(member_id) or self._configured.get(member_id)
 
@@ -165,7 +164,6 @@ class PeerNetwork:
         return self._peer_addresses.addresses_of(member_id)
 
     def unreachable(self, member_id: int) -> None:
-        """Reports to the host that the stream to a member has broken."""
         if not self._closed.is_set():
             self._report(Unreachable(member_id))
 

@@ -118,7 +118,7 @@ class Proposer:
     def _check_running(self) -> None:
         """Raises Unavailable until the cluster has formed, or has resumed after a restore.
 
-        The check precedes the log, because a logged refusal would be returned for every retry too.
+        It is checked before a command is logged, since all retries would get a logged refusal too.
         """
         changes = self._machine.cluster_changes
         if self._running_as_of != changes:
@@ -129,7 +129,7 @@ class Proposer:
 
     async def _check_level(self, command: records.Command) -> None:
         """Raises if the cluster's feature level is too low, since older members would crash on the
-        command. The level never falls, so only a refusal needs an up-to-date state."""
+        command. The level never falls, so the state is refreshed only before a refusal."""
         with self._machine.view() as view:
             is_reached = has_level(view.reader, command.version)
         if not is_reached:
@@ -143,7 +143,6 @@ class Proposer:
         await self._ask(lambda done: MemberChange(steps, self._deadline(), done), outcome_unknown)
 
     async def transfer_leader(self, member_id: int) -> None:
-        """Starts a leadership transfer."""
         await self._ask(lambda done: LeaderTransfer(member_id, done), _not_transferred)
 
     async def wait_for_step_down(self, deadline_s: float) -> bool:

@@ -57,7 +57,6 @@ class Inbox:
         self.wake_from_job()
 
     def take(self) -> list[Item]:
-        """Removes and returns all queued items."""
         return [self._items.popleft() for _ in range(len(self._items))]
 
 
@@ -134,7 +133,6 @@ class Outbox:
         self._send_to({message.to for message in messages})
 
     def flush(self) -> None:
-        """Sends everything that was held back."""
         self._send_to({message.to for message in self._held})
 
     def _may_wait(self, message: RaftMessage, is_commit: bool) -> bool:

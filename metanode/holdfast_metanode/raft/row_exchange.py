@@ -42,7 +42,6 @@ class RowSender:
         self._deltas: list[Delta] = []
         self._bytes = self._applied = 0
         self.due_ms: int | None = None
-        """When `send` must be called."""
 
     def add(self, member_id: int, now_ms: int) -> None:
         """Subscribes a follower to rows for `_ASKED_MS`."""
@@ -61,7 +60,7 @@ class RowSender:
         """Collects the deltas that the state machine has produced, and schedules `send`."""
         if (deltas := self._machine.deltas) is None:
             return
-        # An entry without rows changed the cluster, which followers' watchers need soon.
+        # An entry without a delta changed the cluster. Send soon, as followers' watchers wait.
         wait_ms = _SEND_MS if deltas and deltas[-1].last_index == applied else DELAY_MS
         for delta in deltas:
             nbytes = sum(map(len, delta.rows)) + sum(map(len, filter(None, delta.rows.values())))
@@ -79,7 +78,6 @@ class RowSender:
         deltas.clear()
 
     def send(self) -> None:
-        """Sends the collected deltas to the subscribed followers."""
         changes = list(map(_encoded, self._deltas))
         message = RowMessage(applied=self._applied, changes=changes, crc32=_checksum(changes))
         self._network.send_rows(list(self._asked_until_ms), message.SerializeToString())

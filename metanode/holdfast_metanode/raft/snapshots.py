@@ -101,7 +101,7 @@ class Snapshots:
             self._verify_at_ms = now_ms + self._limits.verify_ms
         is_damaged = newest is None and self._newest_index > 0
         is_due = intervals >= 1 or (now_ms >= self._verify_at_ms and applied > 1)
-        # Keep the checkpoint that a member is fetching, because a newer one would restart it.
+        # Keep the checkpoint that a member is fetching. A newer one would restart its download.
         is_held = bool(self._sent) or now_ms < self._held_until_ms
         if is_damaged or intervals >= _HELD_INTERVALS_MAX or (is_due and not is_held):
             self.take(now_ms)

@@ -48,7 +48,6 @@ class EntryWaiters:
         return [(self._waiting.pop(found).done, outcome_unknown()) for found in passed]
 
     def expire(self, now_ms: int) -> list[Outcome]:
-        """Fails the callers whose deadline has passed."""
         over = [index for index, found in self._waiting.items() if found.deadline_ms <= now_ms]
         return [(self._waiting.pop(index).done, outcome_unknown()) for index in over]
 
@@ -93,11 +92,10 @@ class ReadWaiters:
 
     @property
     def await_entries(self) -> bool:
-        """Whether a read has its index, and waits only for entries to be applied."""
+        """Whether any read has its index, and waits only for entries to be applied."""
         return bool(self._served)
 
     def add(self, read: Read) -> None:
-        """Queues a read for the next round."""
         self._fresh.append(read)
 
     def next_round(self, now_ms: int) -> bytes | None:
@@ -123,7 +121,6 @@ class ReadWaiters:
                 self.serve_at(index, read)
 
     def serve_at(self, index: int, read: Read) -> None:
-        """Schedules a read to be served once `index` is applied."""
         self._number += 1
         heapq.heappush(self._served, _Served(index, self._number, read))
 
@@ -135,7 +132,6 @@ class ReadWaiters:
         return found
 
     def expire(self, now_ms: int) -> list[Outcome]:
-        """Fails the reads whose deadline has passed."""
         over: list[Outcome] = []
         self._fresh = self._kept(self._fresh, now_ms, over)
         kept = {number: self._kept(reads, now_ms, over) for number, reads in self._rounds.items()}

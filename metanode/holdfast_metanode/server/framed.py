@@ -38,7 +38,8 @@ _EAGER = ("/holdfast.v1.Namespace/Read", "/holdfast.v1.Membership/Heartbeat")
 _STOP_POLL_S = 0.005
 _LOAD_WINDOW_S = 1.0
 _BUSY_SHARE = 0.9
-"""The loop is busy above this CPU share, for two windows in a row. Clients then use followers."""
+"""The event loop counts as busy if its CPU share exceeds this for two measurements in a row.
+Clients then send their reads to followers."""
 
 
 class FramedServer:
@@ -118,7 +119,7 @@ class FramedConnection(asyncio.Protocol):
 
     @property
     def close_at_s(self) -> float:
-        """When the connection is closed, unless something happens before."""
+        """The time at which the connection will be closed if it stays idle."""
         if self.context.is_authenticated:
             return self._until_s
         return min(self._until_s, self._stranger_until_s)
@@ -237,7 +238,6 @@ class FramedConnection(asyncio.Protocol):
         self._until_s = monotonic() + frames.IDLE_S_MAX
 
     def dispatch(self, route: Route, body: bytes) -> None:
-        """Lets the dispatcher run a call."""
         self._has_queued_write = False
         self.is_streaming = route.sends_stream or route.receives_stream
         if route.receives_stream:

@@ -87,7 +87,6 @@ class Listener:
         self._is_full = False
 
     def start(self) -> None:
-        """Starts accepting connections."""
         for each in self._sockets:
             each.setblocking(False)
             self._loop.add_reader(each, self._accept, each)
@@ -100,7 +99,6 @@ class Listener:
         self._sockets = []
 
     async def close(self) -> None:
-        """Ends the connections that are left."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -156,7 +154,7 @@ class Listener:
                 await self._serve_frames(accepted, peer, context)
 
     async def _first_bytes(self, accepted: socket.socket) -> bytes:
-        """Reads at most the preface, so that no plain text is mistaken for TLS data."""
+        """Reads no more bytes than the preface has, so that the bytes after it can go to TLS."""
         first = b""
         while len(first) < PREFACE_BYTES and may_be_preface(first):
             if not (more := await self._loop.sock_recv(accepted, PREFACE_BYTES - len(first))):

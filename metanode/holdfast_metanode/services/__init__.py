@@ -1,1 +1,1 @@
-"""gRPC services: they only translate between the wire and the operations."""
+"""The gRPC services, which translate between requests and the member's operations."""

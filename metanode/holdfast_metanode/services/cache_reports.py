@@ -51,7 +51,6 @@ class CacheReports:
                 self._tenant_flash[tenant.tenant_number] += tenant.flash_bytes
 
     def of(self, view: StateView, tenant: TenantRecord) -> pb.CacheReport:
-        """Returns the report of one tenant."""
         specs = (SpaceSpec.decode(record.spec) for record in view.spaces_of(tenant.number))
         spaces = {spec.number: spec.name for spec in specs if not spec.is_durable}
         memory = sum(self._space_memory[number] for number in spaces)

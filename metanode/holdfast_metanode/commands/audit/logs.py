@@ -26,7 +26,8 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
 _REFUSALS_BACKLOG_FACTOR = 4
-"""Records of refused requests get this many times the backlog, as they cannot be throttled."""
+"""The audit backlog may grow to this multiple of its limit for records of refused requests, because
+such requests cannot be throttled."""
 _OWNER = 2**64 - 1
 """The owner id that the audit archive's slices have in place of a volume id."""
 _EXPIRED_PER_COMMAND_MAX = 256

@@ -15,7 +15,7 @@ from holdfast_proto.clock_pb2 import RewindTime
 
 @declare("rewind_time", level=levels.RECOVERY)
 def apply(change: Change, command: RewindTime) -> records.Result:
-    """Sets the time back to this command's timestamp, which alone may lie in the past.
+    """Sets the time back to this command's timestamp. No other command can move the time back.
 
     Leases and fences move back by the same amount, so an expired one does not become valid again,
     and none lasts longer than it was granted for.
@@ -35,7 +35,8 @@ def _earlier(at_ms: int, back_ms: int) -> int:
 
 
 def _rewind_slices(change: Change, back_ms: int) -> None:
-    """Moves slice deadlines back, so that a due slice stays due: its chunks may be gone."""
+    """Moves the deadlines of slices back. A slice that was due for deletion must stay due, because
+    its chunks may already be deleted."""
     writer = change.writer
     for key, _ in list(writer.scan(tables.SLICE_QUEUE)):
         slice_id = key[9:]
@@ -70,7 +71,8 @@ def _rewind_sites(change: Change, back_ms: int) -> None:
 
 
 def _rewind_backups(change: Change) -> None:
-    """Redates future backups to now, since they would delay the next one and hide its absence."""
+    """Redates backups from the future to now. They would otherwise delay the next backup, and hide
+    that it is overdue."""
     table = backups.backup_table(change.reader)
     for backup in table.backups:
         ahead_ms = max(0, backup.created_at_ms - change.now_ms)

@@ -40,7 +40,8 @@ from holdfast_proto import namespace_pb2 as ns
 
 _LOG = structlog.get_logger("state")
 _WORK_MAX = 10_000
-"""The rows that a batch may touch. Its remaining operations are resent, so Raft does not stall."""
+"""The most rows that one batch may touch, so that it does not stall Raft. At this limit the batch
+ends, and the client resends the remaining operations."""
 BUGS = (ArithmeticError, AssertionError, LookupError, TypeError, ValueError, struct.error)
 """Exceptions that signal a bug. They are caught, or a tenant's input could crash every member."""
 
@@ -50,7 +51,8 @@ for _module in pkgutil.iter_modules(files.__path__):
 _APPEND_RECORDS = ns.WriteOperation.APPEND_RECORDS
 _WORK_PER_RECORD = 4
 _WORK_THAT_ENDS_A_BATCH = 1 << 30
-"""Ends a batch when the audit backlog is full. The client resends the rest, and must then wait."""
+"""An amount of work above `_WORK_MAX`. It is added to end a batch when the audit backlog is full.
+The client resends the remaining operations, which then wait for the backlog."""
 
 
 @declare("write_files", level=levels.VOLUMES)
@@ -121,7 +123,8 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
     if leases is not None:
         leases.save()
     if (gate is not None and gate.held_back) or (leases is not None and leases.held_back):
-        # Fail the unapplied operations too: resent alone, they could overtake the blocked ones.
+        # Fail the operations that were not tried, too. Otherwise the client would resend them at
+        # once, and they could overtake the blocked ones.
         while len(results) < len(messages):
             set_error(results.add(), not_now("the batch was too much work"))
     if audit is not None:
@@ -263,7 +266,7 @@ class BatchAudit:
             self._append(record, Category.READ)
 
     def save(self) -> None:
-        """Writes the heads of the logs."""
+        """Stores the head record of each audit log that the batch has appended to."""
         self._logs.save()
 
     def _append(self, record: audit.AuditRecord, category: Category) -> None:

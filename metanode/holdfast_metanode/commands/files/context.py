@@ -62,7 +62,6 @@ class Batch:
         self.origin = self.hops = 0
         """The origin and hop count of the current operation, which go into the change log."""
         self.is_audited = False
-        """Whether the batch has opened a volume that is audited."""
         self._seed = command.seed
         self._ids = 0
         self._is_store_full = command.store_full
@@ -113,7 +112,8 @@ class Batch:
 
     @property
     def has_overdrawn_by_removing(self) -> bool:
-        """Whether deletes overdrew the quota. They add rows in a clone, or with versioning."""
+        """Whether this batch's deletes took the tenant over its metadata quota. A delete adds rows
+        if the volume is a clone or has versioning."""
         added_bytes = self.writer.pending_bytes()
         return self._has_removed and added_bytes > 0 and self._allowance.is_overdrawn(added_bytes)
 
@@ -171,17 +171,14 @@ class Batch:
         return tree
 
     def uploads(self, volume_id: int) -> WritableUploads:
-        """Returns the multipart uploads of a volume."""
         return WritableUploads(self.writer, self.editor(volume_id).volume, self.usage, self.slices)
 
     def locks(self, volume_id: int) -> Locks:
-        """Returns the file locks of a volume."""
         if volume_id not in self._locks:
             self._locks[volume_id] = Locks(self.writer, self.editor(volume_id).volume, self.now_ms)
         return self._locks[volume_id]
 
     def leases(self, volume_id: int) -> WritableSubtreeLeases:
-        """Returns the leases on the subtrees of a volume."""
         if volume_id not in self._leases:
             volume = self.editor(volume_id).volume
             self._leases[volume_id] = WritableSubtreeLeases(
@@ -207,7 +204,6 @@ class FileOperation:
     grows: bool
     """Whether the operation is refused while the metadata store is full."""
     is_audited: bool
-    """Whether an audited volume records the operation."""
     makes_version: bool
     """Whether the operation can give a path a new version, replacing an archived null version."""
     level: int

@@ -127,7 +127,8 @@ def _delete_version(
 
 
 def _remove(editor: VolumeEditor, node: Node) -> None:
-    # A directory with entries stays. Logging a delete of it would stand for its whole tree.
+    # A directory that has entries is not removed. It is logged as a change of attributes, because a
+    # "delete" in the change log means that the whole tree is gone.
     stays = node.inode.kind == DIRECTORY and node.inode.size > 0
     objects.remove_object(editor, node)
     editor.record("attributes" if stays else "delete", node)

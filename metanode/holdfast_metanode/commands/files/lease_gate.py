@@ -35,16 +35,17 @@ class SubtreeLeaseGate:
     def __init__(self, batch: Batch) -> None:
         self._batch = batch
         self.held_back: dict[int, HoldfastError] = {}
-        """The error by volume. Later operations on that volume get it too, to stay in order."""
+        """For each volume, the error that blocked an operation. The batch's later operations on
+        that volume fail with the same error, so that they cannot overtake the blocked one."""
         self._own: dict[tuple[int, int], tuple[SubtreeLeaseName, ns.SubtreeLease]] = {}
         """The delegations under which deferred changes were applied, by volume and lease id."""
 
     def before(self, operation: ops.Operation, is_on_path: bool) -> None:
         """Raises `in_use` if a subtree lease blocks this operation, which is not a deferred one.
 
-        Even after an earlier operation was blocked, it recalls leases, so that all end together.
+        It recalls leases even if an earlier operation was blocked, so that the recalls overlap.
         """
-        if self._own:  # The operation may concern those delegations.
+        if self._own:  # The checks below may read the buffered delegations.
             self.save()
         if not is_on_path:
             return
@@ -59,7 +60,7 @@ class SubtreeLeaseGate:
             raise self.held_back[target.volume]
 
     def after(self, operation: ops.Operation) -> None:
-        """Counts an applied operation if the change log does not show it."""
+        """Increments the volume's `hidden_changes` if the change log omits this operation."""
         if type(operation) in _HIDDEN:
             self._batch.editor(operation.target.volume).volume.hidden_changes += 1
 

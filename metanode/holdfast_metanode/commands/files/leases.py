@@ -67,8 +67,9 @@ def lease_slices(
 ) -> None:
     """Leases a slice of each shape, and adds their write secrets to `result`.
 
-    After a change of redundancy, a writer may still use the spaces of a former pool. The result
-    gives it the current spaces. If it cannot accept them, its slices are recorded in every pool.
+    After a change of redundancy, a writer may still use the spaces of a former pool. If the writer
+    sets `takes_spaces`, the result lists the current spaces. Otherwise the slices are recorded in
+    every pool, since the writer may use any of them.
     """
     shapes, writer, tenant_number = operation.shapes, batch.writer, owner.tenant_number
     batch.check_storage(owner, shapes)

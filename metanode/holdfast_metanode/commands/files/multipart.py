@@ -137,7 +137,7 @@ def complete_upload(
     rules.set_attributes(inode, upload.attributes)
     rules.set_attributes(inode, operation.attributes)
     released = sum(part.size for part in stored.values())
-    # The file takes its references before the parts give up theirs.
+    # Store the file before removing the parts, so that the slices always have a reference.
     node = rules.store_file(editor, operation.target, operation.etag, inode, replaced, released)
     describe(editor.tree, operation.target, node, result)
     uploads.remove(upload)

@@ -22,7 +22,6 @@ class OpenVolumes:
         self._writer = writer
         self.slices = _SharedSlices(writer, 0, 0)
         self.editors: dict[int, VolumeEditor] = {}
-        """The open editors, by volume id."""
         self._usages: dict[int, meta.VolumeUsage] = {}
 
     def usage(self, tenant_number: int) -> meta.VolumeUsage:
@@ -33,7 +32,6 @@ class OpenVolumes:
         return usage
 
     def save(self) -> None:
-        """Writes the buffered records."""
         for editor in self.editors.values():
             editor.save()
         for tenant_number in {editor.volume.tenant_number for editor in self.editors.values()}:

@@ -15,7 +15,8 @@ from holdfast_metanode.state.rights import VolumeRights
 from holdfast_proto import namespace_pb2 as ns
 
 _FOR_CREATORS = {ops.Update, ops.SetAttributes}
-"""The operations with which a mount fills a file that it has created empty."""
+"""The operations that a key may apply to a file that it created, even without write access. A mount
+needs them, because it first creates an empty file and then fills it."""
 _NEVER_REPLACING = {ops.Create, ops.Mkdir, ops.Symlink, ops.Link}
 _NEVER_REPLACING |= {ops.PutPart, ops.CopyPart, ops.AbortUpload}
 _OnUpload = ops.PutPart | ops.CopyPart | ops.AbortUpload | ops.CompleteUpload

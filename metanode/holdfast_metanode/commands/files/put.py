@@ -28,7 +28,7 @@ def put(batch: Batch, operation: ops.Put, result: ns.OperationResult) -> None:
     inode = new_inode(FILE, batch.now_ms)
     if operation.attributes is not None:
         rules.set_attributes(inode, operation.attributes)
-    if editor.granted_inode:  # This put replaces a mount's `create` and its first `update`.
+    if editor.granted_inode:  # A mount has merged its deferred `create` and `update` into this put.
         inode.edited = True
     if inline := data.inline:
         rules.check_inline(data, 0)

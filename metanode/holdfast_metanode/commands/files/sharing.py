@@ -27,7 +27,8 @@ class SharingGate:
         self._batch = batch
         self._passed: set[tuple[int, bool]] = set()
         self.held_back: dict[int, HoldfastError] = {}
-        """The error by volume. Later operations on that volume get it too, to stay in order."""
+        """For each volume, the error that blocked an operation. The batch's later operations on
+        that volume fail with the same error, so that they cannot overtake the blocked one."""
 
     def check(self, operation: ops.Operation) -> None:
         """Raises unless the operation may be applied. This recalls read leases."""
@@ -55,7 +56,8 @@ class SharingGate:
             raise
 
     def note_failure(self, volume_id: int, error: HoldfastError) -> None:
-        """Adds to an error about unknown slices the hint that the previous home may have them."""
+        """If a write fails on unknown slices and the volume had a previous home, marks the error
+        with `Reason.ADOPT`: the slices may be at that site."""
         if isinstance(error, Expired) and not error.details:
             shared = records.find_shared(self._batch.writer, volume_id)
             if shared is not None and shared.sharing.previous_home:

@@ -128,7 +128,8 @@ def commit_offset(batch: Batch, operation: ops.CommitOffset, result: ns.Operatio
 def store_membership(
     batch: Batch, operation: ops.StoreMembership, result: ns.OperationResult
 ) -> None:
-    """Stores a group's members, unless the stored ones use topics that the key may not read."""
+    """Stores a group's members. Does nothing if the members that are already stored use a topic
+    that the caller's key may not read."""
     caller = batch.caller
     caller.require_group(operation.group)
     if caller.key is not None and batch.change.cluster().level >= levels.RECOVERY:
@@ -269,7 +270,6 @@ class _Appender:
         segment.timestamp_max = max(segment.timestamp_max, summary.timestamp_max)
 
     def close_segment(self) -> None:
-        """Appends the segment that is being gathered, if any."""
         current, self._open = self._open, None
         if current is None:
             return

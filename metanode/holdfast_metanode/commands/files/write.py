@@ -124,7 +124,7 @@ def compact(batch: Batch, operation: ops.Compact, result: ns.OperationResult) ->
     extents.splice(start, end, new)
     set_extents(editor, inode, extents)
     editor.update(node.number, inode)
-    editor.add_path("write", node)  # A diff must not trust that the bytes are the same.
+    editor.add_path("write", node)  # The server has not verified the copy, so diffs must list it.
 
 
 def _describe(

@@ -1,4 +1,4 @@
-"""Records the changes of a merge in the audit log, in the last phase before the switch."""
+"""Records a merge's changes in the audit log, just before they become visible in the origin."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The base that a clone has while it is merged, and after a merge of only some paths."""
+"""Builds a clone's next base, which is the state that its next merge is compared against."""
 
 from __future__ import annotations
 

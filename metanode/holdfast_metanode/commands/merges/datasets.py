@@ -25,7 +25,8 @@ class DatasetGuard:
         self._checked: set[bytes] = set()
 
     def check(self, change: Difference) -> None:
-        """Raises FailedPrecondition if merging `change` would damage one, whichever side wins."""
+        """Raises FailedPrecondition if merging `change` would damage a table or a vector index,
+        regardless of which side wins conflicts."""
         for node in filter(None, (change.before, change.after)):
             if node.path.endswith(_TABLE_SUFFIX):
                 self._check_table(node.path, change)
@@ -35,7 +36,8 @@ class DatasetGuard:
                 self._check_index(node.path[:end])
 
     def _check_table(self, path: bytes, change: Difference) -> None:
-        """Raises unless the change deletes the table. Iceberg's files name their volume."""
+        """Raises unless the change deletes the table. A table cannot be merged, because its Iceberg
+        files contain the name of their volume."""
         found, name = self._step.origin.tree.exact(path), shortened(path.decode())
         if change.after is not None:
             raise FailedPrecondition(f"{name} is a table, which cannot be merged: {_ADVICE}")

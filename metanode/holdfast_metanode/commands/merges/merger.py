@@ -77,7 +77,8 @@ class Merger:
         return _Phase.Phase.values()[progress.phase + 1]
 
     def _queue(self, name: bytes) -> bytes:
-        """Returns a queue's key. The comparison after renames replaces the first one's plan."""
+        """Returns the key of a queue. The trees are compared again after the renames, and that
+        comparison uses new queues in place of the first ones."""
         return name + (b"2" if self._progress.rename_rounds else b"1")
 
     # ------------------------------------------------------------------------ planning
@@ -168,7 +169,7 @@ class Merger:
         return True
 
     def _is_in_origin(self, node: Node) -> bool:
-        """Returns whether the origin has `node` or a newer version, and not another file there."""
+        """Returns whether the origin has the same file at `node`'s path, modified or not."""
         origin = self._origin.tree
         if (found := origin.exact(node.path)) is None:
             return False
@@ -234,7 +235,8 @@ class Merger:
             self._origin.put(after)
 
     def _make_way(self, path: bytes) -> bool:
-        """Prepares the origin for a new path, and returns False if a conflict keeps it out."""
+        """Creates the missing parents of a new path in the origin. Returns False on a lost
+        conflict."""
         origin = self._origin
         existing = origin.tree.deepest_directory(split(path)[0])[0]
         missing = [it for it in _directories(path) if len(it) > len(existing)]
@@ -262,7 +264,6 @@ def _keeps_inode(before: Node, after: Node, found: Node) -> bool:
 
 
 def _directories(path: bytes) -> list[bytes]:
-    """Returns the paths of the directories above `path`, from the top, without the root."""
     return list(accumulate(name + b"/" for name in split(path)[0].split(b"/")[:-1]))
 
 

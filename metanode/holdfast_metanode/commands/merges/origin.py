@@ -46,7 +46,6 @@ class Origin:
         return self._rights.allows(Action.CREATE, text) and self._clone_rights.may_stat(text)
 
     def may_list_in_clone(self, path: bytes) -> bool:
-        """Returns whether the key may list a path of the clone."""
         return self._clone_rights.allows(Action.LIST, path.decode())
 
     def set_attributes(self, file: Node, source: Node) -> None:

@@ -14,7 +14,7 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 
 _WRITERS_TURN_MS = 500
-"""The pause after a long merge. It is longer than the retry delay of a writer that waited."""
+"""The pause between a long merge and the next. It exceeds a blocked writer's retry delay."""
 _STAGED_FIELDS = (
     *("id", "tenant_number", "name", "redundancy", "versioning", "audit"),
     *("inode_last", "used_bytes", "files", "position"),
@@ -63,7 +63,8 @@ def is_valid(reader: Reader, origin: ns.VolumeRecord) -> bool:
 def hold(change: Change, origin: ns.VolumeRecord, seed: bytes) -> None:
     """Stores the merge's progress, and blocks the origin's writers until the next step is due.
 
-    Its subtree lease is recalled at once, so no mount gets one, and it expires if the client stops.
+    The merge blocks them with a subtree lease, which it recalls at once. While the recall is
+    pending, no mount gets a lease, and the recall times out if the merge's client stops.
     """
     leases = WritableSubtreeLeases(change.writer, origin, change.appended_to)
     if not origin.merge.lease:

@@ -55,7 +55,6 @@ class Step:
 
     @property
     def is_over(self) -> bool:
-        """Whether the step has done enough work."""
         trees = self.clone, self.base.tree
         lookups = sum([tree.lookups * (1 + tree.rows.depth // 8) for tree in trees])
         return self.batch.work + lookups > _WORK_MAX
@@ -90,7 +89,8 @@ class Step:
                 yield progress.cursor, value
 
     def save(self) -> None:
-        """Writes the buffered rows, but not the staged record: it would replace the origin's."""
+        """Writes the buffered rows. It skips the staged volume record, which has the origin's id
+        and would overwrite the origin's record."""
         Editor.save(self._editor)
         self.base.save()
         catalog.put_volume(self.writer, self.base.volume)

@@ -76,7 +76,8 @@ def _hand_over(change: Change, after: ClusterMap, removed: int) -> None:
 def _close_gaps(
     change: Change, before: ClusterMap, without: ClusterMap, node_id: int
 ) -> ClusterMap:
-    """Returns the map `without` with the remaining owners shifted up, as pending moves.
+    """Returns the map `without`, with each group's remaining owners shifted into the gap that the
+    removed node left. The shifts become pending moves.
 
     A moving group that lost its only owner goes back to one of its holders. Its move would
     otherwise end with nobody pending, and the holders would be forgotten.

@@ -96,7 +96,8 @@ def _begin_recovery(change: Change, rollback: Rollback) -> None:
 
 
 def _approve_orphans(change: Change) -> None:
-    """Allows deleting the orphan chunks that exist now. A new epoch separates later ones."""
+    """Approves deleting the orphan chunks that exist now. It raises the epoch, so that chunks
+    written later can be told apart and are not covered."""
     record = recovery.recovery_of(change.reader)
     if record.is_recovering:
         raise FailedPrecondition(

@@ -112,7 +112,8 @@ def _replace_spaces(
 
 
 def relocate(change: Change, items: Iterable[Relocations.Item]) -> None:
-    """Records the pools in which lost slices were found, and re-encodes their owners again."""
+    """Records the pools in which lost slices were found, and restarts the re-encoding of their
+    volumes and topics."""
     writer, record = change.writer, recovery.recovery_of(change.reader)
     slices, sources = Slices(writer, change.now_ms, 0), dict[tuple[int, str], str]()
     for item in items if record.is_searching else ():

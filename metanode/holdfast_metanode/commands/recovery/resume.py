@@ -21,8 +21,8 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.recovery_pb2 import NodeKnowledge
 from holdfast_proto.streams_pb2 import TopicRecord
 
-# Counters skip one gap for each restore since the state was current. So a second restore of the
-# same backup also stays clear of what was issued after the first.
+# After a restore, each counter skips its gap once for every restore since the backup was taken. A
+# second restore of the same backup thus reuses no id that was issued after the first.
 _NAMESPACE_IDS_GAP = 10**9
 """This gap is smaller than the others, because a site's tag starts at bit 40 of an id."""
 _BACKUPS_GAP = 10**6
@@ -62,7 +62,7 @@ def resume(change: Change, known: NodeKnowledge) -> None:
 
 
 def _mark_keys(change: Change) -> None:
-    """Marks all access keys as restored. Timestamps cannot show this: time may be set back."""
+    """Flags all access keys as restored. Their timestamps cannot tell, as clocks can go back."""
     for row, value in list(change.writer.scan(tables.ACCESS_KEYS)):
         key = records.AccessKeyRecord.FromString(value)
         key.is_restored = True

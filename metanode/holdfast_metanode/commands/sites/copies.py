@@ -67,7 +67,8 @@ def free_id(reader: Reader, wire_id: int) -> int:
 
 
 def make_away(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) -> None:
-    """Stores an empty volume whose home is elsewhere. The caller handles old layers and usage."""
+    """Stores `volume` as an empty volume whose home is another site. The caller must release its
+    old layers and correct the tenant's usage."""
     writer = change.writer
     volume.home, volume.is_away = shared.sharing.home, True
     layers.set_base(writer, volume, 0)

@@ -90,7 +90,8 @@ def _entries_of(
 ) -> list[pb.DirectoryEntry]:
     """Returns the entries to merge, with withdrawals first because they free names.
 
-    A new site with a removed site's name is ignored until the volume's home has given it a copy.
+    If the peer is a new site that reuses the name of a removed one, its entry for a volume is
+    ignored until the volume's home has shared the volume with it.
     """
     if not purges.has_identities(change):
         return directory.entries[:SHARED_MAX]
@@ -134,7 +135,8 @@ def _note_purges(change: Change, shared: pb.SharedVolume, entry: pb.DirectoryEnt
 def _note_unlisted(
     change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume, directory: pb.Directory
 ) -> None:
-    """Drops a volume that its home no longer lists, but keeps a replica: it may be the last."""
+    """Drops a volume that its home no longer lists. A replica is kept, as it may be the last
+    copy."""
     if shared.is_handing_over:
         return
     if _was_restored(change, shared, directory) and _has_data(change, volume):
@@ -165,7 +167,7 @@ def _has_data(change: Change, volume: ns.VolumeRecord) -> bool:
 def _would_lose_newer_data(
     change: Change, volume: ns.VolumeRecord, entry: pb.DirectoryEntry
 ) -> bool:
-    """Returns whether an entry withdraws a replica that has what its home's backup lacked."""
+    """Returns whether an entry withdraws a replica whose data the home has lost in a restore."""
     name = records.local_site(change.reader).info.name
     is_withdrawn = name not in (entry.sharing.home, *entry.sharing.replicas)
     return (
@@ -182,7 +184,7 @@ def _is_replica_newer(change: Change, volume_id: int, entry: pb.DirectoryEntry) 
 
 
 def _keep_replica(change: Change, shared: pb.SharedVolume) -> None:
-    """Keeps a replica that its home has forgotten, and so no longer treats as its standby."""
+    """Keeps a replica that its restored home no longer knows, and ends its role as standby."""
     shared.problems[records.local_site(change.reader).info.name] = _KEPT
     shared.sharing.standby, shared.sharing.fence_ms = "", 0
     records.put_shared(change.writer, shared)
@@ -223,7 +225,7 @@ def _merge(
     ):
         shared.problems[local.info.name] = _HOMELESS
     is_independent = _is_independent(change, peer, entry, volume, shared)
-    # A promoted replica may have moved the home on since, so it need not be the home itself.
+    # A promoted replica may since have moved the home to a third site, and then names that site.
     has_moved_on = new.epoch > old.epoch and new.home != local.info.name
     may_claim = site in (*old.replicas, shared.guard, *shared.unconfirmed)
     may_claim |= shared.is_orphan and new.home == site and has_moved_on
@@ -262,7 +264,7 @@ def _is_independent(
 ) -> bool:
     """Returns whether an entry shows a promotion that must not replace the local volume.
 
-    Only a site that had a replica may replace it. A replica offered afterwards does not count.
+    A promotion replaces it only if the promoted site already had a replica at that time.
     """
     site, old = peer.info.name, shared.sharing
     if not purges.has_identities(change) or site == old.home:

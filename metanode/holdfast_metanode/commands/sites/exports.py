@@ -100,7 +100,8 @@ def _next_round(
     digest = digest_of(reader, volume, change.hot.level)
     if not (missing or is_final or export.base_digest != digest):
         return
-    # Limit the due snapshots, or a steady stream of new ones would starve the volume itself.
+    # Copy only the snapshots up to `due_revision` before the volume itself. Otherwise a steady
+    # stream of new snapshots would keep the volume from ever being copied.
     if export.HasField("due_revision"):
         due = [snapshot for snapshot in missing if snapshot.revision <= export.due_revision]
     elif has_identities(change):
@@ -115,7 +116,7 @@ def _next_round(
 
 
 def _end_round(writer: Writer, volume: ns.VolumeRecord, export: pb.Export, point: int) -> None:
-    """Ends a round. The replica's state becomes the next base, if this site still has it."""
+    """Ends a round. If the replica has stored it, its state becomes the base of the next round."""
     ended = export.round
     if ended.point and ended.point == point:
         release(writer, export.base_layer)

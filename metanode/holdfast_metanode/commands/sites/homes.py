@@ -198,7 +198,6 @@ def _step_down(
 def _activate(
     change: Change, away: ns.VolumeRecord, shared: pb.SharedVolume, replica: pb.Replica
 ) -> None:
-    """Turns a replica into the volume and its snapshots."""
     writer, head = change.writer, replica.head.record
     volume = _localized(head, away)
     volume.id, volume.home, volume.snapshots = away.id, shared.sharing.home, len(replica.snapshots)

@@ -66,7 +66,8 @@ def begin_import(change: Change, command: pb.SiteCommand) -> None:
 def is_newer(
     replica: pb.Replica, gaps: Iterable[ns.PositionGap], kept: Container[int] = ()
 ) -> bool:
-    """Returns whether a replica has data that its home lost in a restore, ignoring `kept`."""
+    """Returns whether a replica has data that its home lost in a restore. Snapshots whose ids are
+    in `kept` do not count."""
     dropped = [each for each in replica.snapshots if each.id not in kept]
     return any(
         gap.after < replica.head.record.position < gap.until
@@ -211,9 +212,10 @@ def commit_import(change: Change, command: pb.SiteCommand) -> None:
 
 
 def _kept_although_deleted(replica: pb.Replica, done: pb.Round) -> list[int]:
-    """Returns the newest deleted snapshots, one for each snapshot that the replica still lacks.
+    """Returns the snapshots to keep although the home has deleted them.
 
-    Keeping them ensures that snapshot rotation over a slow link does not leave it with none.
+    The newest are kept, one for each snapshot that the replica still lacks. Over a slow link, the
+    home's rotation of snapshots could otherwise leave the replica with none.
     """
     listed = set(done.snapshots)
     missing = listed - {done.record.id, *(snapshot.id for snapshot in replica.snapshots)}

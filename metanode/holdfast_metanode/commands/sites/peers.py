@@ -34,8 +34,9 @@ def init(change: Change, command: pb.SiteCommand) -> None:
             "its address and labels"
         )
     if purges.has_identities(change):
-        # A site at level 9 identifies a home only by its name and generation. With a new
-        # generation, it treats a rebuilt home as a restored one, and keeps its replicas.
+        # A peer at feature level 9 identifies a home only by its name and generation. A rebuilt
+        # site therefore starts with a new generation, so that the peer treats it as restored and
+        # keeps its replicas.
         command.init.first_generation = command.init.info.tag << 8
     records.put_local_site(change.writer, command.init)
 

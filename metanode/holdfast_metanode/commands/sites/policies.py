@@ -59,7 +59,8 @@ def adopt_rules(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume
 
 
 def _is_own(rule: ResidencyRule, local: pb.LocalSite) -> bool:
-    """Returns whether a rule comes from this site, and not from an earlier one of its name."""
+    """Returns whether a rule comes from this site, and not from an earlier site of the same
+    name."""
     is_same_cluster = local.first_generation in (0, rule.first_generation)
     return rule.tenant_site == local.info.name and is_same_cluster
 
@@ -115,7 +116,8 @@ def _restrict(
 
 
 def _add_replicas(change: Change, volume: ns.VolumeRecord, rules: list[ResidencyRule]) -> None:
-    """Adds the required replicas. None is a standby, so a lost link does not stop the home."""
+    """Adds the replicas that the rules require. It makes none of them a standby, so that the home
+    keeps serving if the link to a replica fails."""
     reader = change.reader
     for peer in records.peers(reader):
         site = peer.info.name

@@ -51,7 +51,7 @@ def propagating(change: Change, ledger: Ledger) -> Iterator[None]:
 
 
 def _changed_volumes(ledger: Ledger) -> Iterator[tuple[ns.VolumeRecord, ns.VolumeRecord]]:
-    """Yields the old and the new record of each changed volume that stays shared from here."""
+    """Yields the old and new record of each visibly changed volume whose home remains this site."""
     for volume_id, data in ledger.written_volumes.items():
         before = ns.VolumeRecord.FromString(data or b"")
         if before.home and not before.is_away:

@@ -25,7 +25,7 @@ def has_identities(change: Change) -> bool:
 def add_purge(
     change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume, purge: pb.Purge
 ) -> None:
-    """Stores a purge, with a sharing that does not include its site."""
+    """Stores a purge. The sharing in the stored record omits the site that must delete its copy."""
     purge.tenant_number = volume.tenant_number
     purge.entry.CopyFrom(entry_of(change, volume, shared, purge.site))
     for names in (purge.entry.sharing.sites, purge.entry.sharing.replicas):
@@ -57,7 +57,7 @@ def keep_rules(change: Change, volume: ns.VolumeRecord) -> None:
 
 
 def lost_purges(reader: Reader, site: str, volume_id: int = 0) -> list[pb.Purge]:
-    """Returns the purges, of one volume or of all, at removed sites of one name."""
+    """Returns the purges that wait for a removed site named `site`, for one volume or for all."""
     named = [purge for purge in records.purges(reader, volume_id) if purge.site == site]
     return [purge for purge in named if not records.can_be_confirmed(reader, purge)]
 

@@ -78,7 +78,8 @@ def unshare(change: Change, command: pb.SiteCommand) -> None:
 
 
 def _note_discarded(change: Change, shared: pb.SharedVolume, site: str) -> None:
-    """Records a user's unshare, which alone may drop a replica newer than its restored home."""
+    """Records that a user has withdrawn the replica at `site`. A replica that is newer than its
+    restored home is dropped only on such an explicit request."""
     is_restored = purges.has_identities(change) and _volume(change, shared).gaps
     if is_restored and site in shared.sharing.replicas:
         shared.discarded.append(site)
@@ -96,8 +97,9 @@ def withdraw(
 ) -> None:
     """Withdraws a site's replica, or the whole volume. The site purges it when it learns this.
 
-    Until then, a standby, or a replica that a restarted home waits for, still fences the home,
-    unless `force` asserts that it will never be promoted.
+    Until then, the home still needs confirmation from that site to serve, if the site is the
+    standby or the home has restarted. `force` ends this: it asserts that the site is never
+    promoted.
     """
     sharing = shared.sharing
     has_copy = purges.has_identities(change) and may_have(change, shared, site)

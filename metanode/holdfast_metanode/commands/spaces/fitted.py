@@ -1,4 +1,5 @@
-"""The hidden spaces of the fitted size classes, which pools and caches of sites have at level 9.
+"""The hidden spaces of the fitted size classes. From feature level 9 on, pools and the caches of
+sites have these in addition to the standard classes.
 
 Records of volumes and topics list only the standard classes, because clients of 0.2.0 take the last
 space of that list for the one with the largest chunks.

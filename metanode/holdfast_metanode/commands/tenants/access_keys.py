@@ -74,7 +74,8 @@ def _count_issued(change: Change, role: records.AccessKeyRecord) -> None:
 
 
 def _count(change: Change, source: records.AccessKeyRecord, period_ms: int, limit: int) -> bool:
-    """Counts a new key against its source, and returns False if that has reached its limit."""
+    """Counts a new key against its parent key or role. Returns False if the period's limit is
+    hit."""
     period = change.now_ms // period_ms
     count = source.derived_keys if source.derived_period == period else 0
     if count >= limit:
@@ -93,7 +94,7 @@ def revoke_access_key(change: Change, operation: records.RevokeAccessKeyCommand)
         key = access.find_access_key(change.reader, operation.id)
     if key is None or key.tenant_number != tenant.number or key.HasField("trust"):
         raise NotFound(f"tenant {tenant.name!r} has no access key {shortened(operation.id)}")
-    # Keep the record, to block a new derivation or renewal.
+    # Keep the record of a derived key or a role's key, so that it cannot be issued again.
     if key.info.parent or key.info.subject:
         key.is_revoked = True
         access.put_access_key(change.writer, key)

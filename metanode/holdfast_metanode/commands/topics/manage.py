@@ -119,7 +119,7 @@ def delete(change: Change, command: records.TopicCommand) -> records.Result:
     topic, writer = _open(change, command, Action.MANAGE), change.writer
     default_audit = change.tenant_of_number(topic.tenant_number).default_audit
     if strictness(topic.audit) > strictness(default_audit):
-        # A new topic of this name would start at the tenant's lower default audit level.
+        # An access key could otherwise lower the audit level by creating the topic again.
         change.caller_of(command.principal).require_tenant_key("deleting an audited topic")
     topic_tables.end_table(change, topic)
     writer.delete(tables.u64_key(tables.TOPICS, topic.id))

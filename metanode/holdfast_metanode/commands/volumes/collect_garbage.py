@@ -92,7 +92,8 @@ def _forget_slices(change: Change, slices: Slices, command: records.CollectGarba
 
 
 def _index_layers(change: Change, layer: int, is_store_full: bool, budget: int) -> int:
-    """Indexes the layers beneath `layer`. Without room, that waits for a snapshot or clone."""
+    """Indexes the layers beneath `layer`. If the store or the tenant's quota is full, it drops the
+    work from the queue, and the next snapshot or clone queues it again."""
     tenant_number = tenant_of_layer(change.reader, layer)
     try:
         has_room = not is_store_full and not change.allowance(tenant_number).is_full()
@@ -117,9 +118,10 @@ def _resume_orphans(change: Change) -> None:
 
 
 def _must_pause(change: Change, editor: VolumeEditor) -> bool:
-    """Returns whether an overdrawn tenant's orphan sweep must pause, because it would add rows.
+    """Returns whether the orphan sweep must pause, because its tenant is over quota.
 
-    It adds rows in a volume with frozen layers, or with versions until the tenant deletes those.
+    The sweep pauses only where it would add rows: in a volume with frozen layers, or in one with
+    old versions, until the tenant deletes those.
     """
     if not change.allowance(editor.volume.tenant_number).is_overdrawn():
         return False

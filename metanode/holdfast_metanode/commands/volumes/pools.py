@@ -66,7 +66,8 @@ def space_terms(
 
 
 def remove_unused_pools(change: Change, tenant_number: int, *, with_garbage: bool = False) -> None:
-    """Removes a tenant's pools that no volume uses and that hold no slices, or only garbage."""
+    """Removes a tenant's unused pools that are empty. `with_garbage` also removes non-empty
+    ones."""
     for key, value in list(change.reader.scan(catalog.pool_key(tenant_number, ""))):
         pool = records.PoolRecord.FromString(value)
         if not pool.volumes and (with_garbage or not pool.slices):

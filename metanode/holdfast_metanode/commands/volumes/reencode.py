@@ -95,7 +95,8 @@ def _check_room(change: Change, owner: SliceOwner, new: Redundancy, room_bytes: 
 
 
 def _has_relative_in(change: Change, owner: SliceOwner, redundancy: str) -> bool:
-    """Returns whether a clone, sibling or origin uses that pool, which may then have the data."""
+    """Returns whether a clone, sibling or origin of `owner` has the redundancy `redundancy`. If so,
+    the shared slices may already be in that pool."""
     if not isinstance(owner, ns.VolumeRecord):
         return False
     family = {owner.name, owner.origin.partition("@")[0]} - {""}

@@ -34,7 +34,8 @@ def managed_volume(change: Change, command: records.VolumeCommand) -> ns.VolumeR
 
 
 def is_bound(change: Change, caller: Caller) -> bool:
-    """Returns whether the caller is an access key that the level binds to quotas and auditing."""
+    """Returns whether the caller is an access key, and the feature level restricts how such keys
+    may change quotas and audit levels."""
     return caller.key is not None and change.cluster().level >= levels.RECOVERY
 
 
@@ -86,8 +87,9 @@ def draft_volume(
 ) -> ns.VolumeRecord:
     """Returns the record of a new volume, without storing it.
 
-    A clone inherits the audit level of `source`. If an access key creates the volume, it also gets
-    the quotas of `source`, and the limits of a volume of its name that an access key deleted.
+    A clone inherits the audit level of `source`. A volume that an access key creates also inherits
+    the quotas of `source`. If an access key deleted a volume of the same name, its limits apply
+    too.
     """
     check_volume_name("volume", name)
     caller.require_volume(name, Action.MANAGE)

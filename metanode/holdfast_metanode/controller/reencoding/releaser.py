@@ -29,8 +29,8 @@ _SLICES_PER_ROUND = 1 << 18
 """Bounds the memory of a round. It is large, since a round may read all rows of a tenant."""
 _SLICES_PER_PAGE = 500
 _CHANGING = "changing"
-"""The pseudo-pool of a volume or topic that is being re-encoded. Its slices keep all their
-copies, for clients of 0.2.0, unless the re-encoding needs the space."""
+"""A placeholder pool name for a volume or topic that is being re-encoded. Its slices keep all their
+copies, which clients of 0.2.0 may still read, unless the re-encoding needs the space."""
 
 
 class Releaser:
@@ -48,7 +48,8 @@ class Releaser:
         tenant_number, candidates = await self._candidates()
         if not candidates:
             return None
-        # The candidates were read first, so a reference that these rows miss has raised `links`.
+        # The candidates were read before these rows. If the rows miss a new reference to a slice,
+        # its `links` count has changed since, and the command does not release the copy.
         users = await asyncio.to_thread(
             self._rows_by_pool, tenant_number, self._member.detector.loads()
         )
@@ -77,7 +78,8 @@ class Releaser:
         for first in range(0, len(items), _SLICES_PER_PAGE):
             command = ReleaseCopies(grace_ms=grace_ms, items=items[first:][:_SLICES_PER_PAGE])
             await self._member.proposer.propose(records.Command(release_copies=command))
-        # Rest longer after a round without releases, since copies that clones need keep coming up.
+        # Rest longer if nothing was released. Copies that clones still need remain candidates, so
+        # the same fruitless round would otherwise repeat at once.
         rest_s = 0 if items else 10 * (time.monotonic() - began_s)
         return min(max(0.5, rest_s), self._member.config.scan.interval_s)
 

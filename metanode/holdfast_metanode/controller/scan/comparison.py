@@ -101,7 +101,8 @@ class Comparison:
         return self._found
 
     def _expect(self, groups: range) -> tuple[range, Heads, Heads]:
-        """Returns the leading groups that fit into memory, and their known and required heads."""
+        """Returns the first groups of `groups` whose chunks fit into memory, the heads of all their
+        chunks in the slice table, and the heads of those that must exist."""
         none = np.zeros(0, np.uint64)
         known, required, count = [none], [none], 0
         for chunks in self._walk():
@@ -213,7 +214,7 @@ def stored_bytes(spaces: dict[int, SpaceSpec], blocks: Counted) -> int:
     """Returns the size of all copies and shards of blocks."""
     total = 0
     for number in np.unique(blocks["space"]).tolist():
-        # A listed block with no part on its holders has one on some other node.
+        # A listed block exists somewhere, so count one part even if its holders have none.
         spec, parts = spaces[number], blocks["parts"][blocks["space"] == number].clip(1)
         total += int(parts.sum()) * spec.redundancy.chunk_bytes(spec.block_bytes)
     return total

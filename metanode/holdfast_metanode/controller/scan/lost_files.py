@@ -43,7 +43,7 @@ class LostFiles:
         """`lost` has, for each damaged slice, a bit for each of its lost chunks."""
         self._pages, self._lost, self._result = pages, lost, result
         self._damaged: dict[int, set[bytes]] = defaultdict(set)
-        """The keys of the inodes that refer to lost chunks, by the number of their rows."""
+        """The keys of the inodes that refer to lost chunks, by the layer that stores them."""
 
     def run(self) -> None:
         """Searches volumes, topics and the audit archive. It blocks its thread."""
@@ -65,7 +65,8 @@ class LostFiles:
                 self._search_segment(key[:5], AuditSegment.FromString(value))
 
     def _search_segment(self, log: bytes, segment: AuditSegment) -> None:
-        """Notes a lost audit segment, apart from files, as nobody can rewrite or delete it."""
+        """Reports an audit segment if it is lost. It is counted separately from lost files, because
+        nobody can rewrite or delete it."""
         if segment.slice not in self._lost:
             return
         self._result.summary.lost_audit_segments += 1

@@ -33,7 +33,8 @@ _LOG = structlog.get_logger("controller")
 _KEYS_PER_CALL = 2048
 _EXPLAINED_MIN, _EXPLAINED_MAX = 16, 4096
 _CHUNKS_PER_EXPLAINED = 1000
-"""One whole orphan is tolerated per this many chunks in use, within the two bounds above."""
+"""A scan tolerates one whole orphan per this many chunks in use. The resulting number is clamped to
+the range from `_EXPLAINED_MIN` to `_EXPLAINED_MAX`."""
 
 Open = Callable[[Differences, int], tuple[Chunks, SpaceAccess]]
 """Opens a client for the space with the given number."""
@@ -54,7 +55,7 @@ class Orphans:
         self._is_held = False
 
     def forget(self) -> None:
-        """Makes every orphan wait for two further scans."""
+        """Forgets the known orphans, so that none is deleted until two more scans have found it."""
         self._seen, self._is_held = np.zeros(0, COUNTED), False
 
     @property

@@ -16,7 +16,7 @@ _Value = TypeVar("_Value")
 
 @dataclass(frozen=True, slots=True)
 class Pages:
-    """Reads rows in pages. It sees every row that exists throughout, and perhaps others."""
+    """Reads rows in pages. It may miss rows that are added or deleted during the read."""
 
     machine: StateMachine
     pause: Callable[[], None]

@@ -58,7 +58,6 @@ class Scanner:
         self._due_s, self._retries = 0.0, 0
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
         await self._member.jobs.repeat("scan", self._look, _LOOK_S)
 
     async def _look(self) -> None:

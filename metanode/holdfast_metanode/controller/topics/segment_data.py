@@ -60,7 +60,6 @@ class Upload:
         return piece
 
     def shape(self, slice_id: bytes) -> ns.SliceShape:
-        """Returns the size class and the number of chunks of one of the new slices."""
         length = len(self.data[slice_id])
         size_class = size_class_for(length, len(self.spaces), self.fitted_to)
         return ns.SliceShape(size_class=size_class, chunks=chunks_for(length, size_class))

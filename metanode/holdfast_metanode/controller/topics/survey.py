@@ -27,7 +27,6 @@ class Survey:
         """The end of the cleanable segments."""
 
     def add(self, segments: Iterable[pb.Segment]) -> None:
-        """Adds the next segments to the totals."""
         settings = self._settings
         for segment in segments:
             if segment.end_offset <= self._partition.compacted_offset:
@@ -58,7 +57,6 @@ class Survey:
 
     @property
     def is_due(self) -> bool:
-        """Whether a pass should run now."""
         total = self._clean_bytes + self._cleanable_bytes
         ratio = self._settings.min_cleanable_dirty_ratio
         return self._due_ms <= self._now_ms or self._cleanable_bytes >= max(1, ratio * total)

@@ -36,7 +36,7 @@ _BATCHES = (ns.ReadBatch, ns.WriteBatch)
 _READS = (ns.ReadBatch, streams_pb2.FetchRequest)
 """Reads may wait long for changes, so they pass only the `ReadGate`, not the fair gate."""
 _ENTRIES_PER_OPERATION = 32
-"""So many entries of a listing count as one more operation."""
+"""A listing counts as one more operation for each this many entries."""
 _SMALL_REPLY_BYTES = 512
 """A reply of this size cannot hold `_ENTRIES_PER_OPERATION` entries, and is not examined."""
 _UNKNOWN_CALLERS = 0
@@ -54,11 +54,11 @@ _UNAUDITED_KNOWN_MAX = 64
 _APPEND_RECORDS = ns.WriteOperation.APPEND_RECORDS
 _NEVER_REFUSED = ("RevokeAccessKey", "DeleteRole", "DeleteVolume", "DeleteTopic", "DeleteSpace")
 """Calls that are admitted even if the audit log is full, because they stop a flood or free flash.
-Each needs an earlier call that can be refused."""
+They cannot flood the log, as each undoes an earlier call that could have been refused."""
 
 
 def schedule_calls(service: ServiceDescriptor, servicer: object, member: MemberContext) -> None:
-    """Wraps the unary handlers of `servicer`, so that a new RPC cannot be forgotten."""
+    """Wraps every unary handler of `servicer` in `scheduled`, so that no new RPC bypasses it."""
     for method in service.methods:
         handler = getattr(servicer, method.name)
         if not method.server_streaming:
