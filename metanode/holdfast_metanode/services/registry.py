@@ -57,7 +57,6 @@ _SERVICERS: dict[str, Callable[[MemberContext], object]] = {
 _DESCRIPTORS = {name: Default().FindServiceByName(f"holdfast.v1.{name}") for name in _SERVICERS}
 """The descriptor of each service, which its servicer's module has registered on import."""
 SERVICES = tuple(service.full_name for service in _DESCRIPTORS.values())
-"""Full names of this project's services."""
 _SCHEDULED = ("Tenancy", "Namespace", "Streams", "Triggers", "TenantAudit", "Roles")
 """The services that pass the tenants' scheduler. Operators and daemons bypass it."""
 

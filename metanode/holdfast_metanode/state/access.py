@@ -143,7 +143,6 @@ class Caller:
 
     @property
     def principal(self) -> records.Principal:
-        """The caller in the form that commands carry."""
         if self.site:
             return records.Principal(
                 tenant_number=self.tenant_number,
@@ -184,7 +183,8 @@ class Caller:
         return any(map(covers_everything, self._granting(Action.READ)))
 
     def may_move_chunks(self, action: Action | None = None) -> bool:
-        """Returns whether the key needs `action` on the chunks of any volume or topic."""
+        """Returns whether the key may do something in a volume or topic that takes `action` on
+        chunks."""
         return any(
             (rights.has_volumes(rule) and grants(rule, _ON_FILES.get(action, action)))
             or (rights.has_topics(rule) and grants(rule, action))
@@ -200,7 +200,6 @@ class Caller:
             raise PermissionDenied(f"{what} needs the tenant's own API key, not an access key")
 
     def require_audit_reader(self) -> None:
-        """Raises PermissionDenied unless the key may read the tenant's audit log."""
         if self.site or not list(self._granting(Action.AUDIT)):
             raise self._denied("read the audit log")
 
@@ -213,7 +212,6 @@ class Caller:
         )
 
     def require_space(self, name: str, action: Action | None = None) -> None:
-        """Raises PermissionDenied unless the key covers a space and permits `action` on it."""
         if not self.covers_space(name, action):
             raise self._denied(f"{action or 'use'} space {shortened(name)}")
 
@@ -241,7 +239,6 @@ class Caller:
         return sorted({name for rule in rules for name in rule.topics})
 
     def require_topic(self, name: str, action: Action | None = None) -> None:
-        """Raises PermissionDenied unless the key covers a topic and permits `action` on it."""
         if not self.covers_topic(name, action):
             raise self._denied(f"{action or 'use'} topic {shortened(name)}")
 
@@ -256,7 +253,6 @@ class Caller:
         )
 
     def require_group(self, name: str) -> None:
-        """Raises PermissionDenied unless the key may use a consumer group."""
         if not self.covers_group(name):
             raise self._denied(f"use group {shortened(name)}", reason=Reason.GROUP_DENIED)
 
@@ -284,7 +280,6 @@ class Caller:
         return volume.tenant_number == self.tenant_number and self.covers_volume(volume.name)
 
     def rights_in(self, name: str) -> VolumeRights:
-        """Returns what the key may do in a volume or snapshot."""
         return self._rights_of(self._rules_on(name.partition("@")[0]))
 
     def rights_in_id(self, reader: Reader, volume_id: int) -> VolumeRights:
@@ -294,7 +289,7 @@ class Caller:
             if len(self._rights) >= _VOLUMES_KEPT_MAX:
                 self._rights.clear()
             if self.key is None or not self.key.scope.rules:
-                # Leave the check of the volume to `open_volume`, to fail as older members do.
+                # `open_volume` checks the volume later, so that the error matches older members'.
                 found = self._rights_of(self._rules)
             else:
                 found = self.rights_in(self._own_volume(reader, volume_id).name)

@@ -38,7 +38,8 @@ class Change(StateView):
         self.now_ms = now_ms
         """The command's Unix time, which is never earlier than that of the previous command."""
         self.is_result_plain = False
-        """Whether the result is known to have no error, whose wording may differ by release."""
+        """Whether the result is known to contain no error. Error texts may differ between
+        releases."""
         self.is_audited = True
         """Whether to write an audit record. An operation that changes nothing may clear it."""
         self.audit_note = ""
@@ -110,7 +111,6 @@ class Change(StateView):
         self.touch_view()
 
     def put_tenant(self, record: records.TenantRecord) -> None:
-        """Creates or replaces a tenant."""
         number = record.number.to_bytes(4, "big")
         self.writer.put(tables.TENANTS + number, record.SerializeToString())
         self.writer.put(tables.TENANT_NAMES + record.name.encode(), number)
@@ -123,14 +123,12 @@ class Change(StateView):
     def put_space(
         self, tenant_number: int, name: str, number: int, record: records.SpaceRecord
     ) -> None:
-        """Creates a space."""
         key = number.to_bytes(4, "big")
         self.writer.put(tables.SPACES + key, record.SerializeToString())
         if not record.hidden:
             self.writer.put(tables.space_name_key(tenant_number, name), key)
 
     def delete_space(self, tenant_number: int, name: str, number: int) -> None:
-        """Removes a space."""
         self.writer.delete(tables.u32_key(tables.SPACES, number))
         name_key = tables.space_name_key(tenant_number, name)
         # A hidden space may have the name of a visible one.
@@ -142,12 +140,10 @@ class Change(StateView):
         self.writer.put(tables.u32_key(tables.MOVES, group), record.SerializeToString())
 
     def delete_moves(self, groups: Iterable[int]) -> None:
-        """Deletes the move records of these groups."""
         for group in groups:
             self.writer.delete(tables.u32_key(tables.MOVES, group))
 
     def put_member(self, record: records.RegisterMember) -> None:
-        """Creates or replaces a member's record."""
         self.writer.put(tables.u64_key(tables.MEMBERS, record.id), record.SerializeToString())
 
     def retire_member(self, member_id: int) -> None:

@@ -51,7 +51,6 @@ class DurableDemandCache:
         )
 
     def of(self, view: StateView) -> DurableDemand:
-        """Returns the demand of the spaces in `view`."""
         counters = view.counters()
         if not counters.durable_spaces:
             return DurableDemand()

@@ -15,7 +15,8 @@ _REPLACED_MAX = 64
 
 
 def describe_flash(reader: Reader, incarnation: int, reply: JoinReply) -> None:
-    """Tells a joining node what the cluster knows of its flash, and of the others' losses."""
+    """Fills in a join reply with what is recorded of the node's flash, and with whether other nodes
+    have had corruption or replaced their flash."""
     own = _stored(reader, reply.id)
     marks = (FlashMark.FromString(value) for _, value in reader.scan(tables.FLASH_MARKS))
     others = [mark for mark in marks if mark.node != reply.id]
@@ -23,7 +24,8 @@ def describe_flash(reader: Reader, incarnation: int, reply: JoinReply) -> None:
     reply.flash_was_replaced = incarnation in own.replaced
     reply.flash_is_incomplete = own.is_incomplete or own.incarnation not in (0, incarnation)
     reply.others_were_replaced = reply.flash_was_replaced and any(it.replaced for it in others)
-    # Assume corruption after a restore: it loses reports, which a down node cannot repeat.
+    # After a restore, assume that other nodes had corruption. The restore may have lost such a
+    # report, and a node that is down cannot send it again.
     was_restored = bool(recovery_of(reader).generation)
     reply.others_had_corruption = was_restored or any(it.had_corruption for it in others)
 

@@ -40,7 +40,6 @@ class HotRecords:
 
     @cached_property
     def has_several_tenants(self) -> bool:
-        """Whether tenants must share the metadata store."""
         return self._view.counters().tenants > 1
 
     def tenant(self, number: int) -> records.TenantRecord:

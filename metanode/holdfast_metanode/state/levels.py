@@ -11,7 +11,7 @@ HANDOVER = 2
 SHARDS = 3
 """Adds erasure-coded spaces and more owners per group. `previous` keeps each owner's position."""
 DURABLE = 4
-"""Adds durable spaces. Nodes say whether they store them, and `previous` keeps out nodes."""
+"""Adds durable spaces. Nodes say whether they store them, and `previous` can list out nodes."""
 SPLIT_MOVES = 5
 """Moves restart when groups are split, so that reports under the old numbers do not count."""
 QUOTAS_AND_KEY_ROTATION = 6

@@ -77,7 +77,6 @@ class VolumeRights:
         return any(it.startswith(prefix) or prefix.startswith(it) for it in self.prefixes(action))
 
     def may_stat(self, path: str) -> bool:
-        """Returns whether the key may see the attributes of `path`."""
         return self.allows(Action.READ, path) or self.allows(Action.LIST, path)
 
     def inherits_read(self, path: str) -> bool:
@@ -102,7 +101,6 @@ class VolumeRights:
         raise self._denied(f"{PART_OF.get(lacking, lacking)} {shortened(path)}")
 
     def refusal(self, what: str) -> PermissionDenied:
-        """Returns the error that says that the key may not do `what`."""
         return self._denied(what)
 
     def must_keep_history(self, path: str = "") -> bool:

@@ -26,12 +26,10 @@ class MapCache:
         self._newest: ClusterMap | None = None
 
     def find(self, epoch: int) -> ClusterMap | None:
-        """Returns the map of `epoch`, if it is the one that is kept."""
         found = self._newest
         return found if found is not None and found.epoch == epoch else None
 
     def keep(self, value: ClusterMap) -> None:
-        """Caches a map that was just made or decoded."""
         self._newest = value
 
     def clear(self) -> None:
@@ -92,7 +90,6 @@ class StateView:
     # ------------------------------------------------------------------------ tenants, spaces
 
     def tenant_number(self, name: str) -> int | None:
-        """Returns the number of a tenant, or None."""
         data = self.reader.get(tables.TENANT_NAMES + name.encode())
         return None if data is None else int.from_bytes(data, "big")
 
@@ -118,7 +115,6 @@ class StateView:
             yield records.TenantRecord.FromString(data)
 
     def find_space(self, tenant_number: int, name: str) -> records.SpaceRecord | None:
-        """Returns a tenant's space by its name, or None."""
         number = self.reader.get(tables.space_name_key(tenant_number, name))
         if number is None:
             return None
@@ -177,7 +173,6 @@ class StateView:
         return [records.RegisterMember.FromString(data) for _, data in found]
 
     def former_members(self) -> frozenset[int]:
-        """Returns the ids of the members that were removed."""
         found = self.reader.scan(tables.FORMER_MEMBERS)
         return frozenset(tables.u64_of(key) for key, _ in found)
 

@@ -50,7 +50,6 @@ class Checkpoints:
 
     @property
     def path(self) -> Path:
-        """The folder of the newest checkpoint."""
         return self._folder / f"{_CHECKPOINT}{self.index}"
 
     def _intact_sha256(self) -> bytes | None:

@@ -78,7 +78,6 @@ class Checkpoint:
     index: int
     term: int
     length_bytes: int
-    """The length of the checkpoint's content."""
     sha256: bytes
     """The SHA-256 of the data key followed by the content. Including the key makes a release
     without encryption refuse an encrypted checkpoint."""
@@ -185,5 +184,4 @@ class Savepoint(Generic[_State]):
             self.undo()
 
     def undo(self) -> None:
-        """Returns to the saved state."""
         self._restore(self._state)

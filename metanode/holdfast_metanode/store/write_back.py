@@ -32,7 +32,6 @@ class WriteBack:
         self._checksum_sum = self._fingerprint_sum = 0
 
     def begin(self, view: View) -> None:
-        """Starts to write in the transaction of `view`."""
         self._view = view
         self._cache.begin(view.find, view.cursor if self._data_key is None else None)
         try:

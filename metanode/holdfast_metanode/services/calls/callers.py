@@ -21,7 +21,8 @@ from holdfast_proto import command_pb2 as records
 SITE_GATEWAY = "site-gateway"
 """The actor of the site gateway's own calls, with which it moves a tenant's chunks."""
 _SEARCHED_TENANTS_MAX = 256
-"""A tenant's own key does not name its tenant, so without a name it is tried against each."""
+"""The most tenants that an API key is tried against. The key does not identify its tenant, so if
+the call names no tenant, each one is tried."""
 ADMITTED_CALLER: ContextVar[tuple[records.TenantRecord, Caller] | None] = ContextVar(
     "admitted_caller", default=None
 )

@@ -79,7 +79,6 @@ class Route:
     """One method of a service."""
 
     path: str
-    """The method's full name, such as `/holdfast.v1.Namespace/Read`."""
     service: str
     name: str
     operation: str
@@ -93,7 +92,6 @@ class Route:
 
     @classmethod
     def of(cls, method: MethodDescriptor, servicer: object) -> Route:
-        """Returns the route to a servicer's handler of `method`."""
         handler, service = getattr(servicer, method.name), method.containing_service
         fields = method.input_type.fields_by_name
         return cls(
@@ -130,7 +128,6 @@ class Dispatcher:
         self._replays = ReplayCache(monotonic_s=lambda: member.clock.monotonic_ms() // 1000)
 
     async def call(self, route: Route, body: bytes, connection: Connection) -> bytes:
-        """Runs a unary call."""
         started_s, code = time.monotonic(), _CANCELLED
         call, target = _begin(connection), None
         try:
@@ -156,9 +153,9 @@ class Dispatcher:
             self._metrics.observe(route.operation, code, time.monotonic() - started_s)
 
     def begin(self, route: Route, body: bytes, connection: Connection) -> AuditCall:
-        """Starts a unary call without an audit rule, which the caller runs itself.
+        """Authenticates a unary call that has no audit rule, and that the caller then runs itself.
 
-        `end` must follow, unless the call is given to `call` after all.
+        The caller must then call `end`, unless it passes the request to `call` instead.
         """
         self._check(route, call := _begin(connection), body)
         return call
@@ -180,7 +177,6 @@ class Dispatcher:
     async def stream(
         self, route: Route, body: bytes, connection: Connection
     ) -> AsyncGenerator[bytes]:
-        """Runs a call that has a stream of responses."""
         call = _begin(connection)
         try:
             self._check(route, call, body)
@@ -193,7 +189,6 @@ class Dispatcher:
     async def receive(
         self, route: Route, bodies: AsyncIterator[bytes], connection: Connection
     ) -> bytes:
-        """Runs a call that has a stream of requests."""
         call = _begin(connection)
         try:
             self._check(route, call, None)
@@ -324,7 +319,7 @@ def _act(route: Route, rule: AuditRule, request: Any) -> AuditRecord:
     elif route.service == "Admin":
         act.tenant = getattr(request, "tenant", "") or getattr(request, "name", "")
     elif route.service == "TokenExchange":
-        # Any field of an unauthenticated request may hold a secret, so the service adds them later.
+        # An unauthenticated request may have a secret in any field. The service adds details later.
         act.tenant, act.detail = request.tenant, ""
     elif route.service == "SiteAdmin":
         act.tenant, act.volume = request.tenant, cleaned(getattr(request, "volume", ""))

@@ -62,8 +62,8 @@ async def store_reads(
 ) -> None:
     """Stores the audit records of a read, unless an earlier attempt did. Raises NotLeader, Busy.
 
-    A client could reuse a sequence number to hide a different read. The command's sequence
-    therefore ends with a keyed hash of the records, and of what the response discloses beyond them.
+    A client could reuse a sequence number to make a different read look like a retry. The command's
+    sequence number therefore includes a keyed hash of the records and of `disclosed`.
     """
     member.require_leader()
     append = AppendAudit(records=found)

@@ -20,7 +20,8 @@ _REPORTED_NAMES = ("action", "protocol", "address", "volume")
 
 
 def claim(record: audit.AuditRecord, tenant: str, key_id: str) -> None:
-    """Notes who an unauthenticated caller claims to be. Anything but a key's id may be a secret."""
+    """Records who an unauthenticated caller claims to be. `key_id` is dropped unless it has the
+    form of a key id, because it could be a secret."""
     record.tenant = tenant[: LIMITS.name_bytes_max]
     record.key = key_id if KEY_ID.fullmatch(key_id) else ""
     record.actor = "unauthenticated"

@@ -44,7 +44,6 @@ from holdfast_proto import namespace_pb2 as ns
 
 WRITE = "/holdfast.v1.Namespace/Write"
 _SWEEP_S = 0.05
-"""How often deadlines are checked."""
 _HELD_S_MAX = 0.25
 """The longest time that a stuck round, as on a partitioned leader, delays the next one."""
 
@@ -106,11 +105,9 @@ class WriteQueue:
 
     @property
     def is_idle(self) -> bool:
-        """Whether every call has had its response."""
         return not (self._arrived or self._admitted)
 
     def add(self, origin: Origin, body: bytes) -> None:
-        """Queues a call of the method `WRITE`."""
         self._arrived.append(_Write(origin, body))
         if not self._in_flight:
             self._schedule()
@@ -123,7 +120,8 @@ class WriteQueue:
             self._loop.call_soon(self._round, context=self._context)
 
     def _round(self) -> None:
-        """Runs a round. New calls queue before old ones leave, so that all compete fairly."""
+        """Runs a round. It admits new calls before it releases finished ones, so that the new calls
+        compete fairly for the freed places."""
         ended, self._ended = self._ended, []
         begins, self._is_overdue = self._is_overdue or not self._in_flight, False
         try:
@@ -219,7 +217,7 @@ class WriteQueue:
     # ------------------------------------------------------------------------ responses
 
     def _end(self, write: _Write, outcome: bytes | HoldfastError) -> None:
-        if write.is_proposed:  # A write that has timed out is no longer proposed.
+        if write.is_proposed:  # `is_proposed` is already False if the write has timed out.
             write.is_proposed, write.due_s = False, math.inf
             self._in_flight -= 1
             self._ended.append((write, outcome))

@@ -60,7 +60,8 @@ class MembershipService(MembershipServicer):
         self._check_tls(request.tcp_address)
         if request.is_id_from_flash:
             self._check_not_running(request)
-        # Commit flash marks first: the reply needs them, and the join drops the last heartbeat.
+        # Commit the reported flash marks first. The reply is built from the committed marks, and
+        # the join discards the node's last heartbeat, which may hold a newer mark.
         await log_reported_marks(member)
         command = records.Command(
             join_node=records.JoinNode(
@@ -73,7 +74,7 @@ class MembershipService(MembershipServicer):
                 rack=request.rack,
                 weight=whole_weight(request.weight) or 1,
                 capacity_bytes=request.capacity_bytes,
-                # Below that level, a later heartbeat makes the node join again.
+                # Once the cluster reaches that level, a heartbeat makes the node join again.
                 takes_durable=request.takes_durable and level >= levels.DURABLE,
             )
         )
@@ -93,7 +94,8 @@ class MembershipService(MembershipServicer):
         return reply
 
     def _hear_witness(self, witness: Witness) -> None:
-        """Raises NotLeader on a follower, after noting the log position that the node saw."""
+        """On a follower, passes the log position that the node saw to the guard, and raises
+        NotLeader."""
         if not self._member.leads():
             self._member.host.guard.hear_witness(witness)
         self._member.require_leader()

@@ -33,9 +33,10 @@ def _durable_spaces(view: StateView) -> Iterator[SpaceSpec]:
 
 
 async def check_enough_remain(member: MemberContext, node_id: int) -> None:
-    """Raises FailedPrecondition unless each owner of a durable block has a node to hand over to.
+    """Raises FailedPrecondition if too few nodes would remain for the owners of durable blocks.
 
-    Empty pools that are in the way are removed. The audit archive follows the cluster's size.
+    Empty pools that need too many nodes are removed. The audit archive does not count, because its
+    redundancy is lowered as the cluster shrinks.
     """
     is_current = member.has_level(levels.DISK_FAULTS)
     with member.machine.view() as view:
@@ -122,7 +123,7 @@ def _without(cluster_map: ClusterMap, hosts: Collection[str], lacking: set[int])
 
 
 def _lacks_moved(cluster_map: ClusterMap, redundancy: Redundancy) -> bool:
-    """Whether the previous owners, on which moving groups rely, are too few to read."""
+    """Whether some group has too few running owners from before its move to serve a read."""
     before = np.where(cluster_map.previous != HOLE, cluster_map.previous, cluster_map.owners)
     is_up = np.array([node.is_asked for node in cluster_map.nodes] + [False])
     return bool((is_up[before[:, : redundancy.owners]].sum(axis=1) < redundancy.data).any())

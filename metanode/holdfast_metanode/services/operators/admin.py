@@ -168,7 +168,8 @@ class AdminService(AdminServicer):
             return await self._propose(command, request)
 
     def _stored_key(self, key: str, request: Any, tenant: records.TenantRecord) -> str:
-        """Returns the key that was stored. A retry may have derived it from another secret."""
+        """Returns the API key whose hash is stored. If this call is a retry, the first attempt may
+        have derived the key from another cluster secret."""
         nonce = request.client_id + request.sequence.to_bytes(8, "big")
         secrets = self._member.secret.accepted
         others = (api_keys.derive_key(each, request.name, nonce) for each in secrets)

@@ -58,7 +58,7 @@ class SiteAdminService(SiteAdminServicer):
         invite = pb.Invite(
             certificate=certificate, expires_at_ms=expires_at_ms, labels=request.labels
         )
-        # Use no session, so that a retry stores the new certificate that it returns.
+        # Skip the deduplication of retries. Each attempt returns a new certificate to be stored.
         sites = await self._change(pb.SiteCommand(invite=invite), pb.SiteRequest())
         content = pb.Invitation(site=sites.local, certificate=certificate, private_key=key)
         text = base64.urlsafe_b64encode(content.SerializeToString()).decode()

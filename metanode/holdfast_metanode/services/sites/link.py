@@ -124,7 +124,8 @@ class SiteLinkService(SiteLinkServicer):
         return await propose(self._member, pb.SiteCommand(add_peer=joining))
 
     async def _poll(self, site: str, request: pb.SiteCall) -> pb.SiteReply:
-        """Answers a site's long poll. A read lease listed as held was unrecalled at its start."""
+        """Answers a site's long poll. A read lease is listed as held only if it had not been
+        recalled when the poll began."""
         poll = request.poll
         if poll.released:
             released = pb.Serials(serials=poll.released)

@@ -96,7 +96,8 @@ class SitesService(SitesServicer):
             tenant, caller = authenticate(self._member, view)
             volume, shared = _open(view.reader, caller, request.volume)
             local = records.local_site(view.reader)
-            # Do not redirect a change: the old home may have applied it, and only it can tell.
+            # Do not redirect a write. The old home may have applied it, and only the old home
+            # knows.
             if request.site != shared.sharing.home and kind not in (*CHANGES, "fetch", "push"):
                 raise moved(volume.name, volume.id, shared.sharing.home)
             check_not_suspended(shared)

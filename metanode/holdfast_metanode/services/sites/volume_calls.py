@@ -48,7 +48,8 @@ class VolumeCalls:
         schedule_calls(ns.DESCRIPTOR.services_by_name["Namespace"], self._namespace, member)
 
     async def serve(self, call: pb.SiteCall, peer: pb.PeerRecord, context: Any) -> pb.SiteReply:
-        """Serves one call, or raises PermissionDenied. A read point must precede it."""
+        """Serves one call, or raises PermissionDenied. The caller must first await
+        `Proposer.read_point`, so that the local state is current."""
         kind, site, present = call.WhichOneof("call"), peer.info.name, CALL.get()
         require_known(self._member, call.key)
         with self._member.machine.view() as view:
@@ -86,7 +87,8 @@ class VolumeCalls:
             raise InvalidArgument("the call is not known: upgrade the home")
         ADMITTED_CALLER.set((tenant, caller))
         calls.translate_call(call, lambda each: records.stored_id(local, each))
-        # A site's cache shares a result among keys with equal prefixes, so some must not be cached.
+        # A site's cache shares results among keys with the same prefixes. So a result must not be
+        # cached if the key may read it for a reason other than those prefixes.
         paths, rights = (it.path for it in call.read.operations), caller.rights_in(volume.name)
         is_inherited = any(rights.inherits_read(it) and not rights.may_stat(it) for it in paths)
         if caller.key is not None and caller.key.scope.read_prefixes:  # A symlink may lead there.
@@ -122,7 +124,7 @@ class VolumeCalls:
                 kind == "push" and name not in (volume.home, sharing.previous_home)
             ):
                 raise Expired("the volume's home has moved during this call: start again")
-            # A network partition can delay a push until its slice has been collected.
+            # Check the slice leases, as a delayed push may arrive after its slices were collected.
             pools = set()
             for secret in {key[:-1] for key in call.push.keys}:
                 if (record := _leased(reader, volume, slice_id_of(secret), now_ms)) is None:

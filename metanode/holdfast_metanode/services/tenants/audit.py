@@ -85,7 +85,8 @@ def _page(files: AuditSegmentFiles, search: Search) -> audit.AuditPage:
 
 
 def _entries(files: AuditSegmentFiles, segment: audit.AuditSegment) -> Sequence[audit.AuditEntry]:
-    """Returns a segment's entries, or one that marks it as damaged, so a verifier sees a gap."""
+    """Returns a segment's entries. For a corrupt segment it returns one entry that describes the
+    damage, so that verification reports the gap."""
     try:
         with files:
             return files.read(segment)

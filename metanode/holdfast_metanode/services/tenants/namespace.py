@@ -86,7 +86,7 @@ _READ_WORK_MAX = 2_000
 _READ_BYTES_MAX = 4 << 20
 """A batch of reads ends after this much, because Raft's messages share the event loop."""
 _REVOCATIONS_MAX = 16
-"""How often the derived key of one parent and scope can be revoked within one period."""
+"""The most revocations of derived keys with the same parent, scope and period."""
 
 
 class NamespaceService(NamespaceServicer):

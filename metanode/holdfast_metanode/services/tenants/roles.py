@@ -144,7 +144,8 @@ class TokenExchangeService(TokenExchangeServicer):
         request: pb.AssumeRoleRequest,
         claims: dict[str, Any],
     ) -> records.AccessKeyRecord:
-        """Returns a session's key. Its id is stable, so that retried calls find their results."""
+        """Returns the access key of a role session. Its id stays the same across renewals, so that
+        a retried call finds its stored result."""
         whose = json.dumps([role.tenant_number, request.name, claims["iss"], claims["sub"]])
         digest = hashlib.blake2b(whose.encode(), key=request.session, person=b"hf session id")
         now_ms, longest_ms = self._member.clock.unix_ms(), role.trust.lifetime_ms

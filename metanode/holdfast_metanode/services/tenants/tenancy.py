@@ -308,7 +308,8 @@ def _rights(caller: Caller, space: records.SpaceRecord, name: str) -> Rights:
         caller.require_space(name)
         actions = [action for action in _RIGHTS if caller.covers_space(name, action)]
     elif caller.may_move_chunks():
-        # A read needs the chunk's unguessable key, a put a write key. Only the leader deletes.
+        # These rights are safe for a whole pool: a get also needs the chunk's unguessable key, and
+        # a put needs a write key. Deletes are left out, since only the leader deletes chunks.
         actions = list(filter(caller.may_move_chunks, (Action.READ, Action.WRITE)))
     else:
         raise PermissionDenied("this access key cannot use volumes or topics")

@@ -39,7 +39,7 @@ def census_of(reader: Reader) -> records.CensusRecord | None:
 
 
 def tenant_of_id(reader: Reader, number: int) -> int:
-    """Returns the tenant of a volume, topic or layer's rows, or 0 for very old garbage."""
+    """Returns the tenant that owns a volume, topic or layer id, or 0 if none is recorded."""
     return _owner_of(reader, number)[0]
 
 
@@ -93,7 +93,6 @@ class Ledger:
         """Writes a row without charging it, because it is charged with a row of another table."""
         census = census_of(writer)
         self.is_active = census is not None
-        """Whether the cluster keeps accounts."""
         self._is_complete = census is not None and census.phase == census.COMPLETE
         self._counted_below = census.next_key if census and census.phase == census.COUNTING else b""
         self._unsettled = _Unsettled()
@@ -111,7 +110,6 @@ class Ledger:
         return Account(self._unsettled.limited_bytes, sum(self._unsettled.stored.values()))
 
     def pending_bytes(self) -> int:
-        """Returns `pending.metadata_bytes`."""
         return self._unsettled.limited_bytes
 
     def put(self, key: bytes, value: bytes) -> bytes | None:
@@ -174,7 +172,8 @@ class Ledger:
         self._tenants_of_ids.clear()
 
     def charge(self, rule: owners.Rule, key: bytes, value: bytes, sign: int) -> None:
-        """Adds (`sign` 1) or subtracts (-1) a row in its owner's account. 0 only notes its id."""
+        """Adds a row to its owner's account (`sign` 1) or subtracts it (-1). With `sign` 0, it only
+        registers the owner's id for the next `settle`."""
         owner, nbytes = rule.owner(key, value), sign * owners.row_bytes(rule, key, value)
         unsettled = self._unsettled
         if rule.is_by_id:

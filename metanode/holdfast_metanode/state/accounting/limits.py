@@ -24,7 +24,7 @@ def default_share(state_bytes_max: int, free_bytes: int) -> int:
 
 
 class Allowance:
-    """A tenant's account and limits at a command's start. The methods take any later growth."""
+    """A tenant's usage and limits at the start of a command. Callers pass in any growth since."""
 
     def __init__(self, reader: Reader, tenant: records.TenantRecord, share_bytes: int) -> None:
         """`share_bytes` is the limit of a tenant that has none of its own, or 0."""
@@ -35,7 +35,7 @@ class Allowance:
 
     @classmethod
     def of(cls, view: StateView, tenant: records.TenantRecord, share_bytes: int) -> Allowance:
-        """Returns a tenant's allowance. The default share applies only if there are others."""
+        """Returns a tenant's allowance. The default share applies only with two or more tenants."""
         return cls(view.reader, tenant, share_bytes if view.counters().tenants > 1 else 0)
 
     def is_full(self, added_bytes: int = 0) -> bool:
@@ -84,7 +84,6 @@ class Allowance:
         return advice_on_room(self._reader, self._tenant.number)
 
     def describe(self) -> accounts_pb2.TenantAccount:
-        """Returns the account as services send it."""
         return accounts_pb2.TenantAccount(
             stored_bytes=self._used.stored_bytes,
             storage_limit_bytes=self._tenant.storage_limit_bytes,

@@ -27,7 +27,8 @@ class Rule(NamedTuple):
     is_by_id: bool = False
     """Whether the owner is a volume, topic or layer id, whose tenant is in `tables.OWNERS`."""
     keeps_id: bool = True
-    """Whether the rows count as references to their id. Rows that never go last need not."""
+    """Whether the rows count as references that keep the id's row in `tables.OWNERS`. Rows that are
+    always deleted before the id's other rows need not count."""
     extra_bytes: Callable[[bytes], int] | None = None
     """Returns, for a row's value, the charge for its companion rows in other tables."""
 
@@ -150,7 +151,8 @@ RULES: dict[bytes, Rule | None] = {
 
 AUDIT_TABLES = (tables.AUDIT_HEADS, tables.AUDIT_ORDER, tables.AUDIT_RECORDS)
 NAMING_TABLES = (tables.VOLUMES, tables.TOPICS, tables.REPLICAS)
-"""Tables whose rows name the tenant of a new id. A replica needs its volume's, so it is last."""
+"""Tables whose rows tell which tenant a new id belongs to. Replicas come last, because a replica's
+tenant is looked up through its volume."""
 
 
 def rule_of(key: bytes) -> Rule | None:

@@ -26,7 +26,8 @@ _STORE_PARTS_OF_ALL_LOGS = 8
 _FLASH_PARTS = 32
 _INDEX_BYTES_PER_SEGMENT = 512
 _BACKLOG_PARTS_OF_ARCHIVE = 16
-"""The backlog is at most 1/N of the archive, because it is archived even if that is full."""
+"""A log's backlog is limited to 1/N of its archive's size limit, because the backlog is moved to
+the archive even when the archive is full."""
 _BURST_BYTES = 4 << 20
 """The least backlog by default, which a few busy clients need however small the flash is."""
 _RECENT = 8

@@ -14,8 +14,8 @@ from holdfast_proto import command_pb2 as records
 CATEGORIES = tuple(Category)
 HASH_BYTES = 32
 POSITIONS_PER_MS = 1000
-"""A position is at least its time in microseconds. So a search by time is a seek, and the gaps
-between a tenant's positions do not count the records of other tenants."""
+"""A record's position is its time in microseconds, or the next free number. So a search by time is
+a seek, and gaps between a tenant's positions do not reveal how many records other tenants wrote."""
 POSITION_MAX = 2**64 - 1
 _DEFAULT_RETENTION = audit.AuditRetention(
     max_age_s=90 * 86_400, max_log_bytes=64 << 20, max_total_bytes=1 << 30
@@ -112,7 +112,6 @@ class AuditLogs:
                 self.head(log).expired += 1
 
     def save(self) -> None:
-        """Writes the heads and the totals."""
         for log, head in self._heads.items():
             self._writer.put(tables.AUDIT_HEADS + log, head.SerializeToString())
         self._writer.put(tables.AUDIT_STATE, self.state.SerializeToString())
@@ -132,7 +131,8 @@ class AuditLogs:
         return self._heads[log]
 
     def _limit_bytes(self, head: audit.AuditLogHead) -> int:
-        """Returns a log's size limit. If all logs are too large, it is about an equal share."""
+        """Returns a log's size limit, which is about an equal share once the logs' total is too
+        large."""
         state, retention = self.state, self.state.retention
         if state.is_store_full:
             share = 0

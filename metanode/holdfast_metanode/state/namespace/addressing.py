@@ -1,7 +1,7 @@
 """Finds the current paths of the inodes that an operation names.
 
-An inode that has been moved stores its parent and name. Any other is still where the caller saw it.
-So volumes of earlier releases need no migration, and a create writes nothing extra.
+An inode that has been moved stores its parent and name. All other inodes are still at the path that
+the caller saw. So volumes of earlier releases need no migration, and a create writes nothing extra.
 """
 
 from __future__ import annotations

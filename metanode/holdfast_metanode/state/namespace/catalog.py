@@ -132,7 +132,8 @@ def pool_spaces(reader: Reader, tenant_number: int, redundancy: str) -> list[int
 
 
 def spaces_holding(reader: Reader, record: records.SliceRecord) -> tuple[int, ...]:
-    """Returns the spaces with a whole copy of a slice, or else all that may have its chunks."""
+    """Returns the spaces that have a whole copy of a slice. If there is none, returns all spaces
+    that may have some of its chunks."""
     copies = copies_of(record)
     names = [name for name, is_whole in copies.items() if is_whole] or list(copies)
     pools = (pool_spaces(reader, record.tenant_number, name) for name in names)

@@ -100,7 +100,7 @@ def position_before(volume: ns.VolumeRecord, count: int) -> int:
 
 
 def dropped_position(volume: ns.VolumeRecord) -> int:
-    """Returns the position after which changes are kept, for readers or for triggers."""
+    """Returns the position up to which changes may be dropped from the log."""
     dropped = position_before(volume, volume.changes_kept)
     if volume.HasField("position_held"):
         dropped = min(dropped, max(volume.position_held, position_before(volume, BACKLOG_MAX)))

@@ -24,7 +24,8 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 
 _DISPLACED, _PRESENT = b"0", b"1"
-"""The markers before each name in a position. A file that a rename replaced sorts first."""
+"""The markers that precede each name in a cursor position. They make a file that a rename replaced
+sort before the file that now has its name."""
 
 
 class Difference(NamedTuple):
@@ -76,7 +77,6 @@ class Diff:
 
     @property
     def work(self) -> int:
-        """Roughly the number of rows that were read."""
         depth = max(self._before.rows.depth, self._after.rows.depth)
         lookups = self._before.lookups + self._after.lookups
         return self._names_read + lookups * (1 + depth // 8)
@@ -108,7 +108,8 @@ class Diff:
     def _children(
         self, directory: Difference, position: bytes, cursor: bytes
     ) -> Iterator[tuple[bytes, Difference, bytes | None]]:
-        """Yields a directory's entries. The one on the cursor's path has the cursor's rest."""
+        """Yields each entry of a directory with its position and difference. The entry at which
+        `cursor` continues also gets the rest of `cursor`, and all others get None."""
         head = cursor[: cursor.find(b"/") + 1 or None]
         start = head[1:], head[:1]
         for stem in self._selection.stems(directory.path):
@@ -171,7 +172,7 @@ class Diff:
             self.left_behind = old, new
         if not all(path and self._selection.includes(path) for path in (old, new)):
             return None
-        # A merge of only the new path may have put a copy there, which the rename did not replace.
+        # An earlier merge of only the new path may have put a copy there. That is then no rename.
         present = self._before.exact(new)
         return None if present and self._shared.get(inode_key(present.number)) is None else old
 

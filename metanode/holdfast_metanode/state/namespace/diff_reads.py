@@ -37,9 +37,10 @@ def clone_of(reader: Reader, state: ns.VolumeRecord) -> ns.VolumeRecord:
 
 
 def origin_name(clone: ns.VolumeRecord) -> str:
-    """Returns the name of a clone's origin, in which a key needs rights to see the base.
+    """Returns the name of a clone's origin.
 
-    The base still has files that were deleted from the clone before the key was issued.
+    A key needs rights in the origin to see the clone's base, because the base still has files that
+    were deleted from the clone before the key was issued.
     """
     return clone.origin.partition("@")[0]
 

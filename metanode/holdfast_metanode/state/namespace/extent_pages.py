@@ -22,7 +22,7 @@ END = 1 << 64
 _POINTER = struct.Struct("<16sQQQIx")
 _HEADER = struct.Struct(">IQ")
 _FREED_AT_ONCE = 16
-"""The pages that a change frees beyond those it replaces. Garbage collection frees the rest."""
+"""How many pages a change may free beyond those it replaces. Garbage collection frees the rest."""
 
 
 class Pointer(NamedTuple):
@@ -45,7 +45,8 @@ class _Page(NamedTuple):
 
 
 def is_paged(node: bytes) -> bool:
-    """Returns whether a node holds pointers, whose 1 + 45 n bytes are no multiple of an extent."""
+    """Returns whether a node holds pointers rather than extents. A node of n pointers has 1 + 45 *
+    n bytes, which is never a multiple of an extent's size."""
     return len(node) % layout.RECORD_BYTES != 0
 
 
@@ -96,10 +97,10 @@ class Pages:
     def exchange(
         self, before: bytes, after: bytes
     ) -> tuple[list[bytes], list[bytes], list[bytes], int]:
-        """Counts references to pages when a stored node changes.
+        """Updates the reference counts of pages when the stored node `before` becomes `after`.
 
-        Returns the nodes of extents that are gone, those that are new, the nodes of the existing
-        pages that have gained a reference, and the rows written.
+        Returns the extent nodes that were removed, the extent nodes that were added, the nodes of
+        existing pages that gained a reference, and the number of rows written.
         """
         gained: Counter[bytes] = Counter()
         created: dict[bytes, _Page] = {}

@@ -63,12 +63,10 @@ class ExtentTree:
 
     @property
     def count(self) -> int:
-        """The number of extents."""
         return _count(self._items)
 
     @property
     def stored_bytes(self) -> int:
-        """The length of all extents together."""
         return sum(map(_LENGTH, self._items))
 
     @property

@@ -207,7 +207,8 @@ def _directory(path: bytes) -> bytes:
 
 
 def _within(path: str, limits: list[tuple[str, ...]], key: bytes) -> bytes:
-    """Returns `path`, with a final "/" if only that is within all limits, or else raises."""
+    """Returns `path` if it starts with a prefix from each of `limits`, or else `path` plus "/" if
+    that does. Raises PermissionDenied otherwise."""
     for candidate in (path, path + "/"):
         if all(map(candidate.startswith, limits)):
             return candidate.encode()

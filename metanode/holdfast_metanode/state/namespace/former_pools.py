@@ -21,11 +21,10 @@ class FormerPool:
     redundancy: str
     record: records.PoolRecord
     releases: list[ReencodeSlices]
-    """The steps that release the pool, which finished re-encodings keep for 0.2.0 clients."""
+    """The commands that release the pool. A finished re-encoding keeps it for 0.2.0 clients."""
 
     @property
     def is_empty(self) -> bool:
-        """Whether all old copies in the pool are deleted."""
         return self.record.slices == len(self.releases)
 
 

@@ -199,9 +199,10 @@ class HiddenRowScan:
 def _candidates(
     reader: Reader, layer: int, record: records.LayerRecord, start: bytes
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Yields a layer's inode keys from `start` on, with the rows of those that may be hidden.
+    """Yields a layer's inode keys from `start` on, each with its row if that may be hidden.
 
-    A row is hidden from a child in use only if the child has its key, so other keys are skipped.
+    If the layer has a child that is in use, a row can be hidden only if that child has the same
+    key. Keys that the child lacks are then skipped, or yielded with an empty row.
     """
     prefix = rows_prefix(record.rows) + INODE
     child = next((get_layer(reader, it) for it in children_of(reader, layer)), None)

@@ -108,7 +108,7 @@ def create_layer(writer: Writer, parent: int = 0, *, is_imported: bool = False) 
     record = records.LayerRecord(parent=parent, rows=layer, references=1)
     record.has_paths = bool(parent) and not is_imported and levels.has_level(writer, levels.MERGES)
     put_layer(writer, layer, record)
-    # The census exists from level 9 on, which indexes need. It queues the older layers itself.
+    # Indexes need level 9, from which on the census row exists. The census queues older layers.
     if parent and writer.get(tables.CENSUS) is not None:
         queue_for_indexing(writer, layer)
     return layer

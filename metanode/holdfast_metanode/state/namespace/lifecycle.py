@@ -170,6 +170,6 @@ def _delete(reader: Reader, volume: ns.VolumeRecord, entry: ns.NamedInode) -> ns
     if inode.archived_at_ms:
         operation.version, operation.if_noncurrent = inode.version, True
     elif has_level(reader, levels.RECOVERY):
-        # Only this time reveals a rollback, or the move of a parent directory.
+        # The ETag survives a rollback or a move of the parent directory, so check the time too.
         operation.if_mtime_s = inode.mtime_ns // 10**9
     return operation

@@ -29,10 +29,10 @@ class Locks:
         self._prefix = rows_prefix(volume.private_rows)
         self._now_ms = now_ms
         self.work = 0
-        """Roughly the number of rows that were touched."""
 
     def open_session(self, session: bytes, lease_ms: int) -> None:
-        """Starts a session, and removes abandoned ones among the next few, a random sample."""
+        """Starts a session. It also checks the few sessions after its random id, and removes those
+        that are abandoned."""
         prefix = self._prefix + LOCK_SESSION
         for key, value in list(islice(self._writer.scan(prefix, session), _SAMPLED_SESSIONS)):
             if ns.LockSession.FromString(value).expires_at_ms + _ABANDONED_MS < self._now_ms:

@@ -38,10 +38,10 @@ def keep_versions(editor: VolumeEditor, directory: Node, limit: Limit) -> None:
 
 
 def sweep_orphans(editor: VolumeEditor, budget: int) -> int:
-    """Deletes some of what lies in deleted directories, and returns the work done.
+    """Deletes some of what lies in deleted directories (orphans), and returns the work done.
 
-    The row of an orphan holds the name to continue at. Finished orphans may leave whiteouts,
-    so the volume's row in the queue holds the orphan to continue at.
+    Each orphan's row stores the name at which to continue. The volume's row in the queue stores the
+    orphan at which to continue, so that the whiteouts of finished orphans are not scanned again.
     """
     queue_key = tables.u64_key(tables.ORPHAN_QUEUE, editor.volume.id)
     rows, writer = editor.rows, editor.writer

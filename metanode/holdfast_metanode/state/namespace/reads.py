@@ -88,7 +88,6 @@ class Reads:
 
     @property
     def work(self) -> int:
-        """Roughly the number of rows that were read."""
         return self._located + sum(
             tree.rows.depth + tree.lookups * (1 + tree.rows.depth // 8)
             for tree in self._trees.values()
@@ -96,7 +95,6 @@ class Reads:
 
     @property
     def volumes(self) -> list[ns.VolumeRecord]:
-        """The volumes and snapshots that were opened."""
         return [tree.volume for tree in self._trees.values()]
 
     def run(self, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
@@ -302,7 +300,8 @@ class Reads:
         tree.lookups += work
 
     def _resolve(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
-        """Resolves a path. It needs no action, as it follows only links that the key may see."""
+        """Resolves a path. It checks no permission, as it follows only links that the key may
+        see."""
         path = encode_literal(operation.path)
         if self._tracks_moves:
             path = Follower(tree, self._rights(operation)).route(path, operation.to_write).path

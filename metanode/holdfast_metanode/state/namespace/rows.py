@@ -101,7 +101,8 @@ class _Source:
         self.highest = rows.to_bytes(8, "big") if index else b""
         """For an index, the `LayerRecord.rows` of the highest visible layer."""
         self._gaps: list[bytes] | None = [] if is_sparse else None
-        """The sorted bounds of the ranges known to have no keys. No key may be added there."""
+        """The sorted bounds of the key ranges known to be empty. Nothing may be written into
+        them."""
 
     def get(self, reader: Reader, key: bytes) -> bytes | None:
         """Returns a row. A miss is expensive, so each one also caches the empty range after it."""
@@ -141,7 +142,6 @@ class Rows:
         self._sources = [_Source(*it, at < sparse) for at, it in enumerate(found)]
 
     def get(self, key: bytes) -> bytes | None:
-        """Returns the value of `key`, or None."""
         for source in self._sources:
             value = source.get(self.reader, key)
             if value is not None and source.highest:

@@ -37,7 +37,6 @@ class Selection:
 
     @property
     def is_everything(self) -> bool:
-        """Whether every path is selected."""
         return self.prefixes == [b""]
 
     def within(self, prefixes: Iterable[str]) -> Selection:

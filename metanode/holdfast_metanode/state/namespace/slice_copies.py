@@ -38,7 +38,8 @@ def set_copies(
 
 
 def born_of(record: records.SliceRecord, redundancy: str) -> int:
-    """Returns the backup table's serial at which one copy was made. Later backups may use it."""
+    """Returns the serial number that the backup table had when the slice's copy in one pool was
+    made. Only later backups can refer to that copy."""
     return next((it.born for it in record.births if it.redundancy == redundancy), record.born)
 
 
@@ -93,7 +94,7 @@ def unfinished_change(reader: Reader, owner: SliceOwner) -> ReencodingRecord | N
         return None
     record = find_reencoding(reader, *name) or ReencodingRecord()
     record.source = record.source or next(iter(record.former), owner.redundancy)
-    if record.cursor:  # The cursor is the key of an internal row.
+    if record.cursor:  # Hide the cursor, which is an internal row key.
         record.cursor = b""
     return record
 
@@ -114,7 +115,7 @@ def queued_owners(reader: Reader) -> Iterator[tuple[int, int]]:
 
 
 def has_changes(reader: Reader, tenant_number: int) -> bool:
-    """Returns whether any slice of a tenant may need more than the pool that it was written to."""
+    """Returns whether a tenant has any re-encoding, or any slice with copies in several pools."""
     watched = (tables.REENCODINGS, tables.REENCODING_QUEUE, tables.COPIED_SLICES)
     return any(next(reader.scan(tables.u32_key(it, tenant_number)), None) for it in watched)
 
@@ -127,17 +128,19 @@ def is_settled(record: records.SliceRecord, owner: SliceOwner) -> bool:
 def note_use(
     writer: Writer, owner: SliceOwner, slice_id: bytes, record: records.SliceRecord
 ) -> None:
-    """Queues a slice that the pool of `owner` lacks. The caller stores the record.
+    """Counts a new reference to a slice, and queues the slice if the pool of `owner` lacks it.
 
-    Every new reference to a slice that is not settled passes here. This is the write barrier that
-    lets the leader look for the users of slices while volumes change.
+    It must be called for every new reference to a slice that is not `is_settled`. This write
+    barrier lets the leader search for a slice's users while volumes change. The caller stores the
+    record.
     """
     record.links += 1
     key = owner_key(tables.REENCODING_QUEUE, owner.tenant_number, owner.id) + slice_id
     if copies_of(record).get(owner.redundancy) or writer.get(key):
         return
     change = find_reencoding(writer, owner.tenant_number, owner.id)
-    # The re-encoding does not wait for such a slice, or a steady 0.2.0 writer would prolong it.
+    # Queue the slice without counting it as pending. If the re-encoding waited for each partial
+    # slice, a 0.2.0 client that keeps writing would never let it finish.
     if change is None or not change.source or (record.is_partial and not change.HasField("cursor")):
         writer.put(key, b"")
         return

@@ -57,9 +57,10 @@ def row_prefixes(reader: Reader, owner: SliceOwner) -> set[bytes]:
 def slices_after(
     reader: Reader, prefixes: Collection[bytes], cursor: bytes
 ) -> tuple[set[bytes], bytes]:
-    """Returns the slices of the next rows, and the next cursor, which is empty at both ends.
+    """Returns the slices of the next rows, and the next cursor. An empty cursor starts the scan,
+    and is returned at its end.
 
-    Higher layers come first, because garbage collection moves rows only downwards.
+    Higher layers come first. Garbage collection moves rows only downwards, so none is missed.
     """
     found: set[bytes] = set()
     rows = 0

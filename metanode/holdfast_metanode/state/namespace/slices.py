@@ -202,7 +202,7 @@ class Slices:
             self._lease(slice_id, record)
 
     def _retire_unheld(self, slice_id: bytes, record: records.SliceRecord) -> None:
-        """Retires the copies of a held slice that are newer than every backup."""
+        """Retires those copies of a slice that are newer than every backup that holds the slice."""
         table, copies = backups.backup_table(self._writer), copies_of(record)
         kept = [it for it in copies if backups.newest_holder(table, born_of(record, it))]
         if len(kept) < len(copies) and any(map(copies.get, kept)):
@@ -276,7 +276,8 @@ class Slices:
         return True
 
     def keep_copies(self, slice_id: bytes, links: int, kept: Collection[str]) -> None:
-        """Retires the copies not in `kept`, if those in it are whole and `links` is unchanged."""
+        """Retires a slice's copies that are not in `kept`. Does nothing if a kept copy is partial,
+        or if the slice has gained a reference since the caller read `links`."""
         record = find_slice(self._writer, slice_id)
         is_unchanged = record is not None and record.references and record.links == links
         if record is not None and is_unchanged and kept and all(map(copies_of(record).get, kept)):

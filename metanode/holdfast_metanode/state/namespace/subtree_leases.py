@@ -49,7 +49,6 @@ class SubtreeLeaseName(NamedTuple):
 
     @classmethod
     def of(cls, suffix: bytes) -> SubtreeLeaseName:
-        """Parses a `suffix`."""
         return cls(suffix[:-9], int.from_bytes(suffix[-8:]))
 
 
@@ -92,7 +91,6 @@ class SubtreeLeases:
         self._volume = volume
         self._prefix = rows_prefix(volume.private_rows)
         self.work = 0
-        """Roughly the number of rows that were touched."""
 
     def find(
         self, name: SubtreeLeaseName, kinds: Sequence[bytes] = HELD

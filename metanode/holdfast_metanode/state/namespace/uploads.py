@@ -27,7 +27,6 @@ class Uploads:
         self._read = Rows(reader, [volume.private_rows])
 
     def find(self, upload_id: str) -> ns.UploadRecord | None:
-        """Returns an upload, or None."""
         is_id = len(upload_id) == UPLOAD_ID_CHARACTERS
         value = self._read.get(UPLOAD + upload_id.encode()) if is_id else None
         return None if value is None else ns.UploadRecord.FromString(value)
@@ -80,7 +79,6 @@ class WritableUploads(Uploads):
         self._rows.put_inode(key, part)
 
     def remove(self, upload: ns.UploadRecord) -> None:
-        """Removes an upload and its parts."""
         for number, part in list(self.parts(upload)):
             self._count(-part.size)
             self._rows.delete(_part_key(upload, number))

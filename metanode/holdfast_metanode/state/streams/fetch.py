@@ -36,7 +36,6 @@ class FetchPass:
         self._inline_left = _INLINE_BYTES_MAX
         self._segments_left = _SEGMENTS_MAX
         self.topics: dict[str, pb.TopicRecord] = {}
-        """The topics that were opened, by name."""
         self.is_empty = True
         """Whether no item has records or an error."""
         self.reply = pb.FetchReply()

@@ -54,7 +54,6 @@ class MergePlan:
     seen_offset: int
     """The end offset of the last of `segments`."""
     more: bool = False
-    """Whether the partition has further segments."""
 
     @classmethod
     def of(cls, reader: Reader, topic: pb.TopicRecord, partition: int) -> MergePlan:

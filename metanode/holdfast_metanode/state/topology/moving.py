@@ -136,7 +136,6 @@ def _gained(before: ClusterMap, old: list[int], new: list[int]) -> list[int]:
 
 
 def _nodes(row: list[int]) -> list[int]:
-    """Returns the distinct nodes of a row, without its holes."""
     return [slot for slot in dict.fromkeys(row) if slot != HOLE]
 
 
