@@ -211,7 +211,7 @@ def _topics(view: StateView, names: dict[int, str], now_ms: int) -> Iterator[_Ro
 
 
 def _topic_functions(view: StateView, names: dict[int, str]) -> Iterator[TopicRecord]:
-    """Yields the own topic of each function that reads another topic."""
+    """For each function that reads from a source topic, yields the function's topic `fn.NAME`."""
     candidates = (
         topics.find_topic(view.reader, number, name)
         for number in names

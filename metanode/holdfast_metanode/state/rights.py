@@ -106,7 +106,8 @@ class VolumeRights:
     def must_keep_history(self, path: str = "") -> bool:
         """Returns whether the key must not destroy old versions of `path`, or snapshots for "".
 
-        `manage` and `write` may destroy them, unless the key also has a partial action here.
+        The actions `manage` and `write` normally permit that. If a rule uses one of the finer
+        actions in `PART_OF`, the key needs `delete`.
         """
         is_partial = any(action in rule.actions for rule in self._rules for action in PART_OF)
         return is_partial and not self.allows(Action.DELETE, path)

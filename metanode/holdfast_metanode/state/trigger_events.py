@@ -133,7 +133,8 @@ class Step:
             self.progress.scan.CopyFrom(TriggerScan(prefix=longer, hops=hops))
 
     def _scan(self, volume: ns.VolumeRecord) -> None:
-        """Publishes a page of the current files. The change log later covers what changes."""
+        """Publishes a page of the existing files. Later changes to them come from the change
+        log."""
         scan, page = self.progress.scan, ns.OperationResult()
         if not self._trigger.HasField("deleted_volume"):
             tree = Tree(Rows(self._reader, stack_of(self._reader, volume.layer)), volume)

@@ -48,7 +48,7 @@ _QUICKLY_VERIFIED_BYTES = 64 << 20
 
 
 class Live:
-    """An open environment that closes when it was retired and its last reader has left."""
+    """An open LMDB environment, which closes once it is retired and its last reader has left."""
 
     def __init__(self, folder: Path, bytes_max: int) -> None:
         self.folder = folder
@@ -120,7 +120,8 @@ class LmdbStore:
         self.damage = ""
         """Describes damage found in the open state. A damaged state is never copied."""
         self.repaired = ""
-        """What was found damaged, and replaced from its other copy, when the store was opened."""
+        """Describes damage that was found and repaired from the other copy when the store
+        opened."""
         self.on_damage: Callable[[], None] = lambda: None
         """Called by any thread that meets damage. What it raises replaces the Corrupt error."""
         self.copies_have_checksums: Callable[[Reader], bool] = lambda _reader: True
@@ -249,10 +250,11 @@ class LmdbStore:
         return describe(folder, secret, sha256_of(folder, secret))[0]
 
     def _copy_to(self, folder: Path, form: Form | None) -> None:
-        """Verifies a copy, because a long read of the live environment would make it grow.
+        """Copies the live environment into `folder`, and verifies the copy.
 
-        With a `form`, the rows move to new pages: LMDB's copy keeps a damaged page header, which
-        may fail only a later write.
+        Verifying the live environment would take a long read, during which its file would grow.
+        With a `form`, the rows are rewritten into new pages, because LMDB's own copy keeps a
+        damaged page header, which might cause an error only in a later write.
         """
         if self.damage:
             raise self._corrupt(self.damage)
@@ -343,7 +345,8 @@ class LmdbStore:
             if boot != self._boot:
                 return None
             if not (folder / _CLOSED).exists():
-                # A damaged page may have crashed the process, and would do so again.
+                # The process crashed, perhaps on a damaged page. Rewrite the file in a child
+                # process, so that such a page cannot crash this one again.
                 with self._checkpoints.scratch() as copy:
                     self._copies.rewrite(folder, self._form, copy, self._form)
                     (copy / EXPORTED).replace(folder / EXPORTED)
@@ -378,7 +381,8 @@ class LmdbStore:
             return self._adopt(folder)
 
     def _copy_doubtful_checkpoint(self, folder: Path, tolerates_damage: bool) -> None:
-        """Copies a checkpoint whose hash is wrong, as the damage may be harmless or confined."""
+        """Copies a checkpoint whose hash is wrong. The damage may be harmless, or limited to some
+        rows."""
         path = self._checkpoints.path
         if not (path / EXPORTED).exists():
             raise DamageError("the file is missing")

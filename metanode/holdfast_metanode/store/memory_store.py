@@ -111,7 +111,7 @@ class _View:
 
 
 class MemoryStore:
-    """`Store` in memory. Opened from what `disk` holds, as after a loss of power."""
+    """A `Store` in memory. It starts with what `disk` holds, as after a loss of power."""
 
     def __init__(self, disk: MemoryDisk | None = None) -> None:
         self._disk = disk or MemoryDisk()

@@ -78,7 +78,8 @@ class WriteBack:
         return self._changes
 
     def copy(self, changes: Changes) -> None:
-        """Writes `changes` past the cache, and verifies each row that they replace."""
+        """Writes `changes` directly to LMDB, bypassing the cache, and verifies each replaced
+        row."""
         self._store_changes()
         self._cache.clear()
         try:

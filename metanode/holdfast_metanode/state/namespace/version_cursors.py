@@ -1,9 +1,9 @@
-"""Continues a listing of versions within a key, despite deletes since the previous page.
+"""Resumes a listing in the middle of a key's versions, even if some were deleted meanwhile.
 
 Deletes move versions: the newest archived one becomes current, and a delete marker archives it
-again. A numbered version keeps its place in the order meanwhile, so its id usually says what is
-left to list. The null version has no lasting place, and a rename can put an old number first. The
-cursor of such a key therefore ends in a `_Position`.
+again. A numbered version keeps its place in the order, so its id usually tells what is left to
+list. That fails for the null version, which has no fixed place, and after a rename, which can put
+an old number first. For such a key, the cursor ends in a `_Position`.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class _Position(NamedTuple):
     rank: int
     """The versions of a lower rank than this remain to be listed."""
     listed: int = 0
-    """The number of a current version that was listed although it is lower, or 0."""
+    """The current version's number if it is below `rank` but has already been listed, or else 0."""
     is_null_left: bool = False
 
     def cursor(self, key: bytes) -> bytes:

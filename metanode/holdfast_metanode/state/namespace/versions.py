@@ -141,9 +141,9 @@ def add_delete_marker(editor: Editor, key: bytes, replaced: Node | None) -> Node
 
 
 def archive_deleted(editor: Editor, node: Node, version: int, deleted_at_ns: int) -> None:
-    """Archives a file of a tree that was deleted earlier, below a delete marker of `version`.
+    """Archives a file from a deleted directory tree, and adds a delete marker numbered `version`.
 
-    The number before `version` is reserved too.
+    The caller must have reserved `version - 1` too, which the file gets if it needs a new number.
     """
     file, marker = _as_version(editor, node.inode), new_inode(FILE, deleted_at_ns // 1_000_000)
     marker.delete_marker, marker.version = True, version

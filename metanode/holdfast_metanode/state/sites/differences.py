@@ -46,9 +46,10 @@ def changed_keys(reader: Reader, tops: Sequence[int], after: bytes) -> Iterator[
 
 
 def _sent(rows: Rows, key: bytes, in_parts: bool, offset: int = 0) -> Iterator[tuple[bytes, bytes]]:
-    """Yields a row in the form that is sent. An inode carries its extents, as pages are local.
+    """Yields a row as it is sent. An inode includes its extents, since pages are not replicated.
 
-    Its first part begins at `offset`. Each further part has a key that ends with its own offset.
+    A large inode is sent in parts. The first begins at `offset`, and the key of each further part
+    ends with that part's offset.
     """
     value = rows.get(key) or b""
     if not is_paged(root := extents_in(key, value)):

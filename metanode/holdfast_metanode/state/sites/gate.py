@@ -13,7 +13,7 @@ from holdfast_proto import sites_pb2 as pb
 
 
 def plain_replicas(shared: pb.SharedVolume) -> list[str]:
-    """Returns the replica sites other than the standby, the only one that fences by time."""
+    """Returns the replica sites except the standby, whose silence alone can stop the home."""
     return [site for site in shared.sharing.replicas if site != shared.guard]
 
 

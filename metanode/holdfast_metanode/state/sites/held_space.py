@@ -21,7 +21,7 @@ from holdfast_proto import namespace_pb2 as ns
 _PAGE_WORK = 500
 """The number of rows and slices that one step examines."""
 _CLONES_MAX, _SEARCHED_MAX = 32, 4096
-"""Limits on the search for clones. Data that only the other clones use counts as held."""
+"""Limits on the search for clones. Data that only clones beyond them use is counted as held."""
 _SHARED_SLICES_MAX = 1 << 18
 
 

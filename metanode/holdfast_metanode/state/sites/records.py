@@ -127,7 +127,7 @@ def find_shared(reader: Reader, volume_id: int) -> pb.SharedVolume | None:
 
 
 def get_shared(reader: Reader, volume_id: int) -> tuple[ns.VolumeRecord, pb.SharedVolume]:
-    """Returns both records of a shared volume. Raises NotFound."""
+    """Returns a shared volume's own record and its sharing record. Raises NotFound."""
     volume, shared = catalog.volume_of_id(reader, volume_id), find_shared(reader, volume_id)
     if volume is None or shared is None:
         raise not_shared()
@@ -152,7 +152,7 @@ def new_shared(reader: Reader, volume: ns.VolumeRecord) -> pb.SharedVolume:
 
 
 def shared_volumes(reader: Reader) -> list[tuple[ns.VolumeRecord, pb.SharedVolume]]:
-    """Returns both records of every shared volume."""
+    """Returns the volume record and the sharing record of every shared volume."""
     keys = [key for key, _ in reader.scan(tables.SHARED_VOLUMES)]
     return [get_shared(reader, int.from_bytes(key[-8:], "big")) for key in keys]
 
@@ -247,7 +247,7 @@ def purges(reader: Reader, volume_id: int = 0) -> list[pb.Purge]:
 
 
 def purge_at(reader: Reader, shared: pb.SharedVolume, site: str) -> pb.Purge:
-    """Returns a purge that has only its site's name and identity."""
+    """Returns a new purge in which only the site's name and identity are set."""
     return pb.Purge(site=site, identity=known_identity(reader, shared, site))
 
 

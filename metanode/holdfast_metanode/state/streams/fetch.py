@@ -76,9 +76,10 @@ class FetchPass:
             self.is_empty = False
 
     def _spaces_of(self, topic: pb.TopicRecord, result: pb.FetchReply.Item) -> Sequence[int]:
-        """Returns the spaces of one pool, and cuts the result at the first segment that it lacks.
+        """Returns the spaces of one pool, and ends the result before the first segment not in it.
 
-        That happens after a change of redundancy: 0.2.0 clients read only from the named spaces.
+        After a change of redundancy, segments may be in different pools, but a 0.2.0 client reads
+        only from the spaces that the reply lists.
         """
         reader = self._reader
         if (change := find_reencoding(reader, topic.tenant_number, topic.id)) is None:

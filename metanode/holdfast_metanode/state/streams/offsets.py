@@ -76,7 +76,7 @@ def _check_former_limits(
 
 
 def schedule_expiry(writer: Writer, topic: pb.TopicRecord, now_ms: int, after: str = "") -> None:
-    """Queues a topic whose offsets expire for a pass. The caller stores the topic.
+    """Schedules the next expiry pass over a topic's offsets. The caller stores the topic.
 
     With `after`, the current pass continues at once, after that group.
     """

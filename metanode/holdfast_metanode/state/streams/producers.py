@@ -101,7 +101,7 @@ def _is_new(change: Change, producer_id: int, topic: pb.TopicRecord) -> bool:
     horizon_ms = change.now_ms - EXPIRY_MS
     if change.hot.level < levels.DISK_FAULTS:
         return producer_id >> _COUNTER_BITS >= max(topic.created_at_ms, horizon_ms) // 1000
-    # Topics and producers share a counter, which orders those of the same second.
+    # Topic and producer ids come from one counter, which orders them within a second.
     return producer_id > max(_id_at(topic.created_at_ms, topic.id), _id_at(horizon_ms, -1))
 
 

@@ -1,15 +1,15 @@
-"""The holders of a group's durable blocks while it moves, from feature level `HOLDERS` on. Pure.
+"""Tracks which nodes hold a moving group's durable blocks, from feature level `HOLDERS` on.
 
 For a space with N owners the holders are `owners[:N]`, `previous[:N]`, and every node of `previous`
 that is not in `owners`. Readers, writers and repair consult them all. For every N at once:
 
-1. A node that has been among the first N owners since the move began is a holder until it ends.
-2. A node that newly stands among the first N owners is pending.
+    1. A node that has been among the first N owners during the move is a holder until it ends.
+    2. A node that has just become one of the first N owners is pending.
 
-A node's *rank* is the lowest index that it has had among the owners during the move. The first
-rule then says: a node that left the owners is somewhere in `previous`, and an owner whose index is
-above its rank is in `previous` at its rank or lower. `previous` is no wider than `owners`, so not
-every change of a moving group is possible.
+A node's *rank* is the lowest index that it has had among the owners during the move. The first rule
+then says: a node that left the owners is somewhere in `previous`, and an owner whose index is above
+its rank is in `previous` at its rank or lower. `previous` is no wider than `owners`, so not every
+change of a moving group is possible.
 """
 
 from __future__ import annotations
@@ -97,9 +97,10 @@ class GroupHolders:
         return row
 
     def _sources(self) -> list[int]:
-        """Returns the node with each index's blocks: the owner, or a pending one's predecessor.
+        """Returns, for each owner position, the node that has its blocks now.
 
-        `previous` keeps this order where it can, so that a new owner finds its predecessor.
+        That is the owner or, if the owner is pending, its predecessor. `previous` keeps this order
+        where it can, so that a new owner finds its predecessor.
         """
         row: list[int] = []
         for owner, earlier in zip(self.owners, self.previous, strict=True):
