@@ -27,7 +27,7 @@ JUMP_MS = TIMES.credential_skew_s * 1000
 _PRECISION_MS = 2_000
 """The precision of another process's reading, which may be in whole seconds and is delayed."""
 _NOISE_MS, _ROUNDING_MS = 100, 1
-"""The differences that are ignored: from another machine's clock, and from this machine's."""
+"""Clock differences up to these are ignored: for a remote clock, and for this machine's own."""
 _READING_LIFE_MS = 10_000
 _SHORT_HOLD_MS, _LONG_HOLD_MS = 2_000, 30_000
 """For how long clocks must agree on a jump before it is made."""
@@ -164,7 +164,7 @@ class ClusterClock:
             each for each in (own_ms, held_ms, target_ms) if abs(each - target_ms) <= _PRECISION_MS
         )
         has_quorum = 2 * len(readings) > clocks
-        # A delayed reading looks like a step back, so even a short step back must persist first.
+        # A delayed reading looks like a step back, so even a small step back is not made at once.
         if self.is_set and -_PRECISION_MS <= target_ms - held_ms <= JUMP_MS:
             self._has_agreed |= has_quorum
             # This process may have been paused between reading its two clocks.

@@ -346,10 +346,8 @@ def parse_config(values: dict[str, Any], origin: str) -> MetanodeConfig:
 
 
 def load_config(path: Path) -> MetanodeConfig:
-    """Reads a TOML file; relative paths in it start at its directory.
-
-    Raises ConfigInvalid that names the file and each invalid field.
-    """
+    """Reads a TOML file. Relative paths in it are resolved against its directory. Raises
+    ConfigInvalid, which names the file and each invalid field."""
     values = read_toml(path)
     for section, field, resolve in (
         ("cluster", "secret", reference_beside),

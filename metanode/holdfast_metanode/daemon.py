@@ -370,7 +370,7 @@ class Metanode:
 
 
 def _open_log(data: Path, data_key: EncryptionKey | None) -> RaftLog:
-    """Opens the Raft log. Pending replacements are applied only after its lock was obtained."""
+    """Opens the Raft log. It takes the log's lock before it applies any pending replacement."""
     try:
         log = open_log(data, data_key)
         if member_folder.has_changes(data):

@@ -29,7 +29,8 @@ class Aggregator:
         self._waiting: dict[_Log, dict[tuple[object, ...], audit.AuditRecord]] = {}
         self._waiting_count = 0
         self._due_ms: dict[_Log, int] = {}
-        """When each log may get its next records. A time in the past is credit for a burst."""
+        """When each log may next be written. If that time is past, a burst of records is
+        allowed."""
 
     def add(self, record: audit.AuditRecord) -> None:
         """Counts a refusal, or `record.count` of them. It may change and keep `record`."""

@@ -45,7 +45,8 @@ class AuditCall:
         later, like the record of a refused call."""
 
     def caller(self) -> audit.AuditRecord:
-        """Returns a record of the caller, without a client address: a batch can have several."""
+        """Returns a record of the caller. It omits the client address, which can vary in a
+        batch."""
         protocol = self.connection.headers.get(PROTOCOL_HEADER, "")
         address = host_of_peer(self.connection.peer)
         record = audit.AuditRecord(
@@ -73,7 +74,8 @@ CALL: ContextVar[AuditCall] = ContextVar("audit_call")
 
 
 def set_client_address(record: audit.AuditRecord, address: str) -> None:
-    """Records the client address that the caller states, as a mere claim unless it is a gateway."""
+    """Records the client address that the caller reports. Only a gateway's report is trusted, and
+    any other is stored as `claimed_address`."""
     if _ADDRESS.fullmatch(address):
         if record.gateway:
             record.address = address

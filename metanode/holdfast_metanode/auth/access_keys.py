@@ -60,7 +60,7 @@ def new_key_id() -> str:
 
 
 def _refuse_wildcard(prefix: str) -> None:
-    """Rejects a prefix like `logs/*`. Derived keys skip this: their prefixes are real paths."""
+    """Rejects a prefix like `logs/*`. Derived keys are exempt, as their prefixes are real paths."""
     if wildcard := re.search(r"(?<![^/])\*|\*+$", prefix):
         meant = prefix[: wildcard.start()]
         advice = f"write {shortened(meant)}" if meant else "leave the prefix out"

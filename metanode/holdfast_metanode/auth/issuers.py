@@ -163,7 +163,8 @@ async def signed_claims(issuers: Iterable[Issuer], token: str) -> dict[str, Any]
 
 
 def check_times(claims: dict[str, Any], now_s: float) -> None:
-    """Raises Unauthenticated unless the token is valid at `now_s`. PyJWT would use local time."""
+    """Raises Unauthenticated unless the token is valid at `now_s`. PyJWT's own check is not used,
+    because it reads this machine's clock."""
     expiry_s, start_s = claims.get("exp"), claims.get("nbf", 0)
     if not (isinstance(expiry_s, int | float) and isinstance(start_s, int | float)):
         raise refusal("it needs an expiry, and its times must be numbers")

@@ -17,12 +17,12 @@ from holdfast_proto import namespace_pb2 as ns
 
 _BACKDATED_S = 5  # a data node's clock may lag a little
 _SIGNED_KEPT = 256
-"""The size of the signature cache. Clients that ask in the same second get equal tickets."""
+"""The size of the signature cache. It helps because tickets issued in one second are identical."""
 ACCESS_KEY_TICKET_LIFE_S = 60
 """Bounds the time for which a revoked access key can still reach data nodes."""
 NEWEST_SIGNS_AFTER_S = TIMES.credential_skew_s + 30
-"""The delay before a new signing key is used. Data nodes learn the key within seconds, and reject
-its tickets until then, but this member's clock may be ahead of the leader's."""
+"""The delay before a new signing key is used. Data nodes reject its tickets until they learn the
+key, which takes seconds. The rest allows for this member's clock being ahead of the leader's."""
 
 
 class TicketIssuer:
@@ -54,8 +54,8 @@ class TicketIssuer:
     ) -> meta.Ticket:
         """Returns a ticket that opens connections to data nodes as the tenant.
 
-        This ticket's rights decide only whether a connection may map a node's memory for reading,
-        which holds all of the tenant's blocks. An access key gets that right only with `may_map`.
+        Its rights decide only whether the connection may map a node's memory for reading. A mapping
+        exposes all of the tenant's blocks, so an access key gets that right only with `may_map`.
         """
         rights = Rights.ALL if key is None or may_map else Rights.NONE
         return self._mint(cluster, TicketKind.TENANT, key, rights, tenant=tenant_number)
@@ -70,10 +70,8 @@ class TicketIssuer:
         needs_write_keys: bool = False,
         until_ms: int | None = None,
     ) -> meta.Ticket:
-        """Returns a ticket for one space, which states the size of the chunks that nodes store.
-
-        The ticket expires by the Unix time `until_ms`, even if that has passed.
-        """
+        """Returns a ticket for one space, which states the size of the chunks that nodes store. It
+        expires by the Unix time `until_ms`, even if that is in the past."""
         return self._mint(
             cluster,
             TicketKind.SPACE,

@@ -84,10 +84,8 @@ def slice_spaces(
 
 
 def chunk_keys(slice_ids: Sequence[bytes], counts: Sequence[int]) -> npt.NDArray[np.uint8]:
-    """Returns `chunk_key` of the first `counts` chunks of each slice, one key in each row.
-
-    It also takes the keys of retired copies, which start with the id of their slice.
-    """
+    """Returns the keys of all chunks of the slices, one key per row. `counts` has the number of
+    chunks of each slice. An id may also be the key of a retired copy, which starts with the id."""
     joined = b"".join([key[:SLICE_ID_BYTES] for key in slice_ids])
     ids = np.frombuffer(joined, np.uint8).reshape(-1, SLICE_ID_BYTES)
     indices = np.arange(sum(counts)) - np.repeat(np.cumsum(counts) - counts, counts)
@@ -154,9 +152,9 @@ class Chunks:
     def get_served(
         self, spaces: Sequence[SpaceAccess], keys: Collection[bytes]
     ) -> tuple[dict[bytes, memoryview], bool]:
-        """Returns the chunks that any space serves, and whether the others are known to be lost.
+        """Returns the chunks found in any space, and whether the others are known to be lost.
 
-        A space is asked no further after a call that was not answered in full, which can take long.
+        After a call that gets an incomplete answer, it skips that space, since such calls are slow.
         """
         found: dict[bytes, memoryview] = {}
         is_answered = True

@@ -27,7 +27,8 @@ _CHECK_HARDWARE = "check the disk and the memory of that machine"
 
 
 async def report_state(member: MemberContext, request: StateQuery) -> StateReport:
-    """Answers a peer's query. Another release gets no fingerprint, as its bytes may differ."""
+    """Answers a peer's query. A peer of another release gets no fingerprint of the state, because
+    it may encode the same rows differently."""
     for _ in range(_CATCH_UP_POLLS_MAX):
         if member.host.role_status.applied >= request.index:
             break

@@ -15,10 +15,8 @@ def reserve_bytes(member: MemberContext) -> int:
 
 
 def check_backup_fits(member: MemberContext, folder: Path, copies: int) -> None:
-    """Raises FailedPrecondition unless an existing folder has room for `copies` of the state.
-
-    Raises OSError if the folder cannot be examined.
-    """
+    """Raises FailedPrecondition unless an existing folder has room for `copies` of the state, and
+    OSError if the folder cannot be examined."""
     needed, free = copies * member.store.used_bytes, shutil.disk_usage(folder).free
     is_shared = folder.stat().st_dev == member.config.member.data.stat().st_dev
     reserve = reserve_bytes(member) if is_shared else 0

@@ -143,7 +143,8 @@ class Enrollment:
         if self._may_bootstrap(reports):
             self._member.host.begin()
             return 0
-        # A member of an earlier release cannot report, and a removed member gets no report.
+        # Some errors prove that a cluster exists: a member of an earlier release cannot send a
+        # report, and members refuse to report to one that was removed.
         refusing = [it for it, error in failures.items() if isinstance(error, _SIGNS_OF_CLUSTER)]
         if self._config.cluster.initial_members and not (self._guard.has_met_entries or refusing):
             self._wait_for(self._doubt(failures, reports))

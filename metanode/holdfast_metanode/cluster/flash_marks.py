@@ -11,7 +11,8 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto.recovery_pb2 import FlashMark, FlashMarks, RecoveryCommand
 
 _INTERVAL_S = 2.0
-"""The interval is far below the 30 s after which data nodes may forget a tombstone."""
+"""The interval between commits. It is far below the 30 s after which data nodes may forget a
+tombstone."""
 
 
 async def log_flash_marks(member: MemberContext) -> None:

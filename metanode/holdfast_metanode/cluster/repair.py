@@ -46,7 +46,7 @@ _ROUNDS_MAX = 240
 
 
 class RepairNeededError(FatalJobError):
-    """The member must start again, after `replacement` has run if there is one."""
+    """Signals that the member must restart, after running `replacement` if there is one."""
 
     def __init__(self, reason: str, replacement: Replacement | None = None) -> None:
         super().__init__(reason)

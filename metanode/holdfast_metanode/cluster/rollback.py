@@ -69,7 +69,7 @@ def may_delete_chunks(member: MemberContext, view: StateView) -> bool:
 
 
 async def begin_recovery(member: MemberContext, generation: int, cause: str) -> None:
-    """Enters recovery mode, unless an earlier recovery has already dealt with `generation`."""
+    """Enters recovery mode, unless the cluster has been recovered since `generation`."""
     with member.machine.view() as view:
         record = recovery_of(view.reader)
     if generation < record.generation or record.awaits_nodes:

@@ -152,7 +152,6 @@ class StateMachine:
             current[0].__exit__(None, None, None)
 
     def applied(self) -> records.AppliedRecord:
-        """Returns the position of the last applied entry in the Raft log."""
         with self._store.read() as reader:
             return read_applied(reader)
 
@@ -173,10 +172,8 @@ class StateMachine:
             prepared[1].close()
 
     def apply(self, entries: Sequence[Applied]) -> list[bytes]:
-        """Applies entries in order, and returns one serialised `Result` for each.
-
-        They share one transaction, apart from one that was prepared.
-        """
+        """Applies entries in order, and returns one serialized `Result` for each. They share one
+        transaction, except that an entry passed to `prepare` has its own."""
         results: list[bytes] = []
         if entries and self._prepared and self._prepared[0] == (entries[0].index, entries[0].term):
             (_, transaction), self._prepared = self._prepared, None

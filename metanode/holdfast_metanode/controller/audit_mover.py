@@ -26,7 +26,7 @@ from holdfast_proto import audit_pb2 as audit
 _IDLE_S = 1.0
 _BUSY_S = 0.02
 _REST_S = 30.0
-"""The pause after a pass that moved nothing. Backups can keep an emptied pool for a long time."""
+"""The pause after a pass that moved nothing, as when backups keep an old pool for a long time."""
 _RETRY_S = 5.0
 _ROWS_PER_STEP = 512
 

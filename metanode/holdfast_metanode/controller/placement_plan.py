@@ -53,7 +53,8 @@ class PlacementPlanner:
         self._seen: _Signature | None = None
         self._seen_at_ms = 0
         self._signed: tuple[ClusterMap | None, _Signature] = (None, ())
-        """The last map and its signature, whose computation reads the whole table."""
+        """The last map and its `_signature`, cached because computing that reads the whole
+        table."""
         self._held_back: frozenset[int] = frozenset()
         """Nodes that were down when the last plan would have given them groups."""
         self._postponed = _NO_GROUPS
@@ -84,10 +85,8 @@ class PlacementPlanner:
         moves: Mapping[int, records.MoveRecord] | None = None,
         pressure: Pressure = _NO_PRESSURE,
     ) -> Plan | None:
-        """Returns the next placement, or None if nothing changes. It can take seconds.
-
-        `moves` holds the records of the map's moving groups.
-        """
+        """Returns the next placement, or None if nothing changes. It can take seconds. `moves`
+        holds the records of the map's moving groups."""
         # Keep `is_due` true until `planned` is called. This call discards the groups that the last
         # plan postponed, so if its own plan is refused, planning must run again.
         self._planned, self._postponed, self._redirected = None, _NO_GROUPS, False
@@ -253,8 +252,8 @@ def one_by_one(cluster_map: ClusterMap, owners: Int32Array) -> Int32Array:
     is_lost = np.array([*(node.state is NodeState.OUT for node in cluster_map.nodes), False])
     hands_over = np.array([*(node.takes_durable for node in cluster_map.nodes), False]) & ~is_lost
     later = (leaves & hands_over[before]).sum(axis=1) > ~(leaves & is_lost[before]).any(axis=1)
-    # In a moving group, the remaining owners keep their indices. That leaves a place to record that
-    # a lost owner held blocks of its own.
+    # In a moving group, the remaining owners keep their indices. `previous` then still has room to
+    # list a lost owner as a holder of its blocks.
     later |= leaves.any(axis=1) & (cluster_map.previous != HOLE).any(axis=1)
     for group in np.flatnonzero(later).tolist():
         old, new = before[group].tolist(), owners[group].tolist()

@@ -29,7 +29,7 @@ class RecallTimer:
     """Times out recalls on the leader's clock, counting from when the leader first saw each one.
 
     That is safe, because every renewal of a subtree lease began before its recall was committed. A
-    new leader counts from zero, because a holder can commit nothing during an election.
+    new leader restarts the timeouts, because a holder could commit nothing during the election.
     """
 
     def __init__(self, member: MemberContext) -> None:

@@ -189,7 +189,7 @@ class Reconciler:
             return
         for found in status.progress:
             behind = status.last_index - found.matched
-            # While the log is short, even a member that never responded is only a little behind.
+            # Require `matched`: in a short log, a member that never responded is not far behind.
             caught_up = found.matched > 0 and behind <= _CAUGHT_UP_ENTRIES
             if found.learner and found.recently_active and caught_up:
                 await self._member.proposer.change_members(("add_voter", found.member_id))

@@ -79,7 +79,6 @@ class OperationLimit:
         return max(0.0, position - self._earned) / self._rate
 
     def refund(self, operations: int) -> None:
-        """Gives back operations that were reserved and not run."""
         self._earned += operations
 
     def take_demand(self, now_ms: int) -> pb.Demand:
@@ -165,7 +164,6 @@ class OperationScheduler:
             bucket.reserve(operations, math.inf, self._clock.monotonic_ms())
 
     def refund(self, tenant: int, operations: int) -> None:
-        """Gives back operations that were taken and not run."""
         if (bucket := self._limits.get(tenant)) is not None:
             bucket.refund(operations)
 

@@ -17,7 +17,8 @@ _GATHER_MS = 20
 """How long a follower gathers committed entries while no read waits for them. Applying each at once
 would take a transaction for each, and hold up the acknowledgement of the next."""
 _AWAITED_BYTES_MAX = 4 << 10
-"""The size limit of a transaction that callers wait for. It is small, as one entry can be large."""
+"""The size limit of a transaction that callers wait for. It is small to keep their wait short,
+since even a single entry can be large."""
 _ROWS_WAIT_MS = 300
 """How long a follower waits for the leader's rows before it runs the commands itself. It does not
 wait this long while a client's call is waiting for changes."""
@@ -79,10 +80,8 @@ class Applier:
     def apply_some(
         self, now_ms: int, *, needs_results: bool
     ) -> tuple[list[RaftEntry], list[bytes]]:
-        """Applies the next entries in one transaction of bounded size.
-
-        Returns them, and their results unless their rows were copied.
-        """
+        """Applies the next entries in one transaction of bounded size. Returns the entries and
+        their results. There are no results if the leader's rows were copied instead."""
         unapplied, results = self.unapplied, []
         first, count_max = unapplied[0].index, len(unapplied)
         delta = None if needs_results else self._receiver.next_delta(first)

@@ -17,7 +17,7 @@ _LOG = structlog.get_logger("raft")
 
 
 class HostDriver:
-    """Runs a host's turns, and serves as its `syncs`. It passes fatal errors to `fatal`."""
+    """Runs a host's turns, and its log syncs on a thread. It passes fatal errors to `fatal`."""
 
     _host: RaftHost
 

@@ -27,8 +27,7 @@ _FIRST = 1
 _EVIDENCE_MS = 10_000
 """How long a commit index that a peer reported stays valid. The peer keeps repeating it."""
 _YIELD_MS = 5_000
-"""After a member starts, it waits this long before it campaigns against a peer with a longer
-log."""
+"""If a peer's first report shows a longer log, this member does not campaign for this long."""
 _BEGIN_CAMPAIGN = ("pre_vote_response", "timeout_now")
 
 

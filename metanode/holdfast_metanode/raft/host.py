@@ -379,7 +379,7 @@ class RaftHost:
         self._note_sent(effects.messages)
         self._outbox.send_or_hold(effects, now_ms)
         if effects.snapshot is not None:
-            # Install the state before the log, since a restart can advance a log to its state.
+            # Install the state first. After a crash, a restart can advance the log to match it.
             self._install(effects.snapshot)
         self.applier.add(effects.committed, now_ms)
         if effects.must_sync or effects.snapshot is not None:

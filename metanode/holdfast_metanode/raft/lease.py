@@ -15,7 +15,7 @@ import struct
 from holdfast_native import RaftMessage
 
 _TICKS_AT_ONCE = 3
-"""The ticks that a member may count right after a heartbeat: two overdue ones and one due."""
+"""The most ticks that a member can count right after a heartbeat: two overdue and one due."""
 _CONTEXT = struct.Struct(">Qq")
 _TRANSFER = b"CampaignTransfer"
 """The marker in a vote request that comes from the target of a leadership transfer."""

@@ -34,8 +34,8 @@ _BACKOFF = Backoff(0.05, 0.5)
 _STEADY_S = 2.0
 """After a stream has lasted this long, the backoff starts again from its shortest pause."""
 _SECOND_PLACE_S = 10.0
-"""The time limit of a stream to a member's configured address, if it has registered another one. A
-different member may listen there by now, and the right one registers within this time."""
+"""How long a stream to a member's configured address may last if the member has registered a
+different one. Another member may use the old address by now, so the stream must not stay there."""
 
 
 class PeerAddresses:
@@ -160,7 +160,6 @@ class PeerNetwork:
         )
 
     def addresses_of(self, member_id: int) -> tuple[str, ...]:
-        """Returns the addresses at which a member may listen, the likeliest first."""
         return self._peer_addresses.addresses_of(member_id)
 
     def unreachable(self, member_id: int) -> None:

@@ -93,7 +93,6 @@ class RowReceiver:
         self._asked: tuple[int | None, int] = (None, 0)
         """The leader that was asked last, and when to ask it again."""
         self._deltas: dict[int, Delta] = {}
-        """The received deltas, by their first log index."""
         self._expects_until_ms = 0
         self.complete_to = 0
         """The log index up to which no further rows will come."""

@@ -22,7 +22,8 @@ _RETRY_MS = 5_000
 """The wait before a failed checkpoint is retried, because a full disk stays full for a while."""
 _COPIED_PER_ENTRY_BYTES = 8192
 _COPIED_PER_LOG_BYTE = 4
-"""Checkpoints copy at most this many bytes for each entry, or for each byte, of the log."""
+"""Checkpoints are spaced so that they copy at most this many bytes per entry, or per byte, that the
+log gains."""
 _HELD_INTERVALS_MAX = 8
 """The log grows to this many times its usual size while a member fetches the checkpoint."""
 

@@ -88,7 +88,8 @@ class Downloads:
 def _contents(
     pieces: Iterable[meta.SnapshotPiece], offset: int, progressed: threading.Event
 ) -> Iterator[bytes]:
-    """Yields the verified bytes from `offset` on. An earlier release sends from the start."""
+    """Yields the verified bytes from `offset` on. It skips earlier ones, which an old release
+    sends."""
     for piece in pieces:
         progressed.set()
         if piece.offset > offset or zlib.crc32(piece.bytes) != piece.crc32:

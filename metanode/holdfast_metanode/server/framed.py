@@ -30,7 +30,7 @@ AUTHENTICATION_S = 20.0
 _TENANT_FRAME_BYTES_MAX = REQUEST_BYTES_MAX + (64 << 10)
 _STRANGER_BYTES_EACH = 32 << 10
 _STRANGER_BYTES_MAX = 128 << 20
-"""The most bytes that all unauthenticated connections may buffer beyond their own allowance."""
+"""The most bytes that unauthenticated connections may buffer together, beyond the amount above."""
 _LINGER_S = 2.0
 """A refused caller may go on sending for this long, so that it gets to read the refusal."""
 _CALL_S_MAX = 3600.0
@@ -119,7 +119,7 @@ class FramedConnection(asyncio.Protocol):
 
     @property
     def close_at_s(self) -> float:
-        """The time at which the connection will be closed if it stays idle."""
+        """The time at which the connection will be closed, unless a call extends it."""
         if self.context.is_authenticated:
             return self._until_s
         return min(self._until_s, self._stranger_until_s)
@@ -130,7 +130,6 @@ class FramedConnection(asyncio.Protocol):
         return self._is_refused or self._transport.is_closing()
 
     def abort(self) -> None:
-        """Closes the connection, and cancels its call."""
         self._transport.abort()
         self._cancel()
 
@@ -290,11 +289,11 @@ class FramedConnection(asyncio.Protocol):
 
 
 def start_eagerly(coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None] | None:
-    """Runs `coroutine` in a new context. Returns None if it has ended without a wait.
+    """Runs `coroutine` in a new context until it first waits, and then returns a task for the rest.
 
-    Most reads never wait, and a task would add a fifth to their cost. Python 3.12 has this built
-    in. Until its first wait such a coroutine has no current task, so it cannot use
-    `asyncio.timeout`.
+    Returns None if it ends without waiting. Most reads do, and a task would add a fifth to their
+    cost. Python 3.12 has this built in. Until its first wait the coroutine has no current task, so
+    it cannot use `asyncio.timeout`.
     """
     context = Context()
     try:

@@ -87,7 +87,7 @@ def check_rest_fits(
     those that are draining already, own no groups."""
     nodes = [replace(n, weight=0) if n.id == node_id else n for n in placed_on(cluster_map)]
     planned = place(nodes, cluster_map.group_count, cluster_map.width, cluster_map.owners)
-    # Nodes do not report how their use divides among the redundancies: assume the worst.
+    # Nodes do not report their usage per redundancy, so assume the worst case for each node.
     needed: dict[int, int] = {}
     for owners in demand.owner_counts:
         for other, nbytes in _needed_bytes(cluster_map, planned, owners, loads).items():

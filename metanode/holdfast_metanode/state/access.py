@@ -174,7 +174,8 @@ class Caller:
 
     @cached_property
     def session_prefix(self) -> bytes:
-        """The prefix of the caller's client ids, which keeps others from reading its results."""
+        """The prefix of the caller's client ids. It keeps other callers from getting its
+        results."""
         return self.principal.SerializeToString()
 
     @property
@@ -206,7 +207,6 @@ class Caller:
     # ------------------------------------------------------------------------ spaces
 
     def covers_space(self, name: str, action: Action | None = None) -> bool:
-        """Returns whether the key is valid for a space, and permits `action` on it."""
         return any(
             matches(name, rule.spaces) or covers_everything(rule) for rule in self._granting(action)
         )
@@ -223,7 +223,6 @@ class Caller:
         return not self.site and any(map(rights.has_topics, self._rules))
 
     def covers_topic(self, name: str, action: Action | None = None) -> bool:
-        """Returns whether the key is valid for a topic, and permits `action` on it."""
         if self.site or self.key is None:
             return not self.site
         return any(

@@ -23,8 +23,8 @@ def kept_backups(reader: Reader) -> list[BackupRecord]:
 
 
 def newest_holder(table: BackupTable, born: int, before: int = 2**64) -> BackupRecord | None:
-    """Returns the newest kept backup with an id below `before` whose state may have a slice that
-    was committed at the serial `born`."""
+    """Returns the newest unreleased backup, with an id below `before`, that may refer to a slice.
+    `born` is the backup table's serial number when the slice was committed."""
     for backup in reversed(table.backups):
         may_refer = not backup.sealed or born < backup.sealed
         if may_refer and backup.id < before and not backup.is_released:

@@ -114,8 +114,9 @@ class VolumeRights:
 
     def reach(self) -> ns.LinkLimit | None:
         """Returns the paths that the key reads and writes, or None if no prefix limits it."""
-        # A key with a single rule may upload trees without reading them, and their links must work.
-        # Any action counts for such a key, which cannot read through those links anyway.
+        # A key with a single rule may upload trees that it cannot read, and their links must work.
+        # So any action counts for it. This is safe, as the key itself cannot read through the
+        # links.
         actions = (None, None) if self._is_only_rule else (Action.READ, Action.CREATE)
         readable, writable = map(self.prefixes, actions)
         if readable == writable == EVERY_PATH:

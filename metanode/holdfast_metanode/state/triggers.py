@@ -56,7 +56,8 @@ def positions_on(reader: Reader, volume_id: int) -> dict[str, int]:
 
 def volume_of(reader: Reader, trigger: TriggerRecord) -> ns.VolumeRecord:
     """Returns the record of a trigger's volume, or its last one if the volume was deleted."""
-    if trigger.HasField("deleted_volume"):  # After a move, an empty record has the volume's id.
+    # A volume whose home has moved away leaves an empty record under its id, so check this first.
+    if trigger.HasField("deleted_volume"):
         return trigger.deleted_volume
     return catalog.volume_of_id(reader, trigger.volume_id) or trigger.deleted_volume
 

@@ -163,7 +163,6 @@ class StateView:
         return None if data is None else records.MoveRecord.FromString(data)
 
     def moves(self) -> Iterator[tuple[int, records.MoveRecord]]:
-        """Yields (group, move) for every group that is moving, in order."""
         for key, data in self.reader.scan(tables.MOVES):
             yield tables.u32_of(key), records.MoveRecord.FromString(data)
 

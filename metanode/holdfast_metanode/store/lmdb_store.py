@@ -44,7 +44,8 @@ _BOOT = "BOOT"
 _CLOSED = "CLOSED"
 _DAMAGED = b"damaged"
 _QUICKLY_VERIFIED_BYTES = 64 << 20
-"""A larger live environment is verified at the start only if it was not closed."""
+"""Up to this size, the live environment is always verified at start-up. A larger one is verified
+only if it was not closed cleanly."""
 
 
 class Live:

@@ -110,7 +110,6 @@ class View:
             raise self.damaged(error) from None
 
     def damaged(self, error: Exception) -> HoldfastError:
-        """Reports damage, and returns the error to raise."""
         self.error = self._report(error)
         return self.error
 

@@ -32,7 +32,7 @@ _OWNER = 2**64 - 1
 """The owner id that the audit archive's slices have in place of a volume id."""
 _EXPIRED_PER_COMMAND_MAX = 256
 _RANGES = {
-    # At least a day, so that the record of this change outlives what the change deletes.
+    # At least a day, so that lowering the retention cannot quickly erase its own audit record.
     "max_age_s": (86_400, 100 * 365 * 86_400),
     "max_log_bytes": (64 << 10, 1 << 40),
     "max_total_bytes": (1 << 20, 1 << 40),

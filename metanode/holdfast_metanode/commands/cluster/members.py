@@ -11,10 +11,8 @@ from holdfast_proto import command_pb2 as records
 
 @declare("register_member", level=levels.INITIAL)
 def register_member(change: Change, operation: records.RegisterMember) -> records.Result:
-    """Records a metadata member's address and the highest feature level that it supports.
-
-    Raises InvalidArgument; FailedPrecondition for a removed member or an old build.
-    """
+    """Records a metadata member's address and the highest feature level that it supports. Raises
+    InvalidArgument, or FailedPrecondition if the member was removed or its build is too old."""
     cluster = change.cluster()
     if operation.id == 0 or not operation.address:
         raise InvalidArgument(

@@ -70,8 +70,8 @@ def set_extents(editor: VolumeEditor, inode: ns.Inode, extents: ExtentTree) -> N
 def _advise_compaction(inode: ns.Inode, extents: ExtentTree, result: ns.OperationResult) -> None:
     """Reports a file's extent count and dead bytes, so that the writer can decide to compact it.
 
-    Counting dead bytes takes the whole layout. A paged layout therefore reports its replaced bytes
-    instead, each time an eighth of the file has been replaced.
+    Counting dead bytes requires reading all extents. So if the extents are stored in pages, it
+    reports the overwritten bytes instead, each time an eighth of the file has been overwritten.
     """
     result.extent_count = extents.count
     if not is_paged(inode.extents):

@@ -97,7 +97,8 @@ class Batch:
             raise StorageFull(STORE_FULL)
 
     def check_margin(self, operation: ops.Operation) -> None:
-        """Raises QuotaExceeded if the tenant is overdrawn, unless `operation` removes or renews."""
+        """Raises QuotaExceeded if the tenant has exceeded its metadata limit and the margin above
+        it. Renewals and unlocks are exempt, and so are deletes unless they add rows."""
         is_unlock = isinstance(operation, ops.Lock) and operation.lock.mode == ns.FileLock.UNLOCK
         if isinstance(operation, _REMOVALS):
             self._has_removed = True

@@ -44,9 +44,9 @@ def acquire(batch: Batch, operation: ops.AcquireLease, result: ns.OperationResul
         HELD if kind == DELEGATION else [DELEGATION], name.prefix, is_tree=True
     )
     is_excluded = (
-        volume.audit == "all"  # Every read must reach the log.
+        volume.audit == "all"  # Cached reads would bypass the audit log.
         or batch.caller.site
-        or (volume.home and kind == DELEGATION)  # Other sites read from their caches.
+        or (volume.home and kind == DELEGATION)  # Other sites would miss deferred changes.
         or len(name.prefix) > LEASED_PREFIX_BYTES_MAX
         or (found is None and (operation.is_upgrade or volume.leases >= LEASES_MAX))
     )

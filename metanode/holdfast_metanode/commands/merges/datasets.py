@@ -48,7 +48,7 @@ class DatasetGuard:
             )
 
     def _check_index(self, directory: bytes) -> None:
-        """Raises if both sides changed a vector index: the newer history would hide the other."""
+        """Raises if both sides changed a vector index, since one side's updates would be lost."""
         step, name = self._step, shortened(directory.decode())
         if directory in self._checked:
             return

@@ -110,7 +110,7 @@ class Merger:
             yield
 
     def _check_left_behind(self, old: bytes, new: bytes) -> None:
-        """Raises if only the old path of a rename is selected, which would delete the file."""
+        """Raises if a merge selects only the old path of a rename, and so would delete the file."""
         if self._origin.may_list_in_clone(new):
             raise FailedPrecondition(
                 f"{shortened(old.decode())} was renamed to {shortened(new.decode())} in the clone: "
@@ -235,8 +235,8 @@ class Merger:
             self._origin.put(after)
 
     def _make_way(self, path: bytes) -> bool:
-        """Creates the missing parents of a new path in the origin. Returns False on a lost
-        conflict."""
+        """Creates the missing parents of a new path in the origin, and deletes what is in the way.
+        Returns False if that causes a conflict that the clone does not win."""
         origin = self._origin
         existing = origin.tree.deepest_directory(split(path)[0])[0]
         missing = [it for it in _directories(path) if len(it) > len(existing)]
@@ -268,7 +268,7 @@ def _directories(path: bytes) -> list[bytes]:
 
 
 def _twin(path: bytes) -> bytes:
-    """Adds or removes the final "/". A mount can show only one of these two paths."""
+    """Returns `path` with its final "/" added or removed. A mount can show only one of the two."""
     return path[:-1] if path.endswith(b"/") else path + b"/"
 
 

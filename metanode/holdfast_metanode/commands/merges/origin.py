@@ -84,7 +84,6 @@ class Origin:
         self._progress.changes += 1
 
     def rename(self, source: bytes, moved: Node) -> None:
-        """Moves a file or tree to where the clone has it now."""
         message = self._message(_Kind.RENAME, moved.path, source)
         operation = self._permitted(message)
         assert isinstance(operation, ops.Rename), "an operation has the type of its kind"
@@ -123,7 +122,8 @@ class Origin:
         return operation
 
     def _limit(self, source: Node) -> links.Limit:
-        """Returns a link's limit: its limit in the clone, narrowed to the merging key's paths."""
+        """Returns the paths that a merged symbolic link may lead to: those allowed in the clone,
+        narrowed to the paths of the merging key."""
         if source.inode.kind == FILE:
             return None
         return links.narrowed(links.limit_of(self._clone, source), self._rights.reach())

@@ -49,7 +49,7 @@ def begin(change: Change, origin: ns.VolumeRecord, source: ns.VolumeRecord, dige
 
 
 def is_valid(reader: Reader, origin: ns.VolumeRecord) -> bool:
-    """Returns whether the origin is still as the merge found it. A restore changes it."""
+    """Returns whether the origin is unchanged since the merge began. A restore changes it."""
     progress, staged = origin.merge, origin.merge.staged
     return (
         (origin.layer, origin.position) == (progress.origin_layer, progress.origin_position)

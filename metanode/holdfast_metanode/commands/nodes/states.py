@@ -101,10 +101,7 @@ def set_maintenance(change: Change, request: MaintenanceRequest) -> records.Resu
 
 @declare("set_weight", level=levels.INITIAL)
 def set_weight(change: Change, operation: records.SetWeight) -> records.Result:
-    """Sets a data node's weight, which determines its share of the placement groups.
-
-    Raises NotFound.
-    """
+    """Sets a data node's weight, which determines its share of the groups. Raises NotFound."""
     before = change.map()
     node = before.node(operation.node)
     epoch = before.epoch

@@ -25,7 +25,8 @@ from holdfast_proto.recovery_pb2 import PoolName, Relocations, ReportedPool
 
 
 def adopt_pools(change: Change, reported: Iterable[ReportedPool]) -> list[PoolName]:
-    """Adds the pools that the state lacks. Returns those that `end_search` must release."""
+    """Adds the reported pools that the restored state lacks, and returns the newly added ones. They
+    are pinned until `end_search` releases them."""
     adopted = []
     for each in reported:
         name = each.tenant_number, each.redundancy
@@ -46,7 +47,8 @@ def adopt_pools(change: Change, reported: Iterable[ReportedPool]) -> list[PoolNa
 def renumber_pools(change: Change, dropped: Container[int]) -> None:
     """Gives new spaces to the pools that were emptied and removed after the backup.
 
-    Data nodes never serve a dropped space again. `dropped` has the first space of each such pool.
+    They need new ones because data nodes never serve a dropped space again. `dropped` has the
+    number of the first space of each such pool.
     """
     for key, value in list(change.reader.scan(tables.POOLS)):
         old = records.PoolRecord.FromString(value)

@@ -24,7 +24,7 @@ from holdfast_proto.streams_pb2 import TopicRecord
 # After a restore, each counter skips its gap once for every restore since the backup was taken. A
 # second restore of the same backup thus reuses no id that was issued after the first.
 _NAMESPACE_IDS_GAP = 10**9
-"""This gap is smaller than the others, because a site's tag starts at bit 40 of an id."""
+"""The gap in volume and layer ids. It is small, as a site's tag starts at bit 40 of an id."""
 _BACKUPS_GAP = 10**6
 _EPOCHS_GAP = 1 << 16
 """The epochs to skip, because clients may know maps that no data node has reported."""

@@ -29,7 +29,7 @@ from holdfast_proto import sites_pb2 as pb
 CACHE_PREFIX = "sites/"
 """The name prefix of the hidden spaces that cache other sites' chunks."""
 _TRANSIT_S = 30
-"""How long a site that may not cache keeps a chunk in transit to or from a client."""
+"""How long a chunk stays at a site that may not cache it, while it passes to or from a client."""
 
 
 def add_volume(change: Change, tenant_number: int, entry: pb.DirectoryEntry) -> int:

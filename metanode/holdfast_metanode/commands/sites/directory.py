@@ -120,7 +120,8 @@ def _note_home(change: Change, shared: pb.SharedVolume, entry: pb.DirectoryEntry
     if not entry.HasField("snapshots"):
         shared.ClearField("snapshots")
     elif not (entry.gaps and _is_replica_newer(change, shared.id, entry)):
-        shared.snapshots.CopyFrom(entry.snapshots)  # Not if a restore has only lost them.
+        # Skipped if the home has lost snapshots in a restore, so that the replica keeps them.
+        shared.snapshots.CopyFrom(entry.snapshots)
     if shared.SerializeToString(deterministic=True) != before:
         records.put_shared(change.writer, shared)
 
@@ -150,7 +151,7 @@ def _note_unlisted(
 
 
 def _generation(change: Change, home: pb.Directory) -> int:
-    """Returns the home's generation. With site identities, it counts only the restores."""
+    """Returns the home's generation. From level 10 on, this is the number of its restores."""
     return home.generation - home.first_generation * purges.has_identities(change)
 
 

@@ -28,7 +28,7 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
 _PROMOTION_EPOCHS = 1 << 20
-"""A promotion skips this many epochs, to outrank any moves that the old home has made."""
+"""A promotion adds this to the sharing's epoch, to exceed any epoch of the old home's moves."""
 _SKIPPED_NUMBERS = 1 << 32
 """A promotion skips this many numbers, so no lost change's ETag, version or inode is reused."""
 _CLOCK_SKEW_MS = 2_000

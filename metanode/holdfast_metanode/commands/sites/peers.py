@@ -110,7 +110,8 @@ def update_site(change: Change, command: pb.SiteCommand) -> None:
 
 
 def remove_site(change: Change, command: pb.SiteCommand) -> None:
-    """Removes a peer and its links. Volumes that still name the peer record its identity."""
+    """Removes a peer and its links. Each volume that still names the peer stores the peer's
+    identity, to tell it from a later site of the same name."""
     peer = records.get_peer(change.reader, command.remove_site.name)
     _separate(change, peer.info.name, list(peer.tenants), force=command.remove_site.force)
     for volume, shared in records.shared_volumes(change.reader):

@@ -46,7 +46,8 @@ def propagating(change: Change, ledger: Ledger) -> Iterator[None]:
     for before, volume in changed:
         note_change(ledger, volume, change.now_ms, change.hot.level)
         catalog.put_volume(ledger, volume)
-        if volume.snapshots < before.snapshots:  # Sites serve snapshots without a lease.
+        # Announce the deletion of a snapshot, because other sites serve snapshots without a lease.
+        if volume.snapshots < before.snapshots:
             records.announce(ledger)
 
 

@@ -50,7 +50,8 @@ def withdraw_purges(change: Change, volume: ns.VolumeRecord, peer: pb.PeerRecord
 
 
 def keep_rules(change: Change, volume: ns.VolumeRecord) -> None:
-    """Copies a deleted volume's residency rules into its purges, so that they stay reported."""
+    """Copies a deleted volume's residency rules into its purges, so that policy reports still show
+    the copies that remain."""
     for purge in records.purges(change.reader, volume.id) if volume.residency else ():
         purge.rules.extend(volume.residency)
         change.writer.put(records.purge_key(purge), purge.SerializeToString(deterministic=True))

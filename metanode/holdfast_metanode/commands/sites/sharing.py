@@ -153,7 +153,7 @@ def end_for_deletion(change: Change, volume: ns.VolumeRecord) -> None:
         raise FailedPrecondition(
             f"volume {volume.name!r} is shared with site {sites[0]!r}: unshare it first"
         )
-    # Once the volume is deleted, its policy could not report the copies that other sites keep.
+    # Refuse while other sites keep copies, since no policy could report them after the deletion.
     why = residency.why_not_movable(shared)
     for copy in sharing.diverged:
         why = diverged.advice(volume.name, copy)
@@ -251,7 +251,7 @@ def _set_fence(
     sharing.standby, sharing.fence_ms = site, fence_ms
     if shared.guard:
         shared.guard_ms = min(shared.guard_ms, fence_ms)
-    else:  # The site learns that it is the standby only after this moment.
+    else:  # The site becomes the standby only now, so the fence time counts from now.
         shared.guard, shared.guard_ms, shared.confirmed_at_ms = site, fence_ms, change.now_ms
 
 

@@ -19,7 +19,8 @@ from holdfast_proto import command_pb2 as records
 
 
 def add_fitted_spaces(change: Change, tenant_number: int, spaces: MutableSequence[int]) -> None:
-    """Adds the fitted size classes to a full list of standard ones, if the level allows it.
+    """Appends spaces for the fitted size classes to `spaces`, if that has all standard classes and
+    the feature level allows it.
 
     They copy the settings of the last standard space, so they require nothing new of the cluster.
     """

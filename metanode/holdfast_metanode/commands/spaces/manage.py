@@ -120,10 +120,8 @@ def spec_of(operation: records.CreateSpace, tenant: str, number: int) -> SpaceSp
 
 @declare("delete_space", level=levels.INITIAL)
 def delete_space(change: Change, operation: records.DeleteSpace) -> records.Result:
-    """Deletes a space. Its number is never reused, so its blocks can never be read again.
-
-    Raises NotFound.
-    """
+    """Deletes a space, or raises NotFound. Its number is never reused, so its blocks can never be
+    read again."""
     tenant = change.tenant_of_number(operation.tenant_number)
     found = change.space(tenant, operation.name)
     remove_space(change, tenant, found)

@@ -90,7 +90,8 @@ def revoke_access_key(change: Change, operation: records.RevokeAccessKeyCommand)
     """Revokes an access key. Raises NotFound."""
     tenant = change.tenant_of_number(operation.tenant_number)
     key = access.stored_access_key(change.reader, operation.id)
-    if key is not None and not key.info.subject:  # A role's invalid key could still be renewed.
+    # A key from a role can be revoked even while it is invalid, since it could still be renewed.
+    if key is not None and not key.info.subject:
         key = access.find_access_key(change.reader, operation.id)
     if key is None or key.tenant_number != tenant.number or key.HasField("trust"):
         raise NotFound(f"tenant {tenant.name!r} has no access key {shortened(operation.id)}")

@@ -33,10 +33,8 @@ def _level(operation: records.DeleteTenant) -> int:
 
 @declare("delete_tenant", level=_level)
 def apply(change: Change, operation: records.DeleteTenant) -> records.Result:
-    """Deletes a tenant. If it has much data, it is marked, and garbage collection finishes.
-
-    Raises NotFound or FailedPrecondition.
-    """
+    """Deletes a tenant. One with much data is only marked, and garbage collection finishes the
+    work. Raises NotFound or FailedPrecondition."""
     tenant = change.tenant(operation.name)
     if not operation.with_data:
         _check_empty(change, tenant)

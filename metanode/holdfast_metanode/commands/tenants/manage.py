@@ -23,10 +23,7 @@ KEYS_MAX = 2
 
 @declare("create_tenant", level=levels.INITIAL)
 def create_tenant(change: Change, operation: records.CreateTenant) -> records.Result:
-    """Creates a tenant with its first API key.
-
-    Raises InvalidArgument, AlreadyExists, QuotaExceeded.
-    """
+    """Creates a tenant and its API key. Raises InvalidArgument, AlreadyExists or QuotaExceeded."""
     check_name("tenant", operation.name)
     if change.tenant_number(operation.name) is not None:
         raise AlreadyExists(

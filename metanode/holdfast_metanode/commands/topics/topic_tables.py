@@ -31,10 +31,8 @@ _PROBLEM_CHARACTERS_MAX = 1000
 
 @contextmanager
 def adding_key(change: Change, command: records.TopicCommand) -> Iterator[None]:
-    """Adds the access key for a request's table, and revokes it if the `with` block fails.
-
-    Raises InvalidArgument and QuotaExceeded.
-    """
+    """Adds the access key for a request's table, and revokes it if the `with` block fails. Raises
+    InvalidArgument or QuotaExceeded."""
     tenant_number, key_id = command.principal.tenant_number, command.table_key.info.id
     if name := command.request.settings.table:
         volume = table_path(name)[0]

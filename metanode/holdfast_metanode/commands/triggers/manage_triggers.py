@@ -29,8 +29,8 @@ from holdfast_proto.triggers_pb2 import TriggerRecord, TriggerScan
 def put(change: Change, command: records.TriggerCommand) -> records.Result:
     """Creates or replaces a trigger, which keeps its progress and gets the caller's rights.
 
-    An equal definition changes nothing, unless the trigger's key is no longer valid, because every
-    worker of a function registers its trigger when it starts.
+    Every worker of a function registers its trigger when it starts. An identical definition
+    therefore changes nothing, unless the trigger's key is no longer valid.
     """
     caller = change.caller_of(command.principal)
     request, spec = command.request, command.request.spec

@@ -131,7 +131,7 @@ def _must_pause(change: Change, editor: VolumeEditor) -> bool:
 
 
 def _sweep_orphans(change: Change, slices: Slices, volume_id: int, budget: int) -> int:
-    """Sweeps a volume's orphans. From level 9 on, it also trims the log to `changes_kept`."""
+    """Empties a volume's deleted directories. From level 9 on, it also trims the change log."""
     writer, queue_key = change.writer, tables.u64_key(tables.ORPHAN_QUEUE, volume_id)
     volume = catalog.volume_of_id(writer, volume_id)
     if volume is None or volume.HasField("merge"):  # The end of a merge queues it again.

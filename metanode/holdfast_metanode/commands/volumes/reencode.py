@@ -41,10 +41,8 @@ def change_redundancy(
     owner: SliceOwner,
     command: records.VolumeCommand | records.TopicCommand,
 ) -> None:
-    """Starts the change that the request asks for, if any. The caller stores `owner`.
-
-    Raises before it changes anything.
-    """
+    """Starts the change of redundancy that the request asks for, if any. It raises errors before it
+    changes anything. The caller stores `owner`."""
     request, writer, tenant_number = command.request, change.writer, owner.tenant_number
     old, new = owner.redundancy, Redundancy.parse(request.redundancy or owner.redundancy)
     if str(new) == old:
@@ -78,7 +76,8 @@ def change_redundancy(
 
 
 def _check_room(change: Change, owner: SliceOwner, new: Redundancy, room_bytes: int) -> None:
-    """Raises FailedPrecondition if the result cannot fit, even without the old copies."""
+    """Raises FailedPrecondition if the re-encoded data would not fit even without the old
+    copies."""
     running = find_reencoding(change.reader, owner.tenant_number, owner.id) or pb.ReencodingRecord()
     old = Redundancy.parse(running.source or owner.redundancy)
     # `used_bytes` overstates the flash that sparse, copied and inline files take, so cap it.
@@ -131,7 +130,7 @@ def _start(writer: Writer, owner: SliceOwner, record: pb.ReencodingRecord, sourc
 def _keep_pools(
     writer: Writer, tenant_number: int, record: pb.ReencodingRecord, kept: Collection[str]
 ) -> None:
-    """Keeps the former pools `kept` from being removed, and releases the others.
+    """Pins the former pools in `kept` so that they are not removed, and unpins the others.
 
     A 0.2.0 client keeps writing to the spaces that it knows. If they had just been removed, a data
     node might accept a chunk and then drop it.
@@ -191,7 +190,7 @@ def reencode_slices(change: Change, step: pb.ReencodeSlices) -> records.Result:
 def _begin(
     change: Change, slices: Slices, owner: SliceOwner, wanted: Iterable[bytes]
 ) -> list[bytes]:
-    """Begins and charges copies of slices. Raises QuotaExceeded if there is room for none."""
+    """Starts copies of slices, and charges the tenant. Raises QuotaExceeded if none fits."""
     allowance, added_bytes, refusal = change.allowance(owner.tenant_number), 0, None
     begun, notes_birth = [], change.cluster().level >= levels.DISK_FAULTS
     for slice_id in wanted:

@@ -120,7 +120,7 @@ class Reencoder:
             if owner is not None and self._passes[name].resumes_at_s > began_s:
                 continue
             if owner is not None and record.source:
-                # Clones would all queue the same slices, so a tenant's changes run one by one.
+                # Run one change per tenant at a time, since clones would all queue the same slices.
                 if name[0] in served:
                     continue
                 served.add(name[0])

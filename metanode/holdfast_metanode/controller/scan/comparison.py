@@ -185,7 +185,8 @@ class Comparison:
     def _note_short(self, short: Heads, parts: npt.NDArray[np.uint8]) -> None:
         """Counts the chunks that lack parts. It rereads the table, to skip files deleted since."""
         summary, suspects = self._found.summary, self._found.suspects
-        # A read quorum may miss a chunk that is corrupt there, and intact on an absent node.
+        # Find the groups that have an absent holder. A chunk that is corrupt on the nodes that
+        # answer may still be intact on that one.
         slots = [at for at, node in enumerate(self._map.nodes) if node.id in summary.absent_nodes]
         holders = np.hstack([self._map.owners, self._map.previous])
         awaits_node = np.asarray(np.isin(holders, slots).any(axis=1))

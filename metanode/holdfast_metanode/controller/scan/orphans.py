@@ -76,7 +76,8 @@ class Orphans:
         lacking = (owners_of(found.spaces, old) - old["parts"])[_epochs(old) >= approved_epoch]
         whole = int((lacking <= 0).sum())
         explained = np.clip(summary.chunks // _CHUNKS_PER_EXPLAINED, _EXPLAINED_MIN, _EXPLAINED_MAX)
-        # Orphans that may be whole once absent nodes return are kept too, but raise no alarm.
+        # Many orphans that could turn out whole when absent nodes return also stop the deletion.
+        # Only those known to be whole are reported.
         self._is_held = bool((lacking <= len(summary.absent_nodes)).sum() > explained)
         if len(old) and (self._is_held or not may_delete):
             self._seen, summary.unexplained_chunks = old, whole if whole > explained else 0

@@ -68,7 +68,7 @@ class Upload:
 def fitted_to(topic: pb.TopicRecord, sources: Iterable[pb.Segment]) -> str:
     """Returns the topic's redundancy if any of `sources` has a fitted size class, or else "".
 
-    Without such a segment, clients may still run 0.2.0, which reads only the standard classes.
+    If none has, the topic's clients may still run 0.2.0, which reads only the standard classes.
     """
     return topic.redundancy if any(extents.has_fitted(it.extent) for it in sources) else ""
 

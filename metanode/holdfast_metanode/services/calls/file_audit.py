@@ -73,7 +73,7 @@ async def store_reads(
         sequence = request.sequence << 8 * _HASH_BYTES | int.from_bytes(hashed[:_HASH_BYTES])
         owner = authenticate(member)[1].session_prefix
         client_id = hashlib.sha256(b"read" + owner + request.client_id).digest()
-        # The number may belong to other records, or to an attempt for which the log had no room.
+        # If this sequence number is too old, or was refused for lack of room, retry without it.
         with suppress(FailedPrecondition, Busy):
             command = Command(append_audit=append, is_only_open=True)
             await member.proposer.propose(command, client_id, sequence)

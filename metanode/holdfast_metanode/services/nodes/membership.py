@@ -101,7 +101,8 @@ class MembershipService(MembershipServicer):
         self._member.require_leader()
 
     def _check_not_running(self, request: meta.JoinRequest) -> None:
-        """Raises Unavailable if the drive may be a copy of that of a node which is running."""
+        """Raises Unavailable if the joining node's drive may be a copy of a running node's
+        drive."""
         with self._member.machine.view() as view:
             node = next((it for it in view.map().nodes if it.id == request.id), None)
         if node is None or node.tcp_address == request.tcp_address or not node.is_asked:

@@ -101,8 +101,8 @@ class BackupsService(BackupsServicer):
     ) -> pb.RecoveryRecord:
         member = self._member
         member.require_leader()
-        # While data nodes are awaited, this call only stops waiting for them. A second call ends
-        # recovery mode, so that nothing is deleted before the operator has checked the files.
+        # If the cluster still waits for data nodes, only end that wait. Ending recovery mode takes
+        # a second call, so that nothing is deleted before the operator has checked the files.
         if self._recovery().awaits_nodes:
             await self._propose(pb.RecoveryCommand(resume=member.reports.highest), request)
         else:

@@ -161,7 +161,7 @@ class SiteAdminService(SiteAdminServicer):
             local = records.find_local_site(view.reader)
             sites = pb.SiteList(local=local.info if local else None)
             for peer in records.peers(view.reader):
-                # A link stays behind when its tenant is deleted, whose number is never reused.
+                # Skip the links of deleted tenants. They stay, as tenant numbers are never reused.
                 alive = [
                     n for n in peer.tenants if view.reader.get(tables.u32_key(tables.TENANTS, n))
                 ]

@@ -91,7 +91,8 @@ class VolumeCalls:
         # cached if the key may read it for a reason other than those prefixes.
         paths, rights = (it.path for it in call.read.operations), caller.rights_in(volume.name)
         is_inherited = any(rights.inherits_read(it) and not rights.may_stat(it) for it in paths)
-        if caller.key is not None and caller.key.scope.read_prefixes:  # A symlink may lead there.
+        # A symbolic link may lead into those inherited prefixes.
+        if caller.key is not None and caller.key.scope.read_prefixes:
             resolve = ns.ReadOperation.RESOLVE
             is_inherited |= any(
                 it.follow_links or it.kind == resolve for it in call.read.operations

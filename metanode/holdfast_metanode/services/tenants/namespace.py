@@ -147,7 +147,8 @@ class NamespaceService(NamespaceServicer):
             result = reply.results.add()
             try:
                 reads.run(operation, result)
-                # Skip the check for another site, whose batches mix clients of any release.
+                # Skip the check for another site, whose batches mix requests of old and new
+                # clients.
                 if not (request.knows_fitted or caller.site) and operation.kind == operation.OPEN:
                     refuse_fitted(result.entry.inode.extents)
             except HoldfastError as error:

@@ -104,9 +104,7 @@ def require_ticket_rights(member: MemberContext, what: str) -> None:
 
 async def durable_chunk_bytes_max(member: MemberContext, what: str) -> int:
     """Returns the largest chunk that every data node can store in a new pool, or 0 if unknown.
-
-    Raises as `require_ticket_rights`.
-    """
+    Raises the errors of `require_ticket_rights`."""
     loads = await reported_loads(member)
     require_ticket_rights(member, what)
     return min(filter(None, (load.durable_block_bytes_max for load in loads.values())), default=0)

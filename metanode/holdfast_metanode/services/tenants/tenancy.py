@@ -169,7 +169,8 @@ class TenancyService(TenancyServicer):
             return view.space(tenant, request.name)
 
     async def _is_absent_here(self, name: str) -> bool:
-        """Whether this member leads and lacks the space, so that creating it needs no read."""
+        """Whether this member leads and has no such space, so it can create it without a read
+        point."""
         if not self._member.host.role_status.leads:
             return False
         tenant, _ = await authenticate_writer(self._member)

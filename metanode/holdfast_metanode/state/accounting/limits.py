@@ -47,7 +47,6 @@ class Allowance:
         return 0 < self._limit_bytes * 5 // 4 <= self._used.metadata_bytes + added_bytes
 
     def refusal(self) -> QuotaExceeded:
-        """Returns the error for a tenant that is full."""
         return QuotaExceeded(
             f"tenant {self._tenant.name!r} has filled its share of the metadata store, "
             f"{self._limit_bytes} bytes: delete files, versions, snapshots, unfinished uploads, "

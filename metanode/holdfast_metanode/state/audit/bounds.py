@@ -29,7 +29,7 @@ _BACKLOG_PARTS_OF_ARCHIVE = 16
 """A log's backlog is limited to 1/N of its archive's size limit, because the backlog is moved to
 the archive even when the archive is full."""
 _BURST_BYTES = 4 << 20
-"""The least backlog by default, which a few busy clients need however small the flash is."""
+"""The minimum default backlog limit. A few busy clients need this much even on small flash."""
 _RECENT = 8
 _FLOOD_SHARE = 1 / 16
 """An account floods a log if it has more than this share of its `_RECENT` newest segments."""

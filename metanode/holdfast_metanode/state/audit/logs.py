@@ -117,7 +117,6 @@ class AuditLogs:
         self._writer.put(tables.AUDIT_STATE, self.state.SerializeToString())
 
     def remove_rows(self, log: bytes, rows: Iterable[tuple[bytes, bytes]]) -> None:
-        """Deletes records of a log from the store."""
         head = self.head(log)
         for key, value in rows:
             self._writer.delete(key)

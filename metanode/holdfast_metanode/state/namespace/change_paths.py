@@ -36,7 +36,7 @@ class ChangePaths:
         if kind not in _IN_PLACE:
             self._add_name(node.path)
             return
-        # The file may have other hard links, and the writer's path may no longer be one of them.
+        # Add all hard links of the file. The writer's own path may no longer be one of them.
         paths = {node.path} if self._add_name(node.path) == node.number else set()
         if len(paths) < node.inode.links:
             paths.update(known_paths(self._tree, node.number))

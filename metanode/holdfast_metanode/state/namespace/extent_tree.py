@@ -79,7 +79,6 @@ class ExtentTree:
         return cast(list[FileExtent], self._items[self._load(start, end, wholly=True)])
 
     def splice(self, start: int, end: int, new: Sequence[FileExtent] = ()) -> None:
-        """Replaces what lies from `start` to `end` by `new`."""
         touched = self._load(start, end, wholly=False)
         extents = [item for item in self._items[touched] if isinstance(item, FileExtent)]
         self._items[touched] = layout.splice(extents, start, end, new)

@@ -29,7 +29,7 @@ def keep_versions(editor: VolumeEditor, directory: Node, limit: Limit) -> None:
     `limit` is the limit that applied to the symbolic links in the directory.
     """
     note = new_inode(DIRECTORY, editor.now_ms)
-    editor.next_number()  # Reserved for a file whose own version number does not fit its key.
+    editor.next_number()  # Reserves a spare version number for `archive_deleted`.
     note.version, note.target = editor.next_number(), directory.path.decode()
     note.edited = editor.volume.versioning == ns.VERSIONING_SUSPENDED
     if limit is not None:

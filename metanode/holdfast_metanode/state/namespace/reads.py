@@ -73,7 +73,6 @@ class Reads:
         self._trees: dict[int, Tree] = {}
         self._volume_rights: dict[int, VolumeRights] = {}
         self.is_audited = False
-        """Whether a volume whose reads are audited has been opened."""
         self._is_reusable, self._uses, self._located = True, 0, 0
         self.blockers: set[tuple[int, SubtreeLeaseName]] = set()
         """The delegations that reads must wait for, each with the id of its volume."""

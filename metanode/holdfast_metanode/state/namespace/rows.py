@@ -44,7 +44,7 @@ def extents_in(key: bytes, value: bytes | None) -> bytes:
 
 
 class Indexed(NamedTuple):
-    """A layer in a line. Once it is fully indexed, it represents all layers beneath it too."""
+    """A layer that shares an index. Once fully indexed, it stands for the layers beneath it too."""
 
     layer: int
     record: records.LayerRecord
@@ -166,7 +166,7 @@ class Rows:
             if rank == self.depth:
                 *upper, lowest = self._stack
                 assert isinstance(lowest, Indexed), "only an index has invisible keys"
-                # If an old snapshot sees few keys of its line, scanning its layers is faster.
+                # If the index lists mostly keys of later layers, scan the visible ones directly.
                 if (invisible := invisible + 1) > 2 * lowest.record.depth:
                     own = (record.rows for _, record in ancestors(self.reader, lowest.layer))
                     yield from Rows(self.reader, [*upper, *own]).scan(prefix, key + b"\0")
@@ -238,7 +238,6 @@ class WritableRows(Rows):
         self.put(key, inode.SerializeToString(deterministic=True))
 
     def delete(self, key: bytes) -> None:
-        """Removes a row of any kind."""
         if key[:1] == INODE:
             self._slices.exchange(extents_in(key, self._writer.get(self._top + key)), b"")
         self.has_written = True

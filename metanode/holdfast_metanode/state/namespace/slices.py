@@ -355,10 +355,11 @@ class Slices:
         backups.put_backup_table(self._writer, table)
 
     def forget(self, slice_id: bytes, *, uncounts_early: bool) -> records.SliceRecord | None:
-        """Removes a due slice whose chunks are gone. Returns its record if its pool shrinks.
+        """Removes a due slice whose chunks are gone. Returns its record if its pool must count one
+        slice fewer.
 
-        If it `may_return`, the first call only starts its quarantine. With `uncounts_early`, a
-        retired copy leaves its pool at that point, so that it does not keep an empty pool alive.
+        If the slice `may_return`, the first call keeps the record for `_QUARANTINE_MS`. With
+        `uncounts_early`, a retired copy stops counting then, so that its empty pool can be removed.
         """
         record = self._due(slice_id)
         if record is not None and record.copies:

@@ -95,7 +95,6 @@ class SubtreeLeases:
     def find(
         self, name: SubtreeLeaseName, kinds: Sequence[bytes] = HELD
     ) -> tuple[bytes, ns.SubtreeLease] | None:
-        """Returns the kind and the record of a lease."""
         for kind in kinds if len(name.prefix) <= LEASED_PREFIX_BYTES_MAX else ():
             if (value := self._reader.get(self._prefix + kind + name.suffix)) is not None:
                 return kind, ns.SubtreeLease.FromString(value)

@@ -43,7 +43,6 @@ class Uploads:
         return upload
 
     def scan(self, after: bytes) -> Iterator[ns.UploadRecord]:
-        """Yields the uploads whose ids sort after `after`."""
         for _, value in self._read.scan(UPLOAD, after[:UPLOAD_ID_CHARACTERS] + b"\0"):
             yield ns.UploadRecord.FromString(value)
 

@@ -56,7 +56,9 @@ def digest_of(reader: Reader, volume: ns.VolumeRecord, level: int) -> bytes:
     digest = hashlib.blake2b(state.SerializeToString(deterministic=True), digest_size=16)
     for snapshot_id in catalog.snapshot_ids(reader, volume):
         digest.update(snapshot_id.to_bytes(8, "big"))
-    if level >= levels.SITE_IDENTITIES:  # Forces one round, for changes without a revision.
+    # Changing the digest at this level forces one round, which copies the earlier changes that no
+    # revision has counted.
+    if level >= levels.SITE_IDENTITIES:
         digest.update(b"revisions")
     return digest.digest()
 

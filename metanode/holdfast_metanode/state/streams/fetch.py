@@ -126,7 +126,7 @@ class FetchPass:
             return
         offset += bisect_left(range(offset, result.end_offset), item.timestamp, key=newest_up_to)
         result.searched_offset = offset
-        # Scan on, because the record that gave this segment its time may have been deleted.
+        # Keep scanning, as the record with this segment's newest timestamp may have been deleted.
         for segment in topics.segments(self._reader, topic.id, item.partition, offset):
             if not self._has_room():
                 return

@@ -3,8 +3,8 @@
 For a space with N owners the holders are `owners[:N]`, `previous[:N]`, and every node of `previous`
 that is not in `owners`. Readers, writers and repair consult them all. For every N at once:
 
-    1. A node that has been among the first N owners during the move is a holder until it ends.
-    2. A node that has just become one of the first N owners is pending.
+1. A node that has been among the first N owners during the move is a holder until it ends.
+2. A node that has just become one of the first N owners is pending.
 
 A node's *rank* is the lowest index that it has had among the owners during the move. The first rule
 then says: a node that left the owners is somewhere in `previous`, and an owner whose index is above
@@ -47,7 +47,6 @@ class GroupHolders:
     def of(
         cls, cluster_map: ClusterMap, group: int, move: records.MoveRecord | None
     ) -> GroupHolders:
-        """Returns the holders of `group`, whose record is `move`."""
         move = move or records.MoveRecord()
         owners, previous = cluster_map.owners[group].tolist(), cluster_map.previous[group].tolist()
         recorded = {holder.node: holder.rank for holder in move.holders}

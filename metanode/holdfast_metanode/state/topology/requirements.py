@@ -120,10 +120,8 @@ def check_shard_requirements(
 
 
 def has_places(cluster_map: ClusterMap, owners: int, *, all_up: bool = False) -> bool:
-    """Returns whether groups have been given `owners` owners since the map was widened.
-
-    Fewer are enough if no more nodes own groups or, with `all_up`, if no more nodes are up.
-    """
+    """Returns whether the placement gives groups `owners` owners, which takes a while after the map
+    is widened. Fewer suffice if only that many nodes own groups and, with `all_up`, are up."""
     width = min(owners, cluster_map.width)
     if (cluster_map.owners[0, :width] != HOLE).all():
         return True  # The usual case, which needs no look at the other groups.
