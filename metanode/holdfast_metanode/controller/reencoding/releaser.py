@@ -29,7 +29,7 @@ _SLICES_PER_ROUND = 1 << 18
 """Bounds the memory of a round. It is large, since a round may read all rows of a tenant."""
 _SLICES_PER_PAGE = 500
 _CHANGING = "changing"
-"""A placeholder pool name for a volume or topic that is being re-encoded. Its slices keep all their
+"""The special pool name for a volume or topic that is being re-encoded. Its slices keep all their
 copies, which clients of 0.2.0 may still read, unless the re-encoding needs the space."""
 
 
