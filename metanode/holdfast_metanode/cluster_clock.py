@@ -27,7 +27,7 @@ JUMP_MS = TIMES.credential_skew_s * 1000
 _PRECISION_MS = 2_000
 """The precision of another process's reading, which may be in whole seconds and is delayed."""
 _NOISE_MS, _ROUNDING_MS = 100, 1
-"""The differences that are ignored: from another machine's clock, and from this machine's."""
+"""Clock differences up to these are ignored: for a remote clock, and for this machine's own."""
 _READING_LIFE_MS = 10_000
 _SHORT_HOLD_MS, _LONG_HOLD_MS = 2_000, 30_000
 """For how long clocks must agree on a jump before it is made."""
@@ -62,7 +62,8 @@ class ClusterClock:
         self._deletes_from_ms = 0
         self._state_ms = 0
         self._proposed: tuple[int, int] | None = None
-        """An offset that most clocks have but that is not accepted yet, and since when."""
+        """The offset that most clocks agree on but that is not adopted yet, and since when they
+        do."""
         self._has_agreed = False
         """Whether this process has seen most clocks agree with the cluster's time."""
         with suppress(OSError, ValueError, TypeError):
@@ -105,7 +106,7 @@ class ClusterClock:
 
     @property
     def may_delete(self) -> bool:
-        """Whether the time is certain enough to delete what has expired by it."""
+        """Whether the cluster's time is reliable enough to delete expired data."""
         is_paused = self.machine.boot_ms() < self._deletes_from_ms
         return self.is_set and not (is_paused or self._proposed or self.state_ahead_ms)
 
@@ -128,7 +129,6 @@ class ClusterClock:
         self._readings[name] = _Reading(unix_ms - now_ms, boot_id, now_ms)
 
     def note_state(self, state_ms: int) -> None:
-        """Notes the metadata's time."""
         self._state_ms = state_ms
 
     def follow(self, unix_ms: int) -> None:
@@ -164,7 +164,7 @@ class ClusterClock:
             each for each in (own_ms, held_ms, target_ms) if abs(each - target_ms) <= _PRECISION_MS
         )
         has_quorum = 2 * len(readings) > clocks
-        # A delayed reading looks like a step back, so even a short step back must persist first.
+        # A delayed reading looks like a step back, so even a small step back is not made at once.
         if self.is_set and -_PRECISION_MS <= target_ms - held_ms <= JUMP_MS:
             self._has_agreed |= has_quorum
             # This process may have been paused between reading its two clocks.

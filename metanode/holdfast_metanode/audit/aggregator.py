@@ -11,7 +11,8 @@ CALLERS_MAX = 96
 """Once this many records wait for one log, further refusals are counted in one summary record."""
 BURST_RECORDS = 256
 RECORD_INTERVAL_MS = 1000
-"""After a burst, a log gets one record in this time on average, from each metadata node."""
+"""After an initial burst, each metadata node writes at most one record to a log in this interval,
+on average."""
 _WAITING_MAX = 8192
 """Once this many records wait in all logs together, new refusals go into summary records."""
 _BATCH_RECORDS = 128
@@ -28,7 +29,8 @@ class Aggregator:
         self._waiting: dict[_Log, dict[tuple[object, ...], audit.AuditRecord]] = {}
         self._waiting_count = 0
         self._due_ms: dict[_Log, int] = {}
-        """When each log may get its next records. A time in the past is credit for a burst."""
+        """When each log may next be written. If that time is past, a burst of records is
+        allowed."""
 
     def add(self, record: audit.AuditRecord) -> None:
         """Counts a refusal, or `record.count` of them. It may change and keep `record`."""

@@ -36,15 +36,17 @@ class AuditCall:
         self.is_from_gateway = False
         """Whether the call has a valid gateway token, which vouches for its client's address."""
         self.act: audit.AuditRecord | None = None
-        """What an audited call does. It is stored by the commands that the call proposes."""
+        """The audit record of the call's action. Each command that the call proposes carries it."""
         self.note = ""
         """The start of the record's `detail` if the call succeeds. The note is part of the Raft
         command, so that members of all releases store the same text."""
         self.is_in_command = False
-        """Whether a command has carried `act`. If none has, the record is queued like a refusal."""
+        """Whether a Raft command has carried `act`. If none has, the record is queued and stored
+        later, like the record of a refused call."""
 
     def caller(self) -> audit.AuditRecord:
-        """Returns a record of the caller, without a client address: a batch can have several."""
+        """Returns a record of the caller. It omits the client address, which can vary in a
+        batch."""
         protocol = self.connection.headers.get(PROTOCOL_HEADER, "")
         address = host_of_peer(self.connection.peer)
         record = audit.AuditRecord(
@@ -72,7 +74,8 @@ CALL: ContextVar[AuditCall] = ContextVar("audit_call")
 
 
 def set_client_address(record: audit.AuditRecord, address: str) -> None:
-    """Records the client address that the caller states, as a mere claim unless it is a gateway."""
+    """Records the client address that the caller reports. Only a gateway's report is trusted, and
+    any other is stored as `claimed_address`."""
     if _ADDRESS.fullmatch(address):
         if record.gateway:
             record.address = address

@@ -77,7 +77,8 @@ class Issuer:
             return
         if self._refresh is None or self._refresh.done():
             self._refresh = asyncio.create_task(self._refresh_keys())
-        # A waiting call occupies a gateway's slot, so few wait if a refresh will hardly help.
+        # Each waiting call occupies a slot in a gateway. So the number of waiters is limited when a
+        # refresh is unlikely to help: the keys are still fresh, or the last refresh failed.
         if has_waited := self._waiting < _WAITING_MAX or not (is_fresh or self._has_failed):
             is_brief = is_signed or self._has_failed
             self._waiting += 1
@@ -162,7 +163,8 @@ async def signed_claims(issuers: Iterable[Issuer], token: str) -> dict[str, Any]
 
 
 def check_times(claims: dict[str, Any], now_s: float) -> None:
-    """Raises Unauthenticated unless the token is valid at `now_s`. PyJWT would use local time."""
+    """Raises Unauthenticated unless the token is valid at `now_s`. PyJWT's own check is not used,
+    because it reads this machine's clock."""
     expiry_s, start_s = claims.get("exp"), claims.get("nbf", 0)
     if not (isinstance(expiry_s, int | float) and isinstance(start_s, int | float)):
         raise refusal("it needs an expiry, and its times must be numbers")

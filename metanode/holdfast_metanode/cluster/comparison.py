@@ -27,7 +27,8 @@ _CHECK_HARDWARE = "check the disk and the memory of that machine"
 
 
 async def report_state(member: MemberContext, request: StateQuery) -> StateReport:
-    """Answers a peer's query. Another release gets no fingerprint, as its bytes may differ."""
+    """Answers a peer's query. A peer of another release gets no fingerprint of the state, because
+    it may encode the same rows differently."""
     for _ in range(_CATCH_UP_POLLS_MAX):
         if member.host.role_status.applied >= request.index:
             break
@@ -41,7 +42,7 @@ async def report_state(member: MemberContext, request: StateQuery) -> StateRepor
 
 
 def report_damage(member: MemberContext, damage: str) -> None:
-    """Shows damage that the only member of a cluster cannot repair."""
+    """Reports that the store is damaged and that there is no other member to repair it from."""
     member.problems.report(
         DAMAGED,
         f"the metadata store is damaged, and there is no other member to repair it from: {damage}",
@@ -51,7 +52,8 @@ def report_damage(member: MemberContext, damage: str) -> None:
 
 
 class Comparison:
-    """Compares states on every member. `repaired` describes a repair just made, if any."""
+    """Periodically compares this member's state with that of the other voters. `repaired` describes
+    the repair that this member made before it started, if any."""
 
     def __init__(self, member: MemberContext, channels: Channels, repaired: str) -> None:
         self._member = member

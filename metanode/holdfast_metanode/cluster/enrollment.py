@@ -143,7 +143,8 @@ class Enrollment:
         if self._may_bootstrap(reports):
             self._member.host.begin()
             return 0
-        # A member of an earlier release cannot report, and a removed member gets no report.
+        # Some errors prove that a cluster exists: a member of an earlier release cannot send a
+        # report, and members refuse to report to one that was removed.
         refusing = [it for it, error in failures.items() if isinstance(error, _SIGNS_OF_CLUSTER)]
         if self._config.cluster.initial_members and not (self._guard.has_met_entries or refusing):
             self._wait_for(self._doubt(failures, reports))
@@ -220,7 +221,7 @@ class Enrollment:
     def _fetch(self, leader: str, request: OfferCheckpointRequest) -> None:
         config, data = self._config, self._config.member.data
         scratch = data / member_folder.FETCHING
-        # Of an earlier attempt, only an unfinished download is kept.
+        # Remove what an earlier attempt left behind, but keep a partial download to resume it.
         for unfinished in (scratch / "raft", *scratch.glob("state/[cl]*-*")):
             shutil.rmtree(unfinished, ignore_errors=True)
         store = LmdbStore(scratch / "state", config.raft.state_bytes_max, data_key=self._data_key)

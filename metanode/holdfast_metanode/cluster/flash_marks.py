@@ -11,11 +11,12 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto.recovery_pb2 import FlashMark, FlashMarks, RecoveryCommand
 
 _INTERVAL_S = 2.0
-"""The interval is far below the 30 s after which data nodes may forget a tombstone."""
+"""The interval between commits. It is far below the 30 s after which data nodes may forget a
+tombstone."""
 
 
 async def log_flash_marks(member: MemberContext) -> None:
-    """Runs until it is cancelled."""
+    """Periodically logs the reported marks while this member leads. Runs until it is cancelled."""
     step = partial(log_reported_marks, member)
     await member.jobs.repeat("log_flash_marks", step, _INTERVAL_S, when=member.leads)
 

@@ -46,7 +46,7 @@ _ROUNDS_MAX = 240
 
 
 class RepairNeededError(FatalJobError):
-    """The member must start again, after `replacement` has run if there is one."""
+    """Signals that the member must restart, after running `replacement` if there is one."""
 
     def __init__(self, reason: str, replacement: Replacement | None = None) -> None:
         super().__init__(reason)
@@ -70,7 +70,7 @@ def note_diverged(data: Path) -> None:
 
 
 def forget_peers(data: Path) -> None:
-    """Forgets all that is noted of other members, for a member that goes on alone."""
+    """Deletes all files about other members, for a member that continues as a cluster of one."""
     member_folder.forget(data)
     for name in (_PEERS, _DIVERGED):
         (data / "state" / name).unlink(missing_ok=True)

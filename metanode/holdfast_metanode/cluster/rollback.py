@@ -17,7 +17,8 @@ _LOG = structlog.get_logger("cluster")
 
 
 def witness_of(member: MemberContext) -> Witness:
-    """Returns the log position for data nodes to remember, if the feature level can use it."""
+    """Returns the applied log position, which data nodes remember in order to detect a rollback of
+    the metadata. The result is empty below level `DISK_FAULTS`."""
     machine = member.machine
     if (found := machine.memo.get(witness_of)) is None:
         found = Witness()
@@ -68,7 +69,7 @@ def may_delete_chunks(member: MemberContext, view: StateView) -> bool:
 
 
 async def begin_recovery(member: MemberContext, generation: int, cause: str) -> None:
-    """Enters recovery mode, unless an earlier recovery has already dealt with `generation`."""
+    """Enters recovery mode, unless the cluster has been recovered since `generation`."""
     with member.machine.view() as view:
         record = recovery_of(view.reader)
     if generation < record.generation or record.awaits_nodes:

@@ -26,7 +26,7 @@ from holdfast_proto import audit_pb2 as audit
 _IDLE_S = 1.0
 _BUSY_S = 0.02
 _REST_S = 30.0
-"""The pause after a pass that moved nothing. Backups can keep an emptied pool for a long time."""
+"""The pause after a pass that moved nothing, as when backups keep an old pool for a long time."""
 _RETRY_S = 5.0
 _ROWS_PER_STEP = 512
 
@@ -43,7 +43,6 @@ class AuditMover:
         self._next = b""
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
         await self._member.jobs.repeat(
             "move_audit_archive", self._step, _IDLE_S, when=self._may_work, retry_s=_RETRY_S
         )
@@ -93,7 +92,8 @@ class AuditMover:
 
 
 def _pools_to_leave(view: StateView) -> set[str]:
-    """Returns the pools with the wrong redundancy. While a node is out, none counts as too high."""
+    """Returns the archive's pools that have the wrong redundancy. While a node is out, the cluster
+    only seems smaller, so pools with a higher redundancy are not returned."""
     prefix = catalog.pool_key(ARCHIVE_TENANT, "")
     names = [key[len(prefix) :].decode() for key, _ in view.reader.scan(prefix)]
     if not names:

@@ -17,7 +17,7 @@ _LOG = structlog.get_logger("raft")
 
 
 class HostDriver:
-    """Runs a host's turns, and serves as its `syncs`. It passes fatal errors to `fatal`."""
+    """Runs a host's turns, and its log syncs on a thread. It passes fatal errors to `fatal`."""
 
     _host: RaftHost
 
@@ -34,7 +34,6 @@ class HostDriver:
         self._timer_at_s = 0.0
 
     def start(self, host: RaftHost) -> None:
-        """Starts running the turns of `host`."""
         self._host = host
         host.inbox.wake = self._wake
         host.inbox.wake_from_job = lambda: self._call_from_thread(self._wake)

@@ -22,7 +22,8 @@ _RETRY_MS = 5_000
 """The wait before a failed checkpoint is retried, because a full disk stays full for a while."""
 _COPIED_PER_ENTRY_BYTES = 8192
 _COPIED_PER_LOG_BYTE = 4
-"""Checkpoints copy at most this many bytes for each entry, or for each byte, of the log."""
+"""Checkpoints are spaced so that they copy at most this many bytes per entry, or per byte, that the
+log gains."""
 _HELD_INTERVALS_MAX = 8
 """The log grows to this many times its usual size while a member fetches the checkpoint."""
 
@@ -101,7 +102,7 @@ class Snapshots:
             self._verify_at_ms = now_ms + self._limits.verify_ms
         is_damaged = newest is None and self._newest_index > 0
         is_due = intervals >= 1 or (now_ms >= self._verify_at_ms and applied > 1)
-        # Keep the checkpoint that a member is fetching, because a newer one would restart it.
+        # Keep the checkpoint that a member is fetching. A newer one would restart its download.
         is_held = bool(self._sent) or now_ms < self._held_until_ms
         if is_damaged or intervals >= _HELD_INTERVALS_MAX or (is_due and not is_held):
             self.take(now_ms)

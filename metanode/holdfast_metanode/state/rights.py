@@ -77,7 +77,6 @@ class VolumeRights:
         return any(it.startswith(prefix) or prefix.startswith(it) for it in self.prefixes(action))
 
     def may_stat(self, path: str) -> bool:
-        """Returns whether the key may see the attributes of `path`."""
         return self.allows(Action.READ, path) or self.allows(Action.LIST, path)
 
     def inherits_read(self, path: str) -> bool:
@@ -102,21 +101,22 @@ class VolumeRights:
         raise self._denied(f"{PART_OF.get(lacking, lacking)} {shortened(path)}")
 
     def refusal(self, what: str) -> PermissionDenied:
-        """Returns the error that says that the key may not do `what`."""
         return self._denied(what)
 
     def must_keep_history(self, path: str = "") -> bool:
         """Returns whether the key must not destroy old versions of `path`, or snapshots for "".
 
-        `manage` and `write` may destroy them, unless the key also has a partial action here.
+        The actions `manage` and `write` normally permit that. If a rule uses one of the finer
+        actions in `PART_OF`, the key needs `delete`.
         """
         is_partial = any(action in rule.actions for rule in self._rules for action in PART_OF)
         return is_partial and not self.allows(Action.DELETE, path)
 
     def reach(self) -> ns.LinkLimit | None:
         """Returns the paths that the key reads and writes, or None if no prefix limits it."""
-        # A key with a single rule may upload trees without reading them, and their links must work.
-        # Any action counts for such a key, which cannot read through those links anyway.
+        # A key with a single rule may upload trees that it cannot read, and their links must work.
+        # So any action counts for it. This is safe, as the key itself cannot read through the
+        # links.
         actions = (None, None) if self._is_only_rule else (Action.READ, Action.CREATE)
         readable, writable = map(self.prefixes, actions)
         if readable == writable == EVERY_PATH:

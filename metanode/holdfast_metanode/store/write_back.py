@@ -32,7 +32,6 @@ class WriteBack:
         self._checksum_sum = self._fingerprint_sum = 0
 
     def begin(self, view: View) -> None:
-        """Starts to write in the transaction of `view`."""
         self._view = view
         self._cache.begin(view.find, view.cursor if self._data_key is None else None)
         try:
@@ -79,7 +78,8 @@ class WriteBack:
         return self._changes
 
     def copy(self, changes: Changes) -> None:
-        """Writes `changes` past the cache, and verifies each row that they replace."""
+        """Writes `changes` directly to LMDB, bypassing the cache, and verifies each replaced
+        row."""
         self._store_changes()
         self._cache.clear()
         try:

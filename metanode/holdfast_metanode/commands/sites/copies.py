@@ -29,7 +29,7 @@ from holdfast_proto import sites_pb2 as pb
 CACHE_PREFIX = "sites/"
 """The name prefix of the hidden spaces that cache other sites' chunks."""
 _TRANSIT_S = 30
-"""How long a site that may not cache keeps a chunk in transit to or from a client."""
+"""How long a chunk stays at a site that may not cache it, while it passes to or from a client."""
 
 
 def add_volume(change: Change, tenant_number: int, entry: pb.DirectoryEntry) -> int:
@@ -67,7 +67,8 @@ def free_id(reader: Reader, wire_id: int) -> int:
 
 
 def make_away(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) -> None:
-    """Stores an empty volume whose home is elsewhere. The caller handles old layers and usage."""
+    """Stores `volume` as an empty volume whose home is another site. The caller must release its
+    old layers and correct the tenant's usage."""
     writer = change.writer
     volume.home, volume.is_away = shared.sharing.home, True
     layers.set_base(writer, volume, 0)

@@ -28,7 +28,7 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
 _PROMOTION_EPOCHS = 1 << 20
-"""A promotion skips this many epochs, to outrank any moves that the old home has made."""
+"""A promotion adds this to the sharing's epoch, to exceed any epoch of the old home's moves."""
 _SKIPPED_NUMBERS = 1 << 32
 """A promotion skips this many numbers, so no lost change's ETag, version or inode is reused."""
 _CLOCK_SKEW_MS = 2_000
@@ -198,7 +198,6 @@ def _step_down(
 def _activate(
     change: Change, away: ns.VolumeRecord, shared: pb.SharedVolume, replica: pb.Replica
 ) -> None:
-    """Turns a replica into the volume and its snapshots."""
     writer, head = change.writer, replica.head.record
     volume = _localized(head, away)
     volume.id, volume.home, volume.snapshots = away.id, shared.sharing.home, len(replica.snapshots)

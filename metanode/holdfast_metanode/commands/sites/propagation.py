@@ -46,12 +46,13 @@ def propagating(change: Change, ledger: Ledger) -> Iterator[None]:
     for before, volume in changed:
         note_change(ledger, volume, change.now_ms, change.hot.level)
         catalog.put_volume(ledger, volume)
-        if volume.snapshots < before.snapshots:  # Sites serve snapshots without a lease.
+        # Announce the deletion of a snapshot, because other sites serve snapshots without a lease.
+        if volume.snapshots < before.snapshots:
             records.announce(ledger)
 
 
 def _changed_volumes(ledger: Ledger) -> Iterator[tuple[ns.VolumeRecord, ns.VolumeRecord]]:
-    """Yields the old and the new record of each changed volume that stays shared from here."""
+    """Yields the old and new record of each visibly changed volume whose home remains this site."""
     for volume_id, data in ledger.written_volumes.items():
         before = ns.VolumeRecord.FromString(data or b"")
         if before.home and not before.is_away:

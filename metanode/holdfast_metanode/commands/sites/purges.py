@@ -25,7 +25,7 @@ def has_identities(change: Change) -> bool:
 def add_purge(
     change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume, purge: pb.Purge
 ) -> None:
-    """Stores a purge, with a sharing that does not include its site."""
+    """Stores a purge. The sharing in the stored record omits the site that must delete its copy."""
     purge.tenant_number = volume.tenant_number
     purge.entry.CopyFrom(entry_of(change, volume, shared, purge.site))
     for names in (purge.entry.sharing.sites, purge.entry.sharing.replicas):
@@ -50,14 +50,15 @@ def withdraw_purges(change: Change, volume: ns.VolumeRecord, peer: pb.PeerRecord
 
 
 def keep_rules(change: Change, volume: ns.VolumeRecord) -> None:
-    """Copies a deleted volume's residency rules into its purges, so that they stay reported."""
+    """Copies a deleted volume's residency rules into its purges, so that policy reports still show
+    the copies that remain."""
     for purge in records.purges(change.reader, volume.id) if volume.residency else ():
         purge.rules.extend(volume.residency)
         change.writer.put(records.purge_key(purge), purge.SerializeToString(deterministic=True))
 
 
 def lost_purges(reader: Reader, site: str, volume_id: int = 0) -> list[pb.Purge]:
-    """Returns the purges, of one volume or of all, at removed sites of one name."""
+    """Returns the purges that wait for a removed site named `site`, for one volume or for all."""
     named = [purge for purge in records.purges(reader, volume_id) if purge.site == site]
     return [purge for purge in named if not records.can_be_confirmed(reader, purge)]
 

@@ -1,4 +1,5 @@
-"""The hidden spaces of the fitted size classes, which pools and caches of sites have at level 9.
+"""The hidden spaces of the fitted size classes. From feature level 9 on, pools and the caches of
+sites have these in addition to the standard classes.
 
 Records of volumes and topics list only the standard classes, because clients of 0.2.0 take the last
 space of that list for the one with the largest chunks.
@@ -18,7 +19,8 @@ from holdfast_proto import command_pb2 as records
 
 
 def add_fitted_spaces(change: Change, tenant_number: int, spaces: MutableSequence[int]) -> None:
-    """Adds the fitted size classes to a full list of standard ones, if the level allows it.
+    """Appends spaces for the fitted size classes to `spaces`, if that has all standard classes and
+    the feature level allows it.
 
     They copy the settings of the last standard space, so they require nothing new of the cluster.
     """

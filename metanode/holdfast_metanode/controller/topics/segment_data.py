@@ -60,7 +60,6 @@ class Upload:
         return piece
 
     def shape(self, slice_id: bytes) -> ns.SliceShape:
-        """Returns the size class and the number of chunks of one of the new slices."""
         length = len(self.data[slice_id])
         size_class = size_class_for(length, len(self.spaces), self.fitted_to)
         return ns.SliceShape(size_class=size_class, chunks=chunks_for(length, size_class))
@@ -69,7 +68,7 @@ class Upload:
 def fitted_to(topic: pb.TopicRecord, sources: Iterable[pb.Segment]) -> str:
     """Returns the topic's redundancy if any of `sources` has a fitted size class, or else "".
 
-    Without such a segment, clients may still run 0.2.0, which reads only the standard classes.
+    If none has, the topic's clients may still run 0.2.0, which reads only the standard classes.
     """
     return topic.redundancy if any(extents.has_fitted(it.extent) for it in sources) else ""
 

@@ -20,7 +20,8 @@ _REPORTED_NAMES = ("action", "protocol", "address", "volume")
 
 
 def claim(record: audit.AuditRecord, tenant: str, key_id: str) -> None:
-    """Notes who an unauthenticated caller claims to be. Anything but a key's id may be a secret."""
+    """Records who an unauthenticated caller claims to be. `key_id` is dropped unless it has the
+    form of a key id, because it could be a secret."""
     record.tenant = tenant[: LIMITS.name_bytes_max]
     record.key = key_id if KEY_ID.fullmatch(key_id) else ""
     record.actor = "unauthenticated"
@@ -65,7 +66,7 @@ def count_reported(
         record.MergeFrom(reporter)
         claim(record, refusal.tenant, refusal.key_id)
         if refusal.is_authenticated:
-            # A data node knows only the ticket, and a tenant's own key has no id.
+            # Name a caller without a key id by its tenant. A data node knows only its ticket.
             keyless = f"tenant:{record.tenant}" if record.gateway and record.tenant else "ticket"
             record.actor = f"key:{record.key}" if record.key else keyless
             if key := stored_access_key(view.reader, record.key):

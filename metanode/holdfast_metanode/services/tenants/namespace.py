@@ -86,7 +86,7 @@ _READ_WORK_MAX = 2_000
 _READ_BYTES_MAX = 4 << 20
 """A batch of reads ends after this much, because Raft's messages share the event loop."""
 _REVOCATIONS_MAX = 16
-"""How often the derived key of one parent and scope can be revoked within one period."""
+"""The most revocations of derived keys with the same parent, scope and period."""
 
 
 class NamespaceService(NamespaceServicer):
@@ -147,7 +147,8 @@ class NamespaceService(NamespaceServicer):
             result = reply.results.add()
             try:
                 reads.run(operation, result)
-                # Skip the check for another site, whose batches mix clients of any release.
+                # Skip the check for another site, whose batches mix requests of old and new
+                # clients.
                 if not (request.knows_fitted or caller.site) and operation.kind == operation.OPEN:
                     refuse_fitted(result.entry.inode.extents)
             except HoldfastError as error:

@@ -169,7 +169,8 @@ class TenancyService(TenancyServicer):
             return view.space(tenant, request.name)
 
     async def _is_absent_here(self, name: str) -> bool:
-        """Whether this member leads and lacks the space, so that creating it needs no read."""
+        """Whether this member leads and has no such space, so it can create it without a read
+        point."""
         if not self._member.host.role_status.leads:
             return False
         tenant, _ = await authenticate_writer(self._member)
@@ -308,7 +309,8 @@ def _rights(caller: Caller, space: records.SpaceRecord, name: str) -> Rights:
         caller.require_space(name)
         actions = [action for action in _RIGHTS if caller.covers_space(name, action)]
     elif caller.may_move_chunks():
-        # A read needs the chunk's unguessable key, a put a write key. Only the leader deletes.
+        # These rights are safe for a whole pool: a get also needs the chunk's unguessable key, and
+        # a put needs a write key. Deletes are left out, since only the leader deletes chunks.
         actions = list(filter(caller.may_move_chunks, (Action.READ, Action.WRITE)))
     else:
         raise PermissionDenied("this access key cannot use volumes or topics")

@@ -44,7 +44,7 @@ def extents_in(key: bytes, value: bytes | None) -> bytes:
 
 
 class Indexed(NamedTuple):
-    """A layer in a line. Once it is fully indexed, it represents all layers beneath it too."""
+    """A layer that shares an index. Once fully indexed, it stands for the layers beneath it too."""
 
     layer: int
     record: records.LayerRecord
@@ -101,7 +101,8 @@ class _Source:
         self.highest = rows.to_bytes(8, "big") if index else b""
         """For an index, the `LayerRecord.rows` of the highest visible layer."""
         self._gaps: list[bytes] | None = [] if is_sparse else None
-        """The sorted bounds of the ranges known to have no keys. No key may be added there."""
+        """The sorted bounds of the key ranges known to be empty. Nothing may be written into
+        them."""
 
     def get(self, reader: Reader, key: bytes) -> bytes | None:
         """Returns a row. A miss is expensive, so each one also caches the empty range after it."""
@@ -141,7 +142,6 @@ class Rows:
         self._sources = [_Source(*it, at < sparse) for at, it in enumerate(found)]
 
     def get(self, key: bytes) -> bytes | None:
-        """Returns the value of `key`, or None."""
         for source in self._sources:
             value = source.get(self.reader, key)
             if value is not None and source.highest:
@@ -166,7 +166,7 @@ class Rows:
             if rank == self.depth:
                 *upper, lowest = self._stack
                 assert isinstance(lowest, Indexed), "only an index has invisible keys"
-                # If an old snapshot sees few keys of its line, scanning its layers is faster.
+                # If the index lists mostly keys of later layers, scan the visible ones directly.
                 if (invisible := invisible + 1) > 2 * lowest.record.depth:
                     own = (record.rows for _, record in ancestors(self.reader, lowest.layer))
                     yield from Rows(self.reader, [*upper, *own]).scan(prefix, key + b"\0")
@@ -238,7 +238,6 @@ class WritableRows(Rows):
         self.put(key, inode.SerializeToString(deterministic=True))
 
     def delete(self, key: bytes) -> None:
-        """Removes a row of any kind."""
         if key[:1] == INODE:
             self._slices.exchange(extents_in(key, self._writer.get(self._top + key)), b"")
         self.has_written = True

@@ -49,7 +49,6 @@ class SubtreeLeaseName(NamedTuple):
 
     @classmethod
     def of(cls, suffix: bytes) -> SubtreeLeaseName:
-        """Parses a `suffix`."""
         return cls(suffix[:-9], int.from_bytes(suffix[-8:]))
 
 
@@ -92,12 +91,10 @@ class SubtreeLeases:
         self._volume = volume
         self._prefix = rows_prefix(volume.private_rows)
         self.work = 0
-        """Roughly the number of rows that were touched."""
 
     def find(
         self, name: SubtreeLeaseName, kinds: Sequence[bytes] = HELD
     ) -> tuple[bytes, ns.SubtreeLease] | None:
-        """Returns the kind and the record of a lease."""
         for kind in kinds if len(name.prefix) <= LEASED_PREFIX_BYTES_MAX else ():
             if (value := self._reader.get(self._prefix + kind + name.suffix)) is not None:
                 return kind, ns.SubtreeLease.FromString(value)

@@ -36,7 +36,6 @@ class FetchPass:
         self._inline_left = _INLINE_BYTES_MAX
         self._segments_left = _SEGMENTS_MAX
         self.topics: dict[str, pb.TopicRecord] = {}
-        """The topics that were opened, by name."""
         self.is_empty = True
         """Whether no item has records or an error."""
         self.reply = pb.FetchReply()
@@ -77,9 +76,10 @@ class FetchPass:
             self.is_empty = False
 
     def _spaces_of(self, topic: pb.TopicRecord, result: pb.FetchReply.Item) -> Sequence[int]:
-        """Returns the spaces of one pool, and cuts the result at the first segment that it lacks.
+        """Returns the spaces of one pool, and ends the result before the first segment not in it.
 
-        That happens after a change of redundancy: 0.2.0 clients read only from the named spaces.
+        After a change of redundancy, segments may be in different pools, but a 0.2.0 client reads
+        only from the spaces that the reply lists.
         """
         reader = self._reader
         if (change := find_reencoding(reader, topic.tenant_number, topic.id)) is None:
@@ -126,7 +126,7 @@ class FetchPass:
             return
         offset += bisect_left(range(offset, result.end_offset), item.timestamp, key=newest_up_to)
         result.searched_offset = offset
-        # Scan on, because the record that gave this segment its time may have been deleted.
+        # Keep scanning, as the record with this segment's newest timestamp may have been deleted.
         for segment in topics.segments(self._reader, topic.id, item.partition, offset):
             if not self._has_room():
                 return
