@@ -59,7 +59,8 @@ class Backend:
     def _tenant_session(self, tenant: str, key: str) -> Session:
         with self._clients.lease(tenant, key) as client:
             cluster = client.cluster
-            # A cached client may not know yet that its key was revoked, so both cases make a call.
+            # Both branches call the cluster, because a cached client may not know yet that its key
+            # was revoked.
             if split_token(key) is None:
                 return Session(Role.TENANT, cluster.describe_tenant().name, key)
             (own,) = cluster.keys.list()

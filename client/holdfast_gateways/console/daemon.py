@@ -39,7 +39,7 @@ _PIECE_BYTES = 1 << 20
 _UPLOAD_HOURS_MAX = 4
 _CALLS_PER_OWNER_MAX = 32
 _LOGINS = "(logins)"
-"""The owner of requests that have no session yet."""
+"""Requests that have no session yet share the call slots of this owner name."""
 _SIGN_ONS = "(sign-ons)"
 """Sign-ons have their own call slots, so that a slow issuer cannot block logins with a key."""
 _WITHOUT_SESSION = ("POST login", "GET sign-on", "POST sign-on", "POST sign-on/finish")

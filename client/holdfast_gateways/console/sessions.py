@@ -93,7 +93,6 @@ class Sessions:
         return None if session is None or self._has_expired(session) else session
 
     def touch(self, session: Session) -> None:
-        """Restarts the session's idle time."""
         session.used_at_s = self._monotonic_s()
 
     def make_link(self, session: Session, file: dict[str, str]) -> str:
@@ -114,7 +113,7 @@ class Sessions:
         return found[1]
 
     def end(self, session: Session) -> None:
-        """Ends a session. Does nothing if it has already ended."""
+        """Ends a session, unless it has already ended."""
         with self._lock:
             was_open = self._sessions.pop(session.id, None) is not None
         if was_open and session.admin is not None:
@@ -126,7 +125,6 @@ class Sessions:
             self.end(session)
 
     def end_all(self) -> None:
-        """Ends every session."""
         for session in self._all():
             self.end(session)
 

@@ -1,4 +1,4 @@
-"""Replaces the copies of a dead mount that the kubelet and containers hold with a new mount.
+"""Replaces a dead mount with a new one in the kubelet and in containers, which hold copies of it.
 
 A container has its own mount namespace, which no later mount on the node reaches. The kubelet also
 binds each `subPath` to a directory of its own, and starts no container while that bind is dead.
@@ -28,11 +28,12 @@ _SCAN_INTERVAL_S = 1.0
 
 
 class _Mount(Mount):
-    """A mount, and what it is to the driver."""
+    """An entry of a mount table, with properties that recognize the driver's volumes."""
 
     @property
     def is_volume(self) -> bool:
-        """Whether root has mounted it as a volume. Any user could forge the source alone."""
+        """Whether this is a Holdfast volume that root has mounted. The source name alone proves
+        nothing, because any user can choose it."""
         return self.source.startswith(b"holdfast://") and b"user_id=0" in self.settings.split(b",")
 
     @property
@@ -68,10 +69,11 @@ def _namespace_of(process: str) -> str:
 
 
 def renewable_namespaces() -> dict[str, set[int]]:
-    """Returns, by label, the namespaces that have a copy of a mount and no other mount inside it.
+    """Maps each mount's label to the mount namespaces in which its copy can be replaced safely.
 
-    Ask while the mount works: the kernel detaches the mounts inside a dead one. Without them, a
-    container would write to the wrong volume, or to what it may only read.
+    A copy is safe to replace if no other mount lies inside it. The kernel detaches such inner
+    mounts when the outer one dies, so the container would then write to the wrong volume, or to
+    what it may only read. Call this while the mount works, and the inner mounts are still visible.
     """
     own = _mounts(_SELF)
     present = {it.device: it.label for it in _topmost(own, own) if it.label}
@@ -104,7 +106,8 @@ def renew_copies(point: MountPoint, label: str, renewable: set[int]) -> None:
     if not live:
         return
     with opened(os.open(point.path, os.O_PATH)) as volume:
-        # Detach first. That reaches the kubelet, which would remove only one of two stacked mounts.
+        # Detach the old mount first, which also removes it from the kubelet's namespace. If the new
+        # mount were stacked on top, the kubelet would later remove only one of the two.
         for mount in stale(own):
             with suppress(OSError):  # The kubelet may have removed it.
                 detach(mount.point)
@@ -119,7 +122,8 @@ def renew_copies(point: MountPoint, label: str, renewable: set[int]) -> None:
 
 
 def _renew(volume: int, process: Path, mount: _Mount, *, is_detached: bool) -> None:
-    path = mount.root.removesuffix(b"//deleted")  # A lookup in a dead mount makes it look deleted.
+    # After a lookup in a dead mount, the kernel lists the mount's root with this suffix.
+    path = mount.root.removesuffix(b"//deleted")
     try:
         with (
             opened(linux.open_beneath(volume, path)) as source,
@@ -159,8 +163,11 @@ def _nesting(mounts: list[_Mount]) -> set[str]:
 
 
 def _other_namespaces() -> Iterator[tuple[int, Path, list[_Mount]]]:
-    """Yields the inode number, a process and the mounts of each other mount namespace. Those of
-    other user namespaces yield no mounts, as they could lift a new mount's restrictions."""
+    """Yields the inode number, one process and the mounts of each mount namespace except ours.
+
+    The list of mounts is empty if another user namespace owns the mount namespace, because its
+    processes could lift the restrictions of a mount that we add.
+    """
     seen, users = {(_SELF / "ns/mnt").stat().st_ino}, (_SELF / "ns/user").stat().st_ino
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError), opened(os.open(process / "ns/mnt", os.O_RDONLY)) as namespace:

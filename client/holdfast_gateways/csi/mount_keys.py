@@ -1,4 +1,8 @@
-"""The access keys of mounts. A key's description is its only record, so no crash can leak it."""
+"""The access keys of mounts.
+
+The driver finds its keys by their descriptions in the cluster, and stores no list of them. So it
+can still find and revoke every key after a crash.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +49,6 @@ class MountKeys:
         )
 
     def list(self) -> list[AccessKey]:
-        """Returns this node's keys."""
         return [it for it in self._cluster.keys.list() if it.description.startswith(self._prefix)]
 
 

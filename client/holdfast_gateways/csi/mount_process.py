@@ -67,7 +67,8 @@ class MountProcess:
 
     def unmount(self) -> None:
         """Commits and unmounts. Raises, and keeps the mount, if changes may be uncommitted."""
-        # A mount reports a loss only once, so a retry waits for the previous attempt's flush.
+        # A retry waits for the previous attempt's flush instead of starting a new one. The mount
+        # reports lost changes only once, so a second flush would hide the loss.
         if self._flushed is None:
             self._flushed = Future()
             Thread(target=self._flush, args=[self._flushed], daemon=True).start()

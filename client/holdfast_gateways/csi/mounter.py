@@ -39,7 +39,8 @@ class Mounter:
         self._socket = socket
         self._in_flight, self._scans = InFlight(), containers.ScanSchedule()
         self._starting = Lock()
-        """Makes `list` wait for a process that is being started, whose key must not look unused."""
+        """Held while a process starts. `list` waits for it, because the node plugin revokes the
+        keys of mounts that are not listed."""
         self._processes: dict[str, MountProcess] = {}
         self._recorded: dict[str, pb.MountInfo] = {}
         """By path: each mount that has worked, and that the kubelet has not asked to remove."""
@@ -55,7 +56,8 @@ class Mounter:
                 self._record(info.path).delete()
 
     def mount(self, request: pb.MountRequest) -> pb.Empty:
-        """Starts a mount and waits until it works. Then raises any unreported earlier failure."""
+        """Starts a mount and waits until it works. If an earlier mount at this path has failed and
+        the kubelet was not told yet, a request that is not a renewal then raises that failure."""
         path = request.mount.path
         with self._in_flight.exclusive(path):
             if request.is_renewal and path not in self._recorded:
@@ -168,8 +170,9 @@ class Mounter:
         """Makes every mount commit and exit, before the container's exit would kill it."""
         end_s, marked = time.monotonic() + CLOSE_S, set()
         for path, process in self._processes.items():
-            # Mark a loss in advance. A stopped mount unmounts before it commits, so nothing else
-            # would show the next mounter that it failed.
+            # Write the loss mark now, and remove it after a clean exit. A mount process that is
+            # told to stop unmounts before it commits, so the next mounter has no other way to see
+            # that the commit failed.
             with suppress(OSError):  # A full disk must not keep a mount from committing.
                 self._record(path).loss_mark.touch(exist_ok=False)
                 marked.add(path)

@@ -31,7 +31,8 @@ Response = TypeVar("Response")
 _CHANGE_S, _LIST_S = 110.0, 20.0
 """Deadlines of calls to the mounter. The kubelet waits for two minutes."""
 _STARTS_MAX, _TURN_S = 8, 60.0
-"""Concurrent starts are limited, since each takes seconds of CPU and all could time out."""
+"""How many mounts may start at once, and how long another one waits for its turn. A start takes
+seconds of CPU time, so without a limit all starts could time out."""
 _RENEWAL_S = 30.0
 """How long a call of the kubelet waits for the renewal of its mount."""
 
@@ -70,7 +71,7 @@ class Node:
         return pb.Empty()
 
     def _is_published(self, wanted: pb.MountInfo) -> bool:
-        """Returns whether `wanted` is mounted. It ignores the group, which old releases omit."""
+        """Returns whether `wanted` is mounted. `fs_group` is not compared: old releases omit it."""
         for mount in self._list().mounts:
             if mount.path == wanted.path and mount.is_ready:
                 if (mount.volume_id, mount.arguments) != (wanted.volume_id, wanted.arguments):
@@ -108,7 +109,6 @@ class Node:
             self._mount(mount, is_renewal=True)
 
     def close(self) -> None:
-        """Starts no further renewal."""
         self._renewals.close()
 
     def unpublish(self, request: pb.PublishedVolume) -> pb.Empty:
@@ -137,8 +137,8 @@ class Node:
 
     def revoke_unused_keys(self, own_path: str = "") -> None:
         """Revokes this node's keys that no mount uses, and that no other call is about to use."""
-        # Read the keys, then the calls, then the mounts. If the call that created a listed key has
-        # ended, the mounter already knows that key.
+        # The order of these three reads keeps a new key from being revoked. The call that created a
+        # listed key either is still in flight, or has already passed the key to the mounter.
         keys = self._keys.list()
         pending = {self._keys.description(it) for it in self._in_flight.names() - {own_path}}
         used = {mount.key_id for mount in self._list().mounts}

@@ -37,7 +37,8 @@ class Record:
         self.handover_socket = self._file.with_suffix(".sock")
         self._renewable = self._file.with_suffix(".renewable")
         self.loss_mark = Path(f"{socket}.lost-{digest(path, 32)}")
-        """Exists until a failure is reported to the kubelet. It holds the reason, if known."""
+        """This file exists from a mount's failure until the kubelet has been told about it. It
+        holds the reason, if that is known."""
 
     def lock(self) -> int:
         """Returns a locked descriptor for the mount's process. `is_served` tests this lock."""
@@ -54,7 +55,6 @@ class Record:
             file.truncate(file.write(info.SerializeToString()))
 
     def renewable(self) -> set[int]:
-        """Returns the mount namespaces that `set_renewable` has stored."""
         with suppress(FileNotFoundError, ValueError):
             return set(map(int, self._renewable.read_text().split()))
         return set()

@@ -17,7 +17,7 @@ from holdfast_proto import csi_pb2 as pb
 _LOG = structlog.get_logger("csi")
 _BACKOFF = Backoff(1.0, 30.0)
 _FORGET_S = 120.0
-"""A mount that has needed no renewal for this long starts with the shortest pause again."""
+"""A mount's backoff is reset once it has needed no renewal for this long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,6 @@ class Renewals:
                 self._attempts[mount.path] = _Attempt(outcome, retries, now_s)
 
     def close(self) -> None:
-        """Cancels the renewals that have not begun."""
         self._threads.shutdown(wait=False, cancel_futures=True)
 
     def _run(self, mount: pb.MountInfo) -> None:

@@ -62,7 +62,6 @@ class InFlight:
                 self._lock.notify_all()
 
     def names(self) -> set[str]:
-        """Returns the names that are reserved now."""
         with self._lock:
             return set(self._names)
 
@@ -74,7 +73,8 @@ def capabilities(*numbers: int) -> pb.Capabilities:
 
 
 def identity_methods(driver: str) -> Methods:
-    """Returns the Identity service. `Probe` ignores the cluster: a restart would not fix it."""
+    """Returns the Identity service. `Probe` succeeds even if the cluster is unreachable, because a
+    failed probe restarts the driver, which would not help."""
     features = capabilities(_CONTROLLER_SERVICE)
     features.capabilities.add().volume_expansion.type = _ONLINE_EXPANSION
     return {
@@ -112,7 +112,8 @@ def serve(socket: Path, services: Mapping[str, Methods]) -> None:
 
 @contextmanager
 def serving(socket: Path, services: Mapping[str, Methods]) -> Iterator[None]:
-    """Serves this user alone while the context is open. Leaving it waits for running calls."""
+    """Serves on a socket that only this process's user can open. Leaving the context stops the
+    server, and waits for running calls."""
     handlers = [_handler_of(name, methods) for name, methods in services.items()]
     os.umask(0o077)
     with ThreadPoolExecutor(_CALLS_MAX) as threads:

@@ -54,8 +54,9 @@ class Attributes:
     def reply_to_read(self, node: Node, name_s: float) -> EntryReply:
         """Returns the node's attributes for a lookup or a listing, and drops outdated pages first.
 
-        The kernel applies a new size before it drops its pages, so a reader could read past the old
-        end in an old page. After the explicit drop, the kernel ignores the reply's attributes.
+        Left to itself, the kernel would apply a new size before it drops its cached pages, so a
+        reader could read an old page beyond the file's old end. The explicit drop prevents that,
+        and also makes the kernel ignore the attributes in this reply.
         """
         if not node.has_outdated_pages:
             return self.reply(node, name_s)
@@ -94,7 +95,8 @@ class Attributes:
         return self._mount.kernel.limit_walks(node, valid_s) if node.entry.is_dir else valid_s
 
     def getattr(self, request: FuseRequest, node: Node) -> EntryReply:
-        """Returns attributes. The kernel asks for a directory's before it resolves a name there."""
+        """Returns a node's attributes. For a directory, it first expires outdated names, because
+        the kernel sends this request before it resolves a name in that directory."""
         if node.entry.is_dir:
             self._mount.kernel.check_names(node)
         self._refresh(node, is_replying=True)
@@ -105,7 +107,7 @@ class Attributes:
         return stat, 0.0, 0.0
 
     def _refresh(self, node: Node, *, is_replying: bool = False) -> None:
-        """Refetches a node's attributes unless they are recent. A deleted node keeps its last."""
+        """Fetches a node's attributes again, unless they are recent or the node is deleted."""
         mount = self._mount
         if mount.is_recent(node):
             return
@@ -132,7 +134,7 @@ class Attributes:
         mtime_ns: int | None,
         clears_set_ids: bool,
     ) -> EntryReply:
-        """Changes attributes. For a file that is being written, they join its next commit."""
+        """Changes attributes. If the file is being written, its next commit stores the change."""
         file, ids = self._files.find(node), self._mount.ownership.changed(mode, uid, gid)
         if clears_set_ids and mode is None:
             old = (file.attributes() if file else node.entry).mode
@@ -224,12 +226,10 @@ class Attributes:
         return _fitted(b"".join(name + b"\0" for name in names if name.startswith(shown)), size)
 
     def setxattr(self, _: FuseRequest, node: Node, name: bytes, value: bytes, flags: int) -> None:
-        """Sets an extended attribute."""
         exist = {os.XATTR_CREATE: False, os.XATTR_REPLACE: True}.get(flags)
         self._store(node, xattrs={_xattr_name(name): value}, xattrs_exist=exist)
 
     def removexattr(self, _: FuseRequest, node: Node, name: bytes) -> None:
-        """Removes an extended attribute."""
         self._store(node, xattrs={_xattr_name(name): None}, xattrs_exist=True)
 
 

@@ -22,8 +22,11 @@ _SETTLE_S = 600.0
 
 
 class Calls:
-    """Calls the cluster for inodes, and is thread-safe. The cluster finds entries that others have
-    moved, so a stale call is retried only if the mount's own reference to a target has changed."""
+    """Calls the cluster on behalf of inodes. Thread-safe.
+
+    The cluster itself finds entries that other clients have moved. So if it refuses a reference as
+    stale, the call is retried only if the mount now has a different reference to a target.
+    """
 
     def __init__(self, posix: Posix, tree: Tree, resets: Resets) -> None:
         self._posix = posix
@@ -50,7 +53,8 @@ class Calls:
         raise failure(errno.ESTALE)
 
     def on_open(self, call: Callable[[EntryRef], T], node: Node) -> T:
-        """Like `on`, but falls back to the inode number, as an open file may have unseen names."""
+        """Like `on`, but addresses the file by its inode number if its known names are gone. An
+        open file may still have hard links that this mount has not seen."""
         with suppress(OSError):
             return self.on(call, node)
         try:
@@ -62,7 +66,8 @@ class Calls:
     def removing(self) -> Iterator[None]:
         """Wraps a call that removes a name, and the update of the tree that follows it.
 
-        Calls that miss the name in between wait for the update, instead of reporting a lost file.
+        A concurrent call may find the name gone before the tree is updated. That call then waits
+        for the update, instead of reporting that its file is gone.
         """
         self._removals.add(token := object())
         try:

@@ -53,7 +53,6 @@ class LocalContent:
         return content
 
     def fileno(self) -> int:
-        """Returns the descriptor of the temporary file."""
         return self._file.fileno()
 
     def read(self, start: int, end: int) -> bytes:
@@ -79,7 +78,6 @@ class LocalContent:
         self.size = self.stored_bytes = size
 
     def close(self) -> None:
-        """Closes the temporary file, which frees its space."""
         self._file.close()
 
     def _write(self, offset: int, data: memoryview | bytes | bytearray) -> None:

@@ -56,7 +56,8 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
     `on_ready` receives whether the mount is read-only. The process must exit when this returns.
     """
     configure_logging()
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)  # Each unlinked file may need one.
+    # Raise the limit on descriptors, because each open file that is unlinked may need one.
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     mount, terms = _open(volume, config)
     metrics = GatewayMetrics("mount", config.metrics)
@@ -182,7 +183,8 @@ def _root(volume: Volume, prefix: str) -> FileStat:
 
 
 def _may_write(volume: Volume, prefix: str) -> bool:
-    """Tests the key's right to write with a harmless change to an inode that cannot exist."""
+    """Returns whether the key may write. To find out without changing anything, it tries to set the
+    attributes of an inode that cannot exist."""
     if any(it != prefix and it.startswith(prefix) for it in volume.permitted_prefixes("create")):
         return True
     try:

@@ -66,7 +66,6 @@ class FileSystem:
     def dispatch(
         self, operation: str, request: FuseRequest | None, arguments: tuple[Any, ...]
     ) -> None:
-        """Serves one request of the kernel."""
         if request is None:
             (self._locks.interrupt if operation == "interrupt" else self._forget)(*arguments)
             return
@@ -108,9 +107,10 @@ class FileSystem:
             self._locks.interrupt(request_id)
 
     def check_key(self) -> None:
-        """Blocks reads of open files while the cluster refuses the key. This call may be slow.
+        """Makes reads of open files fail while the cluster refuses the mount's key. It may be slow.
 
-        Data nodes and the page cache would keep serving them. A subtree lease also proves the key.
+        Without this check, data nodes and the page cache would keep serving those reads. While the
+        mount holds a subtree lease, the key is known to be valid and the cluster is not asked.
         """
         mount, files = self._mount, self._files
         is_due = monotonic() - self._key_checked_at_s > _KEY_CHECK_S
@@ -133,8 +133,11 @@ class FileSystem:
             return
 
     def _is_needless(self, opened: Open) -> bool:
-        """Returns whether this is a `flush` by a process that has not written the file, such as a
-        child closing inherited descriptors. It need not wait out an outage, which it may fix."""
+        """Returns whether this is a `flush` by a process that has not written the file.
+
+        An example is a child that closes inherited descriptors. Such a process must not be blocked
+        by an outage of the cluster, because it may be the command that ends the outage.
+        """
         file = self._files.find(opened.node) if opened.operation == "flush" else None
         writers = file.writers() if file else set()
         return bool(writers) and is_another_process(opened.request.pid, writers)
@@ -221,7 +224,8 @@ class FileSystem:
     def _undo(self, abandoned: Open, value: Any) -> None:
         """Releases the handles and lookup counts in a reply that the kernel will never get."""
         operation, entries = abandoned.operation, []
-        if operation not in _READING:  # The kernel believes that the change has failed.
+        # The kernel was told that this change failed, but the change may have been made.
+        if operation not in _READING:
             self._mount.doubt_everything()
         if value is None:
             return

@@ -34,12 +34,12 @@ class _Handle:
     file: OpenFile
     is_writer: bool
     is_direct: bool
-    """Whether the handle bypasses the page cache, which would split an append at page boundaries,
-    and cache it at an offset that another mount's append may take."""
+    """Whether the handle bypasses the page cache. The cache would split an append at page
+    boundaries, and keep it at an offset where another mount's append may end up instead."""
     generation: int
     """The generation of the file's content when the handle was opened."""
     failures: int
-    """How many of the file's failed commits this handle need not report."""
+    """The file's number of failed commits when the handle was opened or last synced."""
 
 
 class Files:
@@ -63,11 +63,9 @@ class Files:
         """Whether the cluster has refused the mount's key."""
 
     def find(self, node: Node) -> OpenFile | None:
-        """Returns the state of an inode that is open."""
         return self._files.get(node)
 
     def open_nodes(self) -> list[Node]:
-        """Returns the inodes that are open."""
         return list(self._files)
 
     def _note_loss(self, inode: int, number: int) -> None:
@@ -123,7 +121,8 @@ class Files:
         return number, protocol.FOPEN_KEEP_CACHE * is_cached | protocol.FOPEN_DIRECT_IO * is_direct
 
     def _handle(self, number: int) -> _Handle:
-        """Returns a handle. Its use proves that the kernel dropped the old pages at the open."""
+        """Returns a handle, and records that the kernel has dropped the pages from before its open.
+        The kernel does that before it sends any request on the handle."""
         handle = self._handles[number]
         node = handle.file.node
         node.cached_generation = max(node.cached_generation, handle.generation)
@@ -165,7 +164,8 @@ class Files:
             file.clear_set_ids()
         if handle.is_direct and not is_from_page_cache:
             node.generation += 1
-            if node.handles > file.direct_handles:  # The last page is cached with its old end.
+            # Other handles use the page cache, whose last page still ends at the old size.
+            if node.handles > file.direct_handles:
                 self._mount.kernel.drop_pages(node)
             if flags & os.O_DSYNC:  # The kernel sends no fsync after a direct write.
                 self.fsync(request, node, number)
@@ -178,7 +178,8 @@ class Files:
             self._mount.losses.clear(file.node.number)
 
     def _grow(self, file: OpenFile, nbytes: int, change: Callable[[], None]) -> None:
-        """Makes a change that adds `nbytes`. If it may not fit, it commits at once to find out."""
+        """Applies a change that adds `nbytes`. If the quota may lack room, the change is committed
+        at once, so that the caller gets the cluster's answer."""
         headroom = self._mount.headroom
         if nbytes > 0 and file.node.is_deleted:
             self._check_unlinked(file, nbytes)
@@ -223,7 +224,6 @@ class Files:
         self._limit_memory(file, 0)
 
     def lseek(self, _: FuseRequest, __: Node, number: int, offset: int, whence: int) -> int:
-        """Finds the next data or hole."""
         ranges, size = self._handle(number).file.data_ranges()
         if not 0 <= offset < size:
             raise failure(errno.ENXIO)
@@ -241,7 +241,8 @@ class Files:
     def flush(self, number: int) -> None:
         """Commits a handle's file when a descriptor is closed.
 
-        A failure is not marked as reported, because a child may be closing an inherited copy.
+        A failure is raised again by later calls on the handle. This close may come from a child
+        process that inherited the descriptor, and then the writer has not seen the error.
         """
         handle = self._handle(number)
         if handle.is_writer:
@@ -294,7 +295,9 @@ class Files:
             node, age_s = file.node, now_s - (file.dirty_since_s or now_s)
             if age_s > self._dirty_s_max and not node.is_deleted:
                 file.write_back(self._writers, wait=False)
-            if node.is_lasting:  # Calls on a descriptor skip the path walk that revalidates.
+            # Calls on an open file skip the path walk, in which outdated attributes are noticed. So
+            # the kernel must not keep an open file's attributes for long.
+            if node.is_lasting:
                 node.is_lasting = False
                 self._mount.kernel.drop_attributes(node)
 
@@ -351,7 +354,6 @@ class Files:
         state.next_file_handle = next(self._numbers)
 
     def restore(self, state: pb.MountState, descriptors: list[int]) -> None:
-        """Takes over the files of a predecessor."""
         mount = self._mount
         for saved in state.files:
             content: StoredContent | LocalContent

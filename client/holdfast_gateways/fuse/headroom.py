@@ -12,13 +12,16 @@ from holdfast.errors import HoldfastError
 
 _AGE_S_MAX = 0.5
 _RECHECK_S = 0.02
-"""A claim that does not fit is checked against usage that is at most this old."""
+"""Before a reservation is refused, the usage is fetched again if it is older than this."""
 _FULL_S = 5.0
 """How long claims are refused after the cluster has refused a commit for lack of space."""
 
 
 class Headroom:
-    """Tracks the free space. Thread-safe. Claims overestimate until the usage is next read.
+    """Tracks the free space. Thread-safe.
+
+    Each change reserves space with `claim`. The reservations may exceed the real growth, and are
+    corrected when the usage is next fetched.
 
     Args:
         volume: The mounted volume.
@@ -82,7 +85,8 @@ class Headroom:
             return self._read()
 
     def _try_to_read(self) -> None:
-        """Keeps the known usage in an outage, so that the waiting writes do not each time out."""
+        """Fetches the usage. In an outage it treats the last known usage as fresh, so that the
+        waiting writes do not each run into a timeout."""
         try:
             self._read()
         except HoldfastError as error:

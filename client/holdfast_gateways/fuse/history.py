@@ -38,7 +38,8 @@ class Place:
 
 
 class History:
-    """The replayed log. A hard-linked file is tracked by one name, and is gone when that is."""
+    """The result of replaying the change log. A file with hard links is tracked by only one of its
+    names, and counts as removed when that name is removed."""
 
     def __init__(self) -> None:
         self.is_complete = False
@@ -48,7 +49,6 @@ class History:
         self._places: dict[int, Place] = {}
 
     def add(self, change: Change) -> None:
-        """Applies the next change of the log."""
         if not change.path:
             return
         directory, name = self._split(change.path)
@@ -70,7 +70,8 @@ class History:
         place = directory or self._root
         for name in (names := _components(path)):
             original = place.original.get(name)
-            # The log does not show when an implicit directory takes the name of an earlier one.
+            # If the log gives the original directory another inode number, the wanted one is a
+            # later implicit directory with the same name. The log does not record its creation.
             is_later = original and len(names) == 1 and name[-1] == "/" and original.inode
             place = place.child(name) if original is None or is_later else original
         return place

@@ -29,9 +29,11 @@ LASTING_S = 3600.0
 _REPLY_S = 0.02
 """The margin for a reply to reach the kernel, which starts its cache timeouts only then."""
 _EXPIRY_S = 5.0
-"""The longest wait for an expiry. It needs the directory's lock, which the caller may hold."""
+"""The longest wait for the kernel to expire names. The wait is limited because the kernel needs the
+directory's lock for that, and the calling program may hold the lock."""
 _UNEXPIRED_S = 0.2
-"""How long a kernel without expiry keeps a directory's name. A lease's recall waits this long."""
+"""How long a kernel that cannot expire names may cache a directory's name. The recall of a subtree
+lease then waits this long."""
 _DROP_S = 0.2
 """How long a lookup waits for the kernel to free the old name of a moved directory."""
 _THREADS = 16
@@ -56,7 +58,8 @@ class KernelCache:
     def __init__(self, tree: Tree, posix: CachedPosix) -> None:
         self._session: FuseSession | None = None
         self._can_expire = False
-        """Older kernels can only drop a name, which is unsafe for a working directory."""
+        """Whether the kernel can mark a name as expired. Older kernels can only drop a name, which
+        is unsafe if it is a process's working directory."""
         self._tree = tree
         self._posix = posix
         self._lock = Lock()
@@ -64,11 +67,11 @@ class KernelCache:
         self._absent: deque[tuple[float, int, str]] = deque()
         """The names that the kernel may have cached as absent, each with the time of the reply."""
         self._again: deque[tuple[float, _Names]] = deque()
-        """Names to expire a second time, and when, as the first expiry may overtake a reply."""
+        """Names to expire a second time, each with its due time. The first expiry has no effect if
+        it reaches the kernel before a reply that grants the name."""
         self._expirers = ThreadPoolExecutor(_THREADS, "holdfast-expiry")
 
     def start(self, session: FuseSession) -> None:
-        """Starts to send notifications."""
         self._session = session
         with suppress(OSError):
             session.expire_entry(ROOT, b"any")
@@ -133,7 +136,8 @@ class KernelCache:
         return grant.walkable_until_s > since_s and grant.first_s <= self.trusted_since_s()
 
     def note_move(self, old: Node, name: Name, since_s: float) -> None:
-        """Expires a name that was renamed out of `old`, unless it may keep its cache timeout."""
+        """Handles a rename from the directory `old` to `name`. The kernel keeps the old name's
+        cache timeout for the new name, so this expires it unless both directories may be cached."""
         grant = self._grants.get(old)
         is_trusted = grant is not None and grant.first_s > self.trusted_since_s()
         moved = self._tree.child(name)
@@ -147,13 +151,12 @@ class KernelCache:
                 self._grants[node] = _Grant(-inf, -inf, -inf)
 
     def forget(self, directory: Node) -> None:
-        """Notes that the kernel has forgotten a directory."""
         self._grants.pop(directory, None)
 
     # ------------------------------------------------------------------------ expiring
 
     def check_names(self, directory: Node) -> None:
-        """Returns once the kernel has no name in a directory that may be outdated.
+        """Expires the kernel's cached names in a directory if they may be outdated, and waits.
 
         If that takes too long, ESTALE makes the kernel walk the path again without its cache.
         """
@@ -168,9 +171,10 @@ class KernelCache:
                 raise failure(errno.ESTALE)
 
     def expire_walkable(self, *, is_waiting: bool) -> None:
-        """Expires the names that the kernel can use without asking. Grants must have stopped.
+        """Expires the cached names that the kernel can use without sending the mount any request.
 
-        With `is_waiting`, it blocks until they are expired or the kernel must ask again anyway.
+        The mount must already have stopped granting names. With `is_waiting`, this blocks until the
+        names are expired, or until the kernel has to ask the mount again anyway.
         """
         with self._lock:
             recent_s = monotonic() - _REPLY_S
@@ -259,9 +263,10 @@ class KernelCache:
     def drop_pages_for_reply(self, node: Node, size: int, thread: int) -> None:
         """Prepares the reply to a getattr of an open file whose cached pages are outdated.
 
-        The kernel ignores a reply that a drop has overtaken, and would seek or read with the old
-        size. So a new size comes without a drop, and makes the kernel drop the pages itself. The
-        caller keeps that reply out of the cache, so that other readers come here and wait for it.
+        If the mount drops the pages before the reply arrives, the kernel ignores the reply, and
+        seeks or reads with the old size. So if the size has changed, this drops nothing: the new
+        size makes the kernel drop the pages itself. The caller must make that reply uncacheable, so
+        that other readers also send a getattr, and wait here until the reply has arrived.
         """
         with self._lock:
             if size != node.kernel_size:

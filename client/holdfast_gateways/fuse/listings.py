@@ -28,8 +28,11 @@ _EMPTY_NAMES = 3
 
 @dataclass(slots=True)
 class _Offsets:
-    """A directory's offsets. Each stands for the name after which a listing continues, so changes
-    never skip or repeat an entry, and any handle can continue from the kernel's cache."""
+    """Maps the offsets in a directory's listing to the names after which the listing continues.
+
+    Because an offset stands for a name, concurrent changes never make a listing skip or repeat an
+    entry, and any handle can continue a listing that it began in the kernel's cache.
+    """
 
     cached_at_s: float
     """When the kernel began to cache the listing, or -inf if it must not keep that cache."""
@@ -94,7 +97,6 @@ class Listings:
         mount.on_lease_end = self._drop_cached
 
     def save(self, state: pb.MountState) -> None:
-        """Adds the open directories to the state for a successor."""
         saved = {
             node: state.directories.add(node=node.number, first_offset=it.first, names=it.names)
             for node, it in self._open.items()
@@ -104,7 +106,6 @@ class Listings:
         state.next_directory_handle = next(self._numbers)
 
     def restore(self, state: pb.MountState) -> None:
-        """Takes over the open directories of a predecessor."""
         for saved in state.directories:
             node, first = self._mount.tree.nodes[saved.node], saved.first_offset
             by_name = {name: offset for offset, name in enumerate(saved.names, first)}
@@ -135,7 +136,7 @@ class Listings:
         return self._mount.volume.is_snapshot or self._mount.posix.lease_left_s() > 0
 
     def _drop_cached(self) -> None:
-        """Drops the cached listings of open directories, which could be read again."""
+        """Drops the kernel's cached listings of open directories, as a handle could reread them."""
         for handle in list(self._handles.values()):
             if handle.is_cached:
                 self._mount.kernel.drop_pages(handle.directory)
@@ -184,7 +185,8 @@ class Listings:
         return found
 
     def _page_after(self, handle: _Handle, name: str) -> tuple[_Page, int]:
-        """Returns the first page with entries after `name` (or the last), and the first index."""
+        """Returns the first page that has entries after `name`, and the index of the first such
+        entry. If there is none, it returns the last page."""
         while True:
             page = handle.page
             if page is None or name < page.after or (page.until is not None and name >= page.until):

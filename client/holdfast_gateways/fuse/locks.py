@@ -146,7 +146,6 @@ class Locks:
                     self._unlock(node, FileLock("shared", owner, 0, _END, is_flock), handle)
 
     def close(self) -> None:
-        """Releases all locks."""
         if self._session is not None:
             self._session.close()
 
@@ -158,12 +157,10 @@ class Locks:
         self._wake_all()
 
     def resume(self) -> None:
-        """Lets the paused lock requests continue."""
         self._is_paused = False
         self._wake_all()
 
     def is_paused(self) -> bool:
-        """Returns whether all lock requests have paused."""
         return all(it.is_paused and not it.is_interrupted for it in list(self._waiters.values()))
 
     def save(self, state: pb.MountState) -> None:
@@ -229,7 +226,8 @@ class Locks:
             waiter.wake.clear()
             if waiter.is_interrupted:
                 raise failure(errno.EINTR)
-            waiter.is_paused = False  # Clear it before the check, so it never looks paused wrongly.
+            # Clear the flag before the check, so that a waiter that goes on never looks paused.
+            waiter.is_paused = False
             if self._is_paused:
                 waiter.is_paused = True
                 waiter.wake.wait(_PAUSED_S)
@@ -241,7 +239,9 @@ class Locks:
                     break
             if not waiter.waits:
                 raise failure(errno.EAGAIN)
-            if wanted.is_flock:  # As Linux does, to keep two upgrades from deadlocking.
+            # Like Linux, release the old `flock` before waiting. Otherwise two owners that both
+            # upgrade a shared lock would deadlock.
+            if wanted.is_flock:
                 self._unlock(node, wanted)
             waiter.wake.wait(next(pauses))
         try:
@@ -273,7 +273,7 @@ class Locks:
 
     def _revalidate(self, file: OpenFile, entry: FileStat | None, is_first: bool) -> None:
         node = file.node
-        if is_first:  # The lock may guard other files too.
+        if is_first:  # Programs may use this lock to guard other files too.
             self._mount.doubt_attributes(self._files.open_nodes())
         if entry is not None and entry.etag != node.etag:
             file.refresh()
@@ -358,7 +358,8 @@ class Locks:
             self._note_lost(holdings.session)
 
     def _retire(self, node: Node) -> None:
-        """Releases a retired node's locks, so that a restored file with its inode is unlocked."""
+        """Releases the locks of a node that is no longer in use for its inode. A restored file can
+        have the same inode number, and must not inherit the locks."""
         if (holdings := self._held.get(node)) is not None:
             holdings.is_returned = True
             for owner, is_flock in list(holdings.ranges):

@@ -27,7 +27,7 @@ class Losses:
         """The losses that no program has seen, for example because the writer was killed."""
 
     def add(self, inode: int, number: int) -> None:
-        """Records a loss for the file's handles to report, or else for the unmount."""
+        """Records a loss that the file's handles report. If none does, the unmount reports it."""
         self._incomplete.put(inode, number)
         if len(self._unseen) < _FILES_MAX:
             self._unseen[inode] = number
@@ -37,7 +37,8 @@ class Losses:
         self._unseen.pop(inode, None)
 
     def add_unreported(self, incomplete: set[int], number: int) -> None:
-        """Records a loss for the next `fsync` of any file, and of each incomplete file."""
+        """Records a loss. The next `fsync` on the mount reports it, and so does the next `fsync` of
+        each file in `incomplete`."""
         for inode in incomplete:
             self._incomplete.put(inode, number)
         for inode in (*incomplete, _ANY):
@@ -67,13 +68,11 @@ class Losses:
         self._unseen.pop(inode, None)
 
     def save(self, state: pb.MountState) -> None:
-        """Adds the losses to the state for a successor."""
         state.unseen.update(self._unseen)
         for saved, losses in self._pairs(state):
             saved.update({inode: losses.peek(inode) or 0 for inode in losses.keys()})  # noqa: SIM118
 
     def restore(self, state: pb.MountState) -> None:
-        """Takes over the losses of a predecessor."""
         self._unseen.update(state.unseen)
         for saved, losses in self._pairs(state):
             for inode, number in saved.items():

@@ -25,7 +25,6 @@ class Budget:
 
     @property
     def share_bytes(self) -> int:
-        """The size of each of the four shares."""
         return (self.total_bytes - _PROCESS_BYTES) // 4
 
     @property

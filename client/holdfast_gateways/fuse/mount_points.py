@@ -246,7 +246,8 @@ def load_root_attributes(directory: Path) -> None:
     """Makes the kernel fetch the mode of a new mount's root, which it first assumes to be 0.
 
     The kernel discards attributes that are invalidated while it fetches them, and would then deny
-    the first access. A child asks, because a process that waits for itself cannot be killed.
+    the first access. A child process triggers the fetch, because a process that waits for a reply
+    from its own mount cannot be killed.
     """
     command = ["sh", "-c", 'test -x "$0" || test -x "$0"', str(directory)]
     with contextlib.suppress(OSError, subprocess.TimeoutExpired):

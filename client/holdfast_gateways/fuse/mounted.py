@@ -70,7 +70,9 @@ class MountedVolume:
         self.on_loss: Callable[[int, int], None] = lambda inode, number: None
 
     def _uncommitted(self) -> tuple[int, int]:
-        buffered_bytes = self.buffered_bytes()  # Read first: these bytes move to the journal.
+        # Count the buffered bytes first. A commit turns them into deferred bytes, so the other
+        # order could miss them.
+        buffered_bytes = self.buffered_bytes()
         deferred_bytes, files = self.posix.deferred_usage()
         return buffered_bytes + deferred_bytes, files
 

@@ -38,7 +38,8 @@ _ACCESS = {os.O_RDONLY: os.R_OK, os.O_WRONLY: os.W_OK}
 
 
 class Names:
-    """The name operations. The cluster settles races, unless this mount holds a delegation."""
+    """The operations on names. The cluster orders conflicting changes, except while a subtree lease
+    lets this mount defer its changes."""
 
     OPERATIONS = "lookup create mknod mkdir symlink link unlink rmdir rename"
 
@@ -78,11 +79,13 @@ class Names:
     def _check_not_renamed(
         self, request: FuseRequest, name: Name, inode: int, since_s: float
     ) -> None:
-        """Raises ESTALE if the kernel has just found a file with one link under another name.
+        """Raises ESTALE if the kernel has just seen this file, which has one link, by another name.
 
-        It may be looking up the two names of a rename that another client has made first. It would
-        take them for hard links, and report success. It has the first name from a lookup by the
-        same thread, or from its cache: a rename holds the lock that the expiry of a name needs.
+        The kernel may be looking up the source and the target of a rename that another client has
+        already made. It would take the two names for hard links, and report success.
+
+        The kernel has the other name either from a lookup by the same thread, or from its cache.
+        The mount cannot expire that cached name, because the rename holds the directory's lock.
         """
         tree, kernel, key = self._tree, self._mount.kernel, (request.pid, inode)
         node, recent_s = tree.find(inode), since_s - _SAME_CALL_S
@@ -100,7 +103,8 @@ class Names:
                 tree.unbind(other)
                 kernel.expire_name(other)
             raise failure(errno.ESTALE)
-        # Otherwise the kernel checks a name that it has. It ignores errors there, and asks again.
+        # Otherwise the kernel is revalidating a cached name. It would ignore an error here, and
+        # look the name up again.
 
     def _find(self, text: str, name: EntryRef) -> tuple[FileStat, PinnedFile[FileStat] | None]:
         if self._mount.pins.is_contended(text):
@@ -185,18 +189,15 @@ class Names:
         return self._add(directory, raw, create)
 
     def mkdir(self, request: FuseRequest, directory: Node, raw: bytes, mode: int) -> EntryReply:
-        """Creates a directory."""
         above = self._mount.ownership.shown(directory.entry, is_root=directory.number == ROOT)[0]
         owned = self._owned(request, directory, mode | above & stat.S_ISGID)
         return self._add(directory, raw, lambda n: self._mount.posix.mkdir(n, **owned))
 
     def symlink(self, request: FuseRequest, directory: Node, raw: bytes, to: bytes) -> EntryReply:
-        """Creates a symbolic link."""
         target, owned = text_of(to), self._owned(request, directory, 0o777)
         return self._add(directory, raw, lambda n: self._mount.posix.symlink(target, n, **owned))
 
     def link(self, _: FuseRequest, node: Node, parent: int, raw: bytes) -> EntryReply:
-        """Gives a file another name."""
         mount, name = self._mount, (self._tree.nodes[parent], name_of(raw))
         with self._whole(node):
             since_s = monotonic()
@@ -215,7 +216,8 @@ class Names:
             return self._tree.reference(entry, since_s, name)
 
     def _reply_added(self, node: Node, directory: Node, since_s: float) -> EntryReply:
-        """Returns the reply for a new name. The kernel's directory lock rules out local races."""
+        """Returns the reply for a new name. No other local change can race with it, because the
+        kernel holds the directory's lock."""
         is_granted = self._mount.kernel.grant(directory, since_s)
         return self._attributes.reply(node, LASTING_S if is_granted else self._mount.name_cache_s)
 
@@ -227,11 +229,9 @@ class Names:
     # ------------------------------------------------------------------------ removing
 
     def unlink(self, _: FuseRequest, directory: Node, raw: bytes) -> None:
-        """Removes a file's name."""
         self._remove(directory, name_of(raw), "")
 
     def rmdir(self, _: FuseRequest, directory: Node, raw: bytes) -> None:
-        """Removes an empty directory."""
         self._remove(directory, name_of(raw), "/")
 
     def _remove(self, directory: Node, text: str, suffix: str) -> None:
@@ -268,7 +268,7 @@ class Names:
                     self._renamed(source, target, entry, since_s)
             if moved is not None and moved.entry.inode == entry.inode:
                 mount.kernel.note_move(old, target, since_s)
-            else:  # The kernel renames the inode that it had looked up, which is the wrong one.
+            else:  # The kernel would bind the new name to the outdated inode that it looked up.
                 mount.kernel.expire_name(target)
 
         with self._whole(moved):

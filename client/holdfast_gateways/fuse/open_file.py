@@ -28,7 +28,8 @@ _LOG = structlog.get_logger("mount")
 _STAGED_BYTES_MIN = 1 << 20
 """A range of this size is uploaded from where it is. Smaller ones are gathered first."""
 _UPLOADS_MAX = 20
-"""The most uploads for one commit. An outage can outlast the slice lease that keeps the data."""
+"""How often one commit may upload its data. It uploads again if the data's slice lease has expired,
+for example during an outage."""
 
 
 class OpenFile:
@@ -50,11 +51,10 @@ class OpenFile:
         self._sending: Changes | None = None
         self._pending = Changes()
         self.is_new = False
-        """Whether this mount created the file and has not flushed it, so attributes can wait."""
+        """Whether this mount created the file, and no writer has closed it yet. Changes to its
+        attributes then wait for the next commit."""
         self.failures = 0
-        """The number of commits that have failed."""
         self.errno = 0
-        """The error number of the last failed commit."""
         self.direct_handles = 0
         self.fence: LockSession | None = None
         """The session of this mount's locks on the file."""
@@ -87,7 +87,7 @@ class OpenFile:
     def read(self, start: int, length: int) -> memoryview | bytes | bytearray:
         """Returns a range, which is cut short at the file's end.
 
-        Appended data is committed first, because only that gives it its place in the file.
+        Buffered appends are committed first, because their offset is only known after the commit.
         """
         if any(changes.is_append for changes in self._layers()):
             self.commit()
@@ -173,7 +173,6 @@ class OpenFile:
             return {thread for changes in self._layers() for thread in changes.writers}
 
     def write(self, offset: int, data: bytes, *, is_append: bool) -> None:
-        """Buffers a write."""
         self._lock_for_change(is_append=is_append)
         try:
             start = self.size if is_append else offset
@@ -185,7 +184,6 @@ class OpenFile:
             self._note_foreign_change()
 
     def truncate(self, size: int) -> None:
-        """Buffers a change of the size."""
         _check_size(size)
         self._lock_for_change()
         try:

@@ -11,7 +11,8 @@ from holdfast import FileStat
 
 _START, _END = attrgetter("start"), attrgetter("end")
 _RANGE_COST_BYTES = 8192
-"""The cost added for each range, so that a limit on a commit's bytes also limits its ranges."""
+"""Each range counts as this many extra bytes, so that a commit's size limit also limits the number
+of its ranges."""
 
 
 @dataclass(slots=True)
@@ -24,7 +25,7 @@ class Range:
 
 
 class Overlay:
-    """Disjoint ranges over an earlier content, which may have been truncated first."""
+    """Non-overlapping writes and holes on top of a file's earlier content, and any truncation."""
 
     def __init__(self) -> None:
         self.ranges: list[Range] = []
@@ -135,12 +136,11 @@ class Changes:
     overlay: Overlay = field(default_factory=Overlay)
     attributes: dict[str, Any] = field(default_factory=dict)
     is_append: bool = False
-    """Whether the overlay is one range, which goes wherever the file ends at the commit."""
+    """Whether the overlay is a single range, which the commit appends at the file's end."""
     ctime_ns: int = 0
     """The time of the latest change, or 0 while there are no changes."""
     began_at_s: float = 0.0
     writers: set[int] = field(default_factory=set)
-    """The ids of the threads that made the changes."""
 
     def applied_to(self, entry: FileStat) -> FileStat:
         """Returns a file's attributes with the changed mode, owner and times."""

@@ -14,15 +14,15 @@ _GROUP_DIRECTORY = stat.S_IRWXG | stat.S_ISGID
 
 @dataclass(frozen=True, slots=True)
 class IdMap:
-    """Exchanges the stored id 0, which objects have, with that of the user who mounts.
+    """Swaps the stored id 0 with the id of the user who mounts, in both directions.
 
-    Every user therefore owns what was put as an object, or written through anyone's own mount.
+    Objects are stored with id 0, and so are the files that users write through their own mounts.
+    Whoever mounts the volume therefore appears as the owner of all those files.
     """
 
     own: int
 
     def __call__(self, number: int) -> int:
-        """Translates in either direction."""
         return 0 if number == self.own else number or self.own
 
 

@@ -25,7 +25,8 @@ class Pins:
     def __init__(self) -> None:
         self._lock = Lock()
         self._contended: LruCache[str, float] = LruCache(_NAMES_MAX)
-        """Until when each name is contended, in any directory, as that may be replaced too."""
+        """The time until which lookups of each name pin their file. The key is the name without its
+        directory, because the directory may be replaced too."""
         self._pins: deque[tuple[float, Node, PinnedFile[FileStat]]] = deque()
         """The pins, oldest first, each with the time of its lookup."""
 
@@ -39,7 +40,6 @@ class Pins:
         return (until_s := self._contended.peek(text)) is not None and monotonic() < until_s
 
     def add(self, node: Node, pinned: PinnedFile[FileStat], since_s: float) -> None:
-        """Keeps a file that a lookup has pinned."""
         with self._lock:
             self._pins.append((since_s, node, pinned))
         self.expire()
@@ -54,7 +54,6 @@ class Pins:
         return None, 0.0
 
     def expire(self) -> None:
-        """Closes the old pins."""
         with self._lock:
             pins, oldest_s = self._pins, monotonic() - _KEPT_S
             while pins and (len(pins) > _PINS_MAX or pins[0][0] < oldest_s):

@@ -23,7 +23,7 @@ def is_killed(thread: int) -> bool:
 
 
 def sees_results(thread: int) -> bool:
-    """Returns False if the thread may be exiting, when the kernel discards errors of `close`."""
+    """Returns False if the thread may be exiting. The kernel then discards errors of `close`."""
     fields = _status(thread)
     return bool(fields) and not int(fields[6]) & _PF_EXITING and not is_killed(thread)
 

@@ -10,13 +10,15 @@ from holdfast import FileStat, PinnedFile
 from holdfast_kvstore.runtime.lru import LruCache
 
 BLOCK_BYTES = 1 << 20
-"""The size of the largest chunk, and so the least that a data node reads of a large file."""
+"""The size of the largest chunk. A data node reads whole chunks, so smaller reads of a large file
+would save it nothing."""
 _AHEAD_BLOCKS_MAX = 32
 _FETCH_BLOCKS_MAX = 8
 _BEHIND_BLOCKS = 4
 """How many blocks are kept behind a sequential reader. The kernel caches what it has read."""
 _RANDOM_STREAK_MAX = 2
-"""A random read may touch this many blocks: the kernel reads around each fault in a memory map."""
+"""A run of up to this many blocks does not count as sequential. A random fault in a memory map can
+touch that many, because the kernel also reads the pages around it."""
 _FETCHERS = 4
 Content = PinnedFile[FileStat]
 
@@ -54,7 +56,6 @@ class ReadCache:
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def drop(self, content: Content) -> None:
-        """Forgets the blocks of a content that is no longer read."""
         with self._lock:
             for index in list(self._indices.get(content, ())):
                 self._remove(content, index)

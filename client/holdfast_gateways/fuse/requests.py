@@ -18,7 +18,7 @@ READERS = 16
 _WATCH_S = 0.01
 """How often a reader on standby checks whether it is needed."""
 _SHARED_S = 0.03
-"""How long no reader goes on standby after a request has waited for the cluster."""
+"""After a request has waited for the cluster, all reader threads stay active for this long."""
 _IDLE_S = 0.05
 _WAITING_MAX = 256
 """The most overflow threads, which serve requests while all readers but one are busy."""
@@ -91,7 +91,6 @@ class Requests:
         self._is_paused = True
 
     def resume(self) -> None:
-        """Lets the paused readers continue."""
         with self._pausing:
             self._is_paused, self._paused_readers = False, 0
             self._pausing.notify_all()
@@ -104,12 +103,14 @@ class Requests:
         with self._pausing:
             if self._is_paused:
                 self._paused_readers += 1
-                self._pausing.wait()  # A handover has deadlines, and ends in `resume` or an exit.
+                # No timeout is needed: a handover has deadlines, and ends in `resume` or an exit.
+                self._pausing.wait()
 
     def _stand_by(self) -> None:
         """Keeps this thread from reading while one reader can keep up with the requests.
 
-        The kernel hands requests to the readers in turn, which costs a third more than one reader.
+        The kernel hands requests to the waiting readers in turn. That costs a third more than if a
+        single reader took them all.
         """
         with self._watching:
             while (now_s := monotonic()) > self._shared_until_s:
@@ -122,12 +123,12 @@ class Requests:
                 self._standby_readers -= 1
 
     def take(self, request: FuseRequest) -> Open | None:
-        """Returns None if the caller may reply, or the abandoned request to pass to `end`."""
+        """Claims the right to reply to a request, and returns None. If the request was abandoned,
+        it is returned instead, and the caller must pass it to `end` without replying."""
         with self._lock:
             return None if self._open.pop(request.id, None) else self._abandoned[request.id]
 
     def end(self, abandoned: Open) -> None:
-        """Notes that the handler of an abandoned request has returned."""
         with self._lock:
             del self._abandoned[abandoned.request.id]
         self._tree.release(abandoned.node, 1)

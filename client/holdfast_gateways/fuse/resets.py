@@ -63,7 +63,8 @@ class Resets:
     def _read(self, until: int) -> History:
         history, known = History(), self._tree.position
         position = max(known, until - _CHANGES_MAX)
-        # An access key sees no changes of the directories above its prefixes.
+        # The log omits changes of the directories above an access key's prefixes. So it is complete
+        # only if the key may list the top-level directory of the mounted path.
         top = "".join(self._tree.prefix.partition("/")[:2])
         is_complete = position == known and top.startswith(self._volume.permitted_prefixes("list"))
         try:

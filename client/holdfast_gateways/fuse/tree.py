@@ -22,7 +22,8 @@ class Node:
     """An inode that the kernel knows. Times are from `time.monotonic`."""
 
     number: int
-    """The kernel's inode number. It is the volume's, except for the root and `Tree.aliases`."""
+    """The kernel's inode number. It equals the volume's inode number, except for the root and for
+    the inodes in `Tree.aliases`."""
     entry: FileStat
     as_of_s: float = -inf
     """When `entry` was current. It orders the responses of concurrent calls."""
@@ -37,7 +38,8 @@ class Node:
     children: dict[str, Node] | None = None
     """A directory's known entries. Each child lists the same name in its `names`."""
     lineage: tuple[int, str, tuple[int, ...]] | None = None
-    """A directory's cache: a value of `Tree._moves`, and its path and inodes at that time."""
+    """For a directory: the value of `Tree._moves`, its path, and the inode numbers along that path.
+    The last two are a cache, which is valid while `Tree._moves` is unchanged."""
     references: int = 0
     """The number of the kernel's lookups plus the number of handles."""
     handles: int = 0
@@ -50,13 +52,16 @@ class Node:
     kernel_size: int = 0
     """The file size that the kernel assumes, from the last reply it accepted and later writes."""
     resized: tuple[int, float] = (0, -inf)
-    """The thread whose getattr last gave the kernel another client's size, and when."""
+    """The last getattr that told the kernel of a size set by another client: its thread and
+    time."""
     is_lasting: bool = False
     """Whether the kernel may keep the attributes for as long as it keeps the name."""
     is_retired: bool = False
-    """Whether the node is cut off from its inode, which a reset has restored or may restore."""
+    """Whether calls on the node fail with ESTALE, because a rollback or restore has given its inode
+    other content, or may do so."""
     link: FileStat | None = None
-    """A symbolic link's last lookup result. Other calls omit the limit on its target."""
+    """A symbolic link's attributes from its last lookup. They are kept separately, because the
+    replies to other calls may lack the link's target."""
 
     @property
     def is_deleted(self) -> bool:
@@ -70,13 +75,14 @@ class Node:
         return is_open and self.cached_generation != self.generation
 
     def check_version(self) -> None:
-        """Marks an open file's attributes as stale if they describe another version."""
+        """Marks an open file's attributes as stale if their ETag is not that of the open
+        content."""
         if self.handles and self.entry.etag != self.etag:
             self.read_at_s = -inf
 
 
 Name = tuple[Node, str]
-"""A directory, and a name in it. Only a call to remove a subdirectory adds its final "/"."""
+"""A directory, and a name in it. The name ends with "/" only in a call that removes a directory."""
 
 
 class Tree:
@@ -97,7 +103,6 @@ class Tree:
         self._moves = 0
 
     def number_of(self, inode: int) -> int:
-        """Returns the kernel's number for one of the volume's inodes."""
         return ROOT if inode == self.root.entry.inode else self.aliases.get(inode, inode)
 
     def find(self, inode: int) -> Node | None:
@@ -165,7 +170,6 @@ class Tree:
             return node
 
     def release(self, node: Node, references: int) -> None:
-        """Drops references to a node, and forgets the node when none is left."""
         with self.lock:
             node.references -= references
             if node.references <= 0 and node is not self.root:
@@ -219,7 +223,8 @@ class Tree:
         return None if children is None else children.get(name[1])
 
     def bind(self, name: Name, node: Node, *, is_sure: bool = True) -> None:
-        """Records that the kernel has a name for a node. Without `is_sure`, it may be outdated."""
+        """Records that the kernel has a name for a node. If `is_sure` is False, the name may be
+        outdated, so it does not replace the node's `last_name`."""
         with self.lock:
             directory, text = name
             if self.child(name) is not node:
@@ -232,12 +237,13 @@ class Tree:
                 return
             if node.last_name is not None and node.last_name != name and node.entry.is_dir:
                 if node.entry.inode in self._lineage(directory)[1]:
-                    return  # Avoid a cycle: it is really an ancestor that has moved.
+                    # The directory cannot be inside itself, so one of the ancestors in the tree has
+                    # moved.
+                    return
                 self._moves += 1
             node.last_name = name
 
     def unbind(self, name: Name) -> None:
-        """Notes that the kernel no longer has a name."""
         with self.lock:
             directory, text = name
             if directory.children and (node := directory.children.pop(text, None)):

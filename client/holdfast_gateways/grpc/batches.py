@@ -45,7 +45,8 @@ def _delete(call: Call, request: pb.BatchDeleteRequest) -> pb.BatchReply:
 def _batch(call: Call, volume: str, files: int) -> VolumeBatch:
     if files > FILES_MAX:
         raise InvalidArgument(f"the batch has {files} files, and the limit is {FILES_MAX}")
-    # Open a fresh handle, because a stale cached one would fail each file instead of the call.
+    # Open a fresh handle. In a batch, a stale cached handle would give an error for each file
+    # instead of raising, so `Handles.run` would not retry.
     return call.client.volumes.open(volume).batch
 
 

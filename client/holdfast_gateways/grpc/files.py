@@ -90,7 +90,8 @@ def _delete(volume: Volume, request: pb.DeleteRequest) -> pb.Done:
 
 
 def _changes(call: Call, request: pb.ChangesRequest) -> Iterator[pb.Change]:
-    # Keep one handle: positions belong to one volume, so the stream must end if it is deleted.
+    # Use one handle for the whole stream, so that the stream ends if the volume is deleted. Its
+    # positions would mean nothing in a new volume of the same name.
     volume = call.client.volumes.open(request.volume)
     page = volume.changes_page(optional(request, "after"))
     call.context.send_initial_metadata(())  # The caller learns that the stream is established.

@@ -105,7 +105,7 @@ def _create_table(call: Call) -> Json:
         request.write_order or UNSORTED_SORT_ORDER,
         request.properties or {},
     )
-    # The key is vended first, so that a failure to vend it leaves no table behind.
+    # The table's access key is issued first, so that a failure there leaves no table behind.
     access = _access(call, name, staged)
     state = staged if request.stage_create else call.warehouse.create(name, staged.metadata)
     return _described(state) | access
@@ -206,10 +206,11 @@ def storage_settings(s3_url: str, state: TableState) -> dict[str, str]:
 def vended_key(
     cluster: Cluster, is_access_key: bool, state: TableState, renewed_as: Identifier = ()
 ) -> dict[str, str]:
-    """Returns the FileIO properties of a key for the table's location.
+    """Issues a key for the table's location, and returns it as FileIO properties.
 
-    The key also reads the caller's other files of the volume if the table may name such files, or
-    if the caller may add them. pyiceberg uses one key for all files, and does not announce them.
+    If the table may have files outside its location, or the caller may add such files, the key can
+    also read whatever the caller can read in the volume. This is needed because pyiceberg uses one
+    key for all files, and does not tell the catalog which files it will read.
 
     Args:
         cluster: The caller's client.

@@ -58,7 +58,8 @@ class BatchOrder:
             is_back = (previous.sequence - sequence) % _SEQUENCES < _SEQUENCES // 2
             arrival = arrival._replace(starts_over=is_back, follows_unstored=not is_back)
         if len(self._latest) >= _PARTITIONS_MAX:
-            # Evict the newest entry unless the oldest is stale, so older partitions make progress.
+            # Evict the newest entry, unless the oldest is stale. Always evicting the oldest could
+            # drop every entry before its batch is resent, and no partition would make progress.
             oldest = next(iter(self._latest.values()))
             is_stale = arrival.time_s - oldest.time_s > _STALE_S
             del self._latest[oldest.place if is_stale else next(reversed(self._latest))]

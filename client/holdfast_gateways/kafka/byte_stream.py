@@ -62,7 +62,6 @@ class Stream(asyncio.BufferedProtocol):
         return self._ahead[self._start : self._end]
 
     def skip(self, size: int) -> None:
-        """Consumes `size` of the bytes that `peek` has returned."""
         self._start += size
 
     async def write(self, pieces: Sequence[Buffer]) -> None:

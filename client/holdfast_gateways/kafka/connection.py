@@ -33,7 +33,8 @@ _IDLE_S = 600.0
 _POLL_S = 0.05
 _PIPELINED_MAX = 256
 _PRODUCE_BYTES_MAX = 100 << 20
-"""Kafka's limit on a request. One above `Api.bytes_max` is read, but some batches are dropped."""
+"""Kafka's size limit for a request. A Produce request between `Api.bytes_max` and this size is
+still read, but the batches that do not fit are dropped."""
 _ITEMS_MAX = 16_384
 _MERGED_ITEMS_MAX = 1024
 _ITEM_BYTES = 512
@@ -77,11 +78,9 @@ class Connection(Stream):
 
     @property
     def is_idle(self) -> bool:
-        """Whether no request is being handled."""
         return not self._responses
 
     async def serve(self) -> None:
-        """Handles requests until the connection ends."""
         reading = self._reading = asyncio.create_task(self._read_requests())
         try:
             await self.closed.wait()
@@ -111,7 +110,6 @@ class Connection(Stream):
             self.abort()
 
     def abort(self) -> None:
-        """Closes the connection at once."""
         if self._reading is not None:
             self._reading.cancel()
         if not self.closed.is_set():

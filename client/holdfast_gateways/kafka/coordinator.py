@@ -19,8 +19,8 @@ from holdfast_kvstore.streams.subscriptions import subscribed
 
 _TICK_S = 0.1
 _LEASE_WAIT_S = 6.0
-"""The most that a request waits for the gateway lease: above a new gateway's wait for its lease,
-and below the clients' request timeouts."""
+"""The longest that a request waits for the gateway lease. It is longer than a new gateway needs to
+get its lease, and shorter than the clients' request timeouts."""
 _MEMORY_BYTES = 128 << 20
 _OFFERS_MAX = 4096
 
@@ -64,7 +64,8 @@ class Coordinator:
         return self._peers.is_mine(tenant, name) and self._peers.has_lease()
 
     def adopt(self, tenant: str, name: str, group: Group) -> None:
-        """Takes over a stored group, unless its topics are already served. Raises KafkaError."""
+        """Takes over a group that was loaded from the cluster, unless a group of the same name here
+        already has any of its topics. Raises KafkaError."""
         known = self._groups.get((tenant, name), ())
         is_known = any(not it.topics or not it.topics.isdisjoint(group.topics) for it in known)
         if group.members and not is_known and self.coordinates(tenant, name):
@@ -83,10 +84,11 @@ class Coordinator:
         return sorted(usable, key=lambda it: not it.members)
 
     def place(self, tenant: str, request: Request, scope: Scope) -> tuple[Group, Member | None]:
-        """Returns the group to join, and the member if it moves there from a closing group.
+        """Returns the group that a member should join, and the member if it leaves a closing group.
 
-        If the member cannot simply join one of the groups that share its topics, those groups are
-        closed, and their members then join again. Raises KafkaError.
+        A member can join an existing group only if no other group shares its topics, and all
+        members may read them. Otherwise the affected groups are closed, so that their members join
+        again. Raises KafkaError.
         """
         topics = subscribed(request.protocol_type, (it.metadata for it in request.protocols))
         usable, now_s = self.find(tenant, request.group_id, scope), time.monotonic()
@@ -125,7 +127,6 @@ class Coordinator:
             reservation.resize(group.size_bytes())
 
     def groups_of(self, tenant: str) -> dict[str, list[Group]]:
-        """Returns the tenant's groups that have members, by name."""
         found = ((key[1], groups) for key, groups in self._groups.items() if key[0] == tenant)
         active = {name: [it for it in groups if it.members] for name, groups in found}
         return {name: groups for name, groups in active.items() if groups}

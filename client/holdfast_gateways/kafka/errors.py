@@ -26,7 +26,8 @@ _BY_REASON: dict[Reason | None, ErrorCode] = {
     Reason.TRANSACTIONAL: ErrorCode.transactional_id_authorization_failed,
     Reason.OFFSET_OUT_OF_RANGE: ErrorCode.offset_out_of_range,
     Reason.OUT_OF_ORDER_SEQUENCE: ErrorCode.out_of_order_sequence_number,
-    # librdkafka gives up at UNKNOWN_PRODUCER_ID if the batch has been sent before.
+    # Report a timeout, which clients retry. librdkafka gives up if it gets UNKNOWN_PRODUCER_ID for
+    # a batch that it has sent before.
     Reason.UNKNOWN_PRODUCER: ErrorCode.request_timed_out,
     Reason.PRODUCER_FENCED: ErrorCode.invalid_producer_epoch,
 }

@@ -87,7 +87,8 @@ class Fetcher:
         return outcomes
 
     async def _wait_with_others(self, wanted: list[Wanted], wait_s: float) -> Outcomes:
-        """Waits in a shared long poll. Returns empty outcomes, or [] if a real fetch is needed."""
+        """Waits in a long poll that is shared with other consumers. If no record arrives, it
+        returns an outcome without records for each item. It returns [] if the caller must fetch."""
         if monotonic() < self._active_at_s + _IDLE_S or not all(it in self._empty for it in wanted):
             return []
         positions = [item[:3] for item in wanted]
@@ -141,7 +142,7 @@ class Fetcher:
         return await self._read(wanted, size, 0)
 
     async def _read(self, wanted: list[Wanted], size: int, wait_s: float) -> Outcomes:
-        # The byte limit is spent in order, so partitions take turns at being first.
+        # The first partitions can use up the byte limit, so each fetch starts with a different one.
         first = self._fetches % max(len(wanted), 1)
         rotated = wanted[first:] + wanted[:first]
         outcomes = await (self._backend.run if wait_s else self._backend.call)(

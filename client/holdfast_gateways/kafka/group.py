@@ -23,7 +23,8 @@ STABLE = "Stable"
 _GATHER_S = 0.2
 """How long the first rebalance waits for members that start together."""
 _TAKEOVER_S = 3.5
-"""How long a rebalance waits after a takeover for members that were not stored: one heartbeat."""
+"""After this gateway takes a group over, a rebalance waits this long for members that were not
+stored in the cluster. It is enough for one heartbeat."""
 _CLOSING_S = 15.0
 """The time that members get to leave a closing group, whatever timeouts they asked for."""
 TIMEOUT_S_MAX = 1800.0
@@ -64,7 +65,8 @@ class Member:
     scope: Scope = ()
     """The topics that the member's key may read. After a takeover, empty until its next request."""
     former_generation: int | None = None
-    """The generation of the member's previous group, which is valid until it rebalances here."""
+    """The member's generation in the closing group that it came from. It is still accepted until
+    this group completes a rebalance."""
     waiting: asyncio.Future[Response] | None = None
 
     @property
@@ -73,7 +75,6 @@ class Member:
         return self.waiting is not None and not self.waiting.done()
 
     def respond(self, response: Response, now_s: float) -> None:
-        """Sends `response` to the member's waiting request, if it has one."""
         if self.waiting is not None and self.is_waiting:
             self.waiting.set_result(response)
             self.waiting, self.heard_s = None, now_s
@@ -123,12 +124,11 @@ class Group:
         return self._topics
 
     def has(self, request: Request) -> bool:
-        """Returns whether a request names a member of this group, by member id or instance id."""
         instance_id = getattr(request, "group_instance_id", None)
         return request.member_id in self.members or self._static(instance_id) is not None
 
     def admits(self, topics: set[str], request: Request) -> bool:
-        """Returns whether all members, apart from the request's, are known to read `topics`."""
+        """Returns whether the keys of all members but the request's sender may read `topics`."""
         added = topics - self.topics
         others = (it for it in self.members.values() if it.id != request.member_id)
         return not added or all(covers(it.scope, added) for it in others)
@@ -159,7 +159,6 @@ class Group:
         return member
 
     def size_bytes(self) -> int:
-        """Returns an estimate of the group's memory."""
         return MEMBER_BYTES + sum(
             MEMBER_BYTES + len(member.assignment) + size_of(member.protocols)
             for member in self.members.values()
@@ -177,9 +176,10 @@ class Group:
         self.check_protocols(request, member)
         member = member or Member("", instance_id)
         # A restarted static member has lost the state in its metadata, so only its topics are
-        # compared. If it leads, it must not compute an assignment, so a client that cannot skip
-        # that is told that its old id leads. Members rejoin by themselves if their topics change
-        # later.
+        # compared. Members rejoin by themselves if their topics change later.
+        #
+        # A restarted leader must not compute a new assignment. If its client does not support
+        # `skip_assignment`, the response names its old id as the leader, so it acts as a follower.
         is_unchanged = member.protocols == protocols or (
             not request.member_id and _topics(member.protocols) == _topics(protocols)
         )
@@ -216,7 +216,6 @@ class Group:
             raise KafkaError(ErrorCode.group_max_size_reached)
 
     def sync(self, request: Request, now_s: float) -> asyncio.Future[Response]:
-        """Returns the future response to SyncGroup."""
         member = self.check(request, request.generation_id, now_s, refused_in=PREPARING)
         agreed = {"protocol_type": self.protocol_type, "protocol_name": self.protocol}
         for name, value in agreed.items():
@@ -281,7 +280,7 @@ class Group:
         member = self.members.get(request.member_id)
         static = self._static(instance_id := getattr(request, "group_instance_id", None))
         if static is not None and static is not member:
-            if static.is_confirmed:  # Clients treat this error as fatal.
+            if static.is_confirmed:  # Clients treat FENCED_INSTANCE_ID as fatal.
                 raise KafkaError(ErrorCode.fenced_instance_id)
             raise KafkaError(ErrorCode.unknown_member_id)
         if member is None or (static is None and instance_id is not None):
@@ -336,7 +335,8 @@ class Group:
         common = set(joined[0].protocols).intersection(*(it.protocols for it in members))
         votes = Counter(next(name for name in it.protocols if name in common) for it in members)
         self.protocol = votes.most_common(1)[0][0]
-        # Cooperative clients compare the generations in which they got their partitions.
+        # The generation must exceed those of the closed groups, because cooperative clients resolve
+        # conflicting claims on a partition by comparing generations.
         self.generation = 1 + max(it.generation for it in (self, *self._predecessors))
         self._predecessors.clear()
         if self.members.get(self.leader) not in joined:

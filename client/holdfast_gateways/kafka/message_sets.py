@@ -31,7 +31,8 @@ _HEAD = struct.Struct(">qiIbb")
 _MESSAGE_CRC_END = 16
 _MESSAGES_MAX = 65_536
 _GROWTH_MAX = 4
-"""The most that a set may grow when converted, as the batch reuses the set's reserved memory."""
+"""The largest factor by which a message set may grow when it becomes a batch. The batch has no
+memory reservation of its own, and uses that of the set."""
 SET_BYTES_MAX = 2 * BATCH_BYTES_MAX
 _LZ4_DESCRIPTOR = b"\x60\x70\x73"
 """A valid LZ4 frame descriptor, to replace the one with a wrong checksum in format 0."""
@@ -96,7 +97,8 @@ def _take(data: memoryview) -> tuple[bytes | None, memoryview]:
 
 
 def from_batches(batches: memoryview, offset_min: int, magic: int, bytes_max: int) -> memoryview:
-    """Returns at least one uncompressed message, from `offset_min` on. Raises Corrupt."""
+    """Converts the records from `offset_min` on to uncompressed messages. Only the first message
+    may exceed `bytes_max`. Raises Corrupt."""
     messages = bytearray()
     for time_type, record in _with_time_types(batches):
         if (record.offset or 0) < offset_min:

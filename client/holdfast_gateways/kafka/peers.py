@@ -56,7 +56,6 @@ class Peers(Announcer):
         self._introduced_s = self._monotonic_s() + (0 if is_alone else _INTRODUCTION_S)
 
     def announce(self) -> pb.GatewayList:
-        """Renews the lease, and learns of the other gateways."""
         sent_s, view = self._monotonic_s(), self._view
         reply = super().announce()
         now_s, lease_s = self._monotonic_s(), reply.lease_ms / 1000
@@ -79,11 +78,9 @@ class Peers(Announcer):
 
     @property
     def address(self) -> str:
-        """Where clients reach this gateway."""
         return self._me.address
 
     def addresses(self) -> list[str]:
-        """Returns the sorted addresses of all gateways."""
         return sorted(set(self._view.gateways.values()))
 
     def instances(self) -> set[str]:

@@ -149,7 +149,6 @@ class Session:
         self._checked_group = ("", 0.0)
 
     def log_in(self, caller: Caller) -> None:
-        """Makes the session's later calls use the caller's key."""
         self.caller, broker = caller, self.broker
         self.fetcher = Fetcher(broker.backend, broker.watches, caller, broker.responses)
         self.flusher = broker.flushers.setdefault(caller, Flusher(broker.backend, caller))

@@ -72,7 +72,8 @@ class TopicNames:
 
 
 def _describe(cluster: Cluster, names: list[str]) -> list[TopicInfo]:
-    """Describes the named topics, or all topics if there are many names or an empty one."""
+    """Describes the named topics. If there are many names, or one is "", it describes all
+    topics."""
     if len(names) > _DESCRIBED_MAX or not all(names):
         return cluster.streams.describe_all()
     found = []

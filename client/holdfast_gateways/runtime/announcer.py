@@ -36,7 +36,6 @@ class Announcer(Job):
         self._me = pb.LiveGateway(instance=secrets.token_hex(8))
 
     def begin(self, client: GatewayClient, address: str, tls: bool) -> None:
-        """Prepares to announce that the gateway serves at `address`."""
         host, port = split_address(address)
         if host in ("0.0.0.0", "::"):
             address = f"{socket.gethostname()}:{port}"

@@ -11,14 +11,17 @@ from threading import Condition
 from holdfast.errors import Busy
 
 _HELD_PER_FREE_MAX = 3
-"""A tenant may hold this many slots for each one that is free: three quarters if it is alone."""
+"""A tenant may hold this many slots for each free slot. A lone tenant so gets three quarters."""
 _STANDING_PART = 4
-"""A queue takes no more calls once its first call has waited for 1/N of the time limit."""
+"""A queue refuses new calls once its oldest call has waited for `wait_s` divided by this."""
 
 
 class CallSlots:
-    """Shares slots by dynamic thresholds (Choudhury and Hahne, 1998): the fewer are free, the fewer
-    one tenant may hold. The last goes only to a tenant that has none. Thread-safe."""
+    """Shares slots among tenants by dynamic thresholds (Choudhury and Hahne, 1998). Thread-safe.
+
+    The fewer slots are free, the fewer one tenant may hold. The last free slot goes only to a
+    tenant that has none.
+    """
 
     def __init__(self, slots: int, per_tenant_max: int | None = None) -> None:
         self._per_tenant_max = per_tenant_max
@@ -41,7 +44,6 @@ class CallSlots:
             return True
 
     def give_back(self, tenant: str) -> None:
-        """Frees one of the tenant's slots."""
         with self._changed:
             self._changed.notify_all()
             self._free += 1
@@ -50,11 +52,9 @@ class CallSlots:
                 del self._held[tenant]
 
     def held_by(self, tenant: str) -> int:
-        """Returns the number of the tenant's slots."""
         return self._held[tenant]
 
     def refusal(self) -> Busy:
-        """Returns the error for a call that gets no slot."""
         return Busy(
             f"the tenant has used its share of the gateway's limit of {self._slots} calls: retry"
         )
@@ -117,7 +117,8 @@ class QueuedCallSlots:
 
 
 class Budget:
-    """Memory shared by tenants on one event loop. Each may hold as much as remains free."""
+    """Memory that tenants share on one event loop. A tenant that already holds some may take more
+    only if it then holds no more than remains free."""
 
     def __init__(self, total_bytes: int) -> None:
         self._free = total_bytes
@@ -125,7 +126,6 @@ class Budget:
         self._released = asyncio.Event()
 
     def has_room(self, tenant: str, size: int) -> bool:
-        """Whether the tenant may take `size` more bytes."""
         held = self._held[tenant]
         return size <= self._free and (not held or held + size <= self._free - size)
 

@@ -1,6 +1,7 @@
-"""Handles the tenant names and keys that callers claim, any of which may hold a misplaced secret.
+"""Checks the unverified tenant names and keys that callers send, before they are used or logged.
 
-Only `ClientCache` and `RefusalReporter` handle claims. The cluster logs only names that it knows.
+A caller may have put a secret into the wrong field. Only `ClientCache` and `RefusalReporter` handle
+these values. The cluster logs only names that it knows.
 """
 
 from __future__ import annotations

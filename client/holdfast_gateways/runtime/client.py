@@ -12,8 +12,8 @@ from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_kvstore.runtime.waiting import on_loop
 
 REOPEN_AFTER_S = 30.0
-"""How often a handle is reopened, which checks the key. Calls on blocks do not check it, so this
-limits how long they work after a revocation, whatever the lifetime of tickets."""
+"""How often a handle is reopened, which checks the key. Calls on blocks do not check the key. So
+they can continue for this long after a revocation, however long their tickets are valid."""
 _HANDLES_MAX = 256
 Handle = TypeVar("Handle", Volume, Space, VectorIndex)
 Result = TypeVar("Result")
@@ -68,7 +68,6 @@ class Handles(Generic[Handle]):
         return self.keep(name, self._open_by_name(name))
 
     def keep(self, name: str, handle: Handle) -> Handle:
-        """Caches a handle that was just opened, and returns it."""
         self._handles.put(name, (handle, self._monotonic_s() + REOPEN_AFTER_S))
         return handle
 
@@ -106,6 +105,10 @@ def _is_volume_stale(error: HoldfastError) -> bool:
 
 
 def _is_space_stale(error: HoldfastError) -> bool:
-    """A missing block is a status, so NotFound means that the space was deleted. Blocks of the
-    wrong size are refused before anything is sent, and may suit a new space of the same name."""
+    """Returns whether an error may mean that the handle's space was deleted or replaced.
+
+    A missing block does not raise, so NotFound refers to the space. InvalidArgument is raised for
+    blocks of the wrong size before anything is sent, and a new space of the same name may take
+    them.
+    """
     return isinstance(error, NotFound | InvalidArgument)

@@ -116,7 +116,7 @@ class ClientCache:
 
     def _authenticate(self, entry: _Entry) -> None:
         try:
-            # Reading the tenant connects, or raises what has ended the connection.
+            # Reading `cluster.tenant` connects, or raises the error that has ended the connection.
             if self._entries.get(entry.name) is entry:
                 _ = entry.client.cluster.tenant
                 return

@@ -102,7 +102,6 @@ class Listener:
 
     @property
     def has_tls(self) -> bool:
-        """Whether callers must use TLS."""
         return self.certificate is not None or self.has_own_tls
 
     def follow_key_pair(self, convert: Callable[[bytes, bytes], T]) -> Reloading[T] | None:

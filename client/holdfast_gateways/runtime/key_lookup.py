@@ -32,7 +32,8 @@ _KEEP_S = 600.0
 """How long a secret is cached. Revocations still apply at once, as the cluster checks each call."""
 _WAITING_MAX = 4 * KEY_IDS_PER_CALL_MAX
 _PAUSE_S = 0.1
-"""The pause after a lookup of an unknown id, which limits a flood to ten lookups a second."""
+"""The pause after a lookup of an unknown id. However many unknown ids callers send, the cluster
+then gets at most ten lookups a second."""
 _DERIVED_TOKEN_LIFE_S = 86_400
 _UNKNOWN = "the access key id is not known: it is wrong, revoked or expired"
 _LOG = structlog.get_logger("gateway")
@@ -112,7 +113,6 @@ class KeyLookup:
         return found
 
     def forget(self, key_id: str) -> None:
-        """Drops a key that the cluster has refused."""
         self._known.pop(key_id)
 
     async def _look_up_waiting(self) -> None:

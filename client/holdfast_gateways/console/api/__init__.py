@@ -1,6 +1,6 @@
 """The JSON API behind the console's pages. It is private, and changes together with them.
 
-The roles only produce clear errors. The cluster decides what each credential may do.
+The console checks a route's roles only to give a clear error. Access control is the cluster's job.
 """
 
 from __future__ import annotations

@@ -14,7 +14,8 @@ _FILTERS = ("tenant", "category", "outcome", "actor", "subject", "action", "volu
 
 
 def page(call: Call) -> object:
-    """Returns the newest matching records before the cursor, and the logs that evicted records."""
+    """Returns the newest matching records before the cursor. It also names the audit logs that have
+    evicted records which might have matched."""
     log, arguments = call.client.audit, call.arguments
     filters: dict[str, Any] = {name: arguments.text(name).strip() for name in _FILTERS}
     if seconds := arguments.seconds("since"):

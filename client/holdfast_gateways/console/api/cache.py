@@ -15,7 +15,8 @@ _ENGINE_NAME = re.compile(r"(.+?)(\.l\d+-\d+\..*|\.\d+-layers\..*|\.tier)?-[0-9a
 
 
 def describe(call: Call) -> object:
-    """Returns a tenant's cache report. For operators, the default is the first with spaces."""
+    """Returns a tenant's cache report. An operator who names no tenant gets the report of the first
+    tenant that has spaces."""
     client, names = call.client, []
     if isinstance(client, Cluster):
         report, spaces = client.cache_report(), client.describe_spaces(usage=True)

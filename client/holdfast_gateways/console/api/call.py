@@ -26,7 +26,6 @@ class Arguments:
         self._values = values
 
     def text(self, name: str) -> str:
-        """Returns a field as it was sent."""
         value = self._values.get(name, "")
         if not isinstance(value, str):
             raise InvalidArgument(f"{name} must be text")

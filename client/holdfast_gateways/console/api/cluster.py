@@ -28,7 +28,8 @@ def describe(call: Call) -> object:
 
 
 def _confirmed_status(admin: AdminClient) -> pb.StatusReply:
-    """Retries while a member looks unreachable, as all do briefly at Raft's quorum check."""
+    """Returns the cluster's status, and asks again while a member looks unreachable. All members
+    look unreachable for a moment when Raft checks its quorum."""
     for _ in range(_ATTEMPTS - 1):
         status = admin.status()
         if all(member.reachable for member in status.members):

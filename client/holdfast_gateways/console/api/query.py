@@ -13,7 +13,8 @@ from holdfast_kvstore.sql.sql_values import rows_of, spreadsheet_lines, text_of
 _ROWS_MAX = 200
 _BYTES_MAX = 4 << 20
 _VALUES_MAX = 1 << 20
-"""The most values to convert to text. The byte limit misses nulls and booleans, which are tiny."""
+"""The most values to convert to text. `_BYTES_MAX` alone would admit too many nulls and booleans,
+because they take almost no space."""
 _NAME_CHARACTERS_PER_VALUE = 16
 _CELL_MAX = 1000
 _DEADLINE_S = 50.0

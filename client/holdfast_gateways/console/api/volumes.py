@@ -41,7 +41,7 @@ def describe(call: Call) -> object:
         page = volume.list_page(
             arguments.text("prefix"), token=arguments.text("token") or None, limit=_ENTRIES
         )
-    except PermissionDenied as error:  # The page then offers the prefixes of the key.
+    except PermissionDenied as error:  # The page then lists the prefixes that the key permits.
         return plain(values | {"denied": error.message})
     entries = [
         {"path": it.path, "kind": it.kind, "size": it.size, "mtime": it.mtime, "target": it.target}

@@ -45,15 +45,12 @@ class Channel:
         return _CREDENTIALS.unpack(raw)[1:] == (os.geteuid(), os.getegid())
 
     def send(self, message: bytes) -> None:
-        """Sends a message, which may be empty."""
         self._socket.sendall(_LENGTH.pack(len(message)) + message)
 
     def receive(self) -> bytes:
-        """Returns the next message."""
         return self._read(*_LENGTH.unpack(self._read(_LENGTH.size)))
 
     def send_descriptors(self, descriptors: Sequence[int]) -> None:
-        """Sends copies of descriptors."""
         for start in range(0, len(descriptors), _DESCRIPTORS_AT_ONCE):
             socket.send_fds(self._socket, [b"\0"], descriptors[start:][:_DESCRIPTORS_AT_ONCE])
 

@@ -31,7 +31,8 @@ def restored_stat(saved: pb.Stat) -> FileStat:
 
 
 def save_tree(tree: Tree, state: pb.MountState) -> None:
-    """Saves the tree's nodes in `state`, with the forgotten directories that their names need."""
+    """Saves the tree's nodes in `state`. It includes directories that the kernel has forgotten, if
+    a saved node has a name in them."""
     nodes = list(tree.nodes.values())
     indexes = {node: index for index, node in enumerate(nodes)}
 

@@ -87,7 +87,8 @@ def _offer(
 
 
 def _pause(file_system: FileSystem) -> None:
-    """Pauses the mount. It retries, as a running request may wait for one that is not read."""
+    """Pauses the mount. A running request may be waiting for another request, which a pausing mount
+    no longer reads. So if the pause takes too long, the mount resumes and tries again."""
     end_s = time.monotonic() + _PAUSES_S
     while time.monotonic() < end_s:
         with ThreadPoolExecutor(1) as thread:

@@ -86,7 +86,7 @@ def take_over(
 
 @contextlib.contextmanager
 def probing(mount_point: Path) -> Iterator[None]:
-    """Keeps sending requests to the mount, because its readers can pause only after a request.
+    """Keeps sending requests to the mount, because its serving threads can pause only after one.
 
     A child process sends them, because a process that waits for its own reply cannot be killed.
     """

@@ -20,9 +20,9 @@ _SIGNS_OF_DELETION = (ErrorCode.unknown_topic_or_partition, ErrorCode.offset_out
 def with_topic_ids(
     handler: Callable[[Call, Request], Awaitable[Result]],
 ) -> Callable[[Call, Request], Awaitable[Result]]:
-    """Returns a handler that also serves the versions with topic ids.
+    """Wraps a handler that expects topic names, so that it also serves requests with topic ids.
 
-    For an unknown id, `handler` gets a name that is not valid, which never reaches the cluster.
+    An unknown id becomes an invalid name, which the client refuses without calling the cluster.
     """
 
     async def handle(call: Call, request: Request) -> Result:

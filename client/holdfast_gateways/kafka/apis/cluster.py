@@ -78,7 +78,8 @@ async def metadata(call: Call, request: Request) -> Response:
 
 
 def _creatable(cluster: Cluster, call: Call) -> tuple[str, ...]:
-    """Returns the patterns of topics that the key may create, to avoid an audited denial."""
+    """Returns the patterns of topics that the key may create. The gateway does not try to create
+    other topics, because the cluster would audit each denial."""
     if split_token(call.session.caller.login[1]) is None:  # The key is the tenant's own API key.
         return ("*",)
     return tuple(

@@ -106,7 +106,6 @@ class MergedCommits:
         return True
 
     def request(self) -> Request:
-        """Returns the one request that replaces all the commits that were added."""
         topics = [
             Request(**vars(topic) | {"partitions": list(partitions.values())})
             for topic, partitions in self._topics.values()
@@ -126,7 +125,8 @@ class MergedCommits:
                 "topics": [
                     {**topics[key], "partitions": [results[key, it] for it in partitions]}
                     for key, partitions in places
-                    if partitions and key in topics  # Ids that share a name yield one entry.
+                    # Two ids may resolve to the same name, and then only one has an entry.
+                    if partitions and key in topics
                 ]
             }
             for places in set(self._places)

@@ -79,7 +79,6 @@ def _entry(
 
 
 async def describe(call: Call, request: Request) -> Response:
-    """Returns the settings of topics and of brokers."""
     has_synonyms = getattr(request, "include_synonyms", False)
 
     def describe_one(cluster: Cluster, resource: Request) -> Response:
@@ -119,7 +118,8 @@ async def alter(call: Call, request: Request, *, resets: bool = False) -> Respon
         changes |= {it.name: _altered(it, DEFAULTS | present) for it in resource.configs}
         arguments = settings.arguments_of(changes, topic)
         if resets and arguments.get("table") == topic.table:
-            del arguments["table"]  # Repeating the table must not issue a new key for it.
+            # Setting the same table again would needlessly issue a new access key for it.
+            del arguments["table"]
         if not request.validate_only:
             cluster.streams.configure(topic.name, **arguments)
 

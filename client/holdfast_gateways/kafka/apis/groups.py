@@ -47,7 +47,8 @@ async def open_groups(call: Call, name: str, *, waits: bool = True) -> list[Grou
 
 
 def group_of(call: Call, groups: list[Group], request: Request) -> Group:
-    """Returns the group of the request's member. For an unknown one, returns any to refuse it."""
+    """Returns the group of the request's member. If the member is unknown, it returns an arbitrary
+    group, which will then refuse the request."""
     for group in groups:
         if member := group.members.get(request.member_id):
             member.scope = member.scope or call.session.scope
@@ -63,7 +64,8 @@ async def find_coordinator(call: Call, request: Request) -> Response:
             return node_of(call.broker.peers.coordinator_of(call.tenant, key))
         error = KafkaError(ErrorCode.invalid_request, "only groups have coordinators")
         if kind == _TRANSACTION:
-            # librdkafka retries after any other code, but the Java client hides this one's message.
+            # librdkafka keeps retrying after any code but this one. The Java client gets a
+            # different code, because it would hide the error message of this one.
             code = ErrorCode.transactional_id_authorization_failed
             is_java = call.session.client_software == "apache-kafka-java"
             error = KafkaError(ErrorCode.unsupported_version if is_java else code, NO_TRANSACTIONS)
@@ -188,7 +190,8 @@ async def list_groups(call: Call, request: Request) -> Response:
         scope: tuple[str, ...] = ()
         for name, parts in topics.items():
             with suppress(PermissionDenied):
-                if not scope or name not in found:  # Listed groups are already checked.
+                # `streams.groups` returns only groups that the key may use.
+                if not scope or name not in found:
                     scope = cluster.streams.check_group(name)
                 if usable := [group for group, names in parts if covers(scope, names)]:
                     found[name] = usable[0]

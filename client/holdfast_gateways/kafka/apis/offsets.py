@@ -19,7 +19,8 @@ from holdfast_gateways.kafka.topic_ids import is_valid_name, uuid_of
 from holdfast_kvstore.reasons import Reason
 
 _LISTED_MAX = 65_536
-"""Once a response has this many offsets, the client has to ask again for the other groups."""
+"""The limit on offsets in one response. Once it is reached, the remaining groups get a retriable
+error."""
 _NONE = {"committed_offset": -1, "metadata": ""}
 _DENIED = ErrorCode.topic_authorization_failed
 _UNKNOWN = _NONE | {"error_code": ErrorCode.unknown_topic_or_partition}

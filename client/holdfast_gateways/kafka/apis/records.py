@@ -25,7 +25,8 @@ from holdfast_kvstore.streams.records import CODECS
 
 _LATEST, _EARLIEST, _LARGEST_TIME, _EARLIEST_LOCAL = -1, -2, -3, -4
 _FIRST_VERSIONS = {_LATEST: 0, _EARLIEST: 0, _LARGEST_TIME: 7, _EARLIEST_LOCAL: 8, -5: 9, -6: 11}
-"""The first ListOffsets version with each special timestamp. -5 and -6 query tiered storage."""
+"""Maps each special timestamp to the first version of ListOffsets that allows it. The timestamps -5
+and -6 query tiered storage."""
 _CONVERTED_BYTES_MAX = 1 << 20
 """The most bytes of batches that are read for one response in the old format of message sets."""
 _BATCH_HEAD = struct.Struct(">qi9xh")
@@ -40,7 +41,8 @@ async def produce(call: Call, request: Request) -> Response | None:
         for partition in topic.partition_data
     ]
     order = call.session.batch_order
-    # An id that could not be looked up has a made-up name, so the id identifies the topic.
+    # Identify each topic by its id if it has one. Its name is only a placeholder whenever the
+    # lookup of the id has failed.
     arrivals = [
         order.arrive(getattr(topic, "topic_id", None) or topic.name, it.index, it.records or 0)
         if call.version >= 3
@@ -191,7 +193,8 @@ async def _convert_batches(
 
 
 async def list_offsets(call: Call, request: Request) -> Response:
-    """Finds the first offset, the end, the newest record, or the first at or after a time."""
+    """Serves ListOffsets. It finds a partition's first offset, its end, the record with the largest
+    timestamp, or the first record at or after a given time."""
     asked = [(topic.name, it) for topic in request.topics for it in topic.partitions]
     wanted = [(name, it.partition_index, it) for name, it in asked]
     counts = Counter(item[:2] for item in wanted)
@@ -263,7 +266,10 @@ async def init_producer_id(call: Call, request: Request) -> Response:
 
 
 def by_topic(items: Iterable[Sequence[Any]], results: Iterable[Response]) -> list[Response]:
-    """Groups the results of (topic, partition, ...) items, under every API's field names."""
+    """Groups by topic the results of items that start with a topic and a partition.
+
+    Kafka's APIs name the same fields differently, so each value is stored under all of its names.
+    """
     topics: dict[str, list[Response]] = {}
     for (topic, partition, *_), result in zip(items, results, strict=True):
         entry = {"index": partition, "partition_index": partition, **result}

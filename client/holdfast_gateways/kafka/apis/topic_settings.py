@@ -37,15 +37,17 @@ _ARGUMENTS = {
     "max.message.bytes": "max_batch_bytes",
     **{setting.kafka_name: name for name, setting in SETTINGS.items() if setting.kafka_name},
 }
-"""The arguments of `Topic.configure` by Kafka's name. Settings without effect are properties."""
+"""Maps Kafka's setting names to the arguments of `Topic.configure`. Kafka's other settings have no
+effect, and are only stored as the topic's properties."""
 _OFFSETS_RETENTION = "offsets.retention.minutes"
-"""This setting has an effect. Kafka has it on brokers, so a topic lists it only if it is set."""
+"""Kafka has this setting on brokers, but here it applies to a topic. It is listed only if set."""
 _OF_TABLES = {
     "iceberg.table": "table",
     "iceberg.commit.interval.ms": "table_interval_ms",
     "iceberg.retention.hold.ms": "table_hold_ms",
 }
-"""The arguments for a topic's table. Kafka lacks these settings, so they are listed only if set."""
+"""Maps the settings of a topic's Iceberg table to the arguments of `Topic.configure`. Kafka lacks
+these settings, so they are listed only if set."""
 _MINUTE_MS = 60_000
 _FALSE = Definition(BOOLEAN, "false", pattern="true|false")
 DEFINITIONS = {
