@@ -59,6 +59,7 @@ def is_own_origin(exchange: Exchange) -> bool:
 
 
 def session_id(exchange: Exchange) -> str:
+    """Returns the value of the session cookie, or an empty string."""
     pairs = (it.strip().partition("=") for it in exchange.headers.get("cookie", "").split(";"))
     name = _cookie_name(exchange)
     return next((value for found, _, value in pairs if found == name), "")

@@ -88,13 +88,11 @@ class Console(HttpGateway):
         return browser.SECURITY_HEADERS
 
     def error_response(self, record: Record, error: Exception) -> tuple[str, Response]:
-        """See `HttpGateway.error_response`."""
         assert isinstance(error, HoldfastError)
         status = 503 if error.retryable else _STATUSES.get(error.grpc_status, 500)
         return error.code, _json(status, {"code": error.code, "message": error.message})
 
     async def handle(self, record: Record) -> Response:
-        """See `HttpGateway.handle`."""
         exchange = record.exchange
         if exchange.method in ("GET", "HEAD") and exchange.path in self._static:
             record.operation, (kind, body) = "static", self._static[exchange.path]

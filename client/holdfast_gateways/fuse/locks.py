@@ -358,8 +358,8 @@ class Locks:
             self._note_lost(holdings.session)
 
     def _retire(self, node: Node) -> None:
-        """Releases the locks of a node that is no longer in use for its inode. A restored file can
-        have the same inode number, and must not inherit the locks."""
+        """Releases the locks of a node that `Tree.retire` has cut off from its inode. A restored
+        file can have the same inode number, and must not inherit the locks."""
         if (holdings := self._held.get(node)) is not None:
             holdings.is_returned = True
             for owner, is_flock in list(holdings.ranges):

@@ -92,6 +92,7 @@ def text_of(raw: bytes) -> str:
 
 
 def name_of(raw: bytes) -> str:
+    """Decodes the name of a directory entry."""
     if len(raw) > NAME_BYTES_MAX:
         raise failure(errno.ENAMETOOLONG)
     return text_of(raw)

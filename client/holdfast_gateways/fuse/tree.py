@@ -61,7 +61,7 @@ class Node:
     other content, or may do so."""
     link: FileStat | None = None
     """A symbolic link's attributes from its last lookup. They are kept separately, because the
-    replies to other calls may lack the link's target."""
+    replies to other calls lack `link_limits`, which restricts where the link may lead."""
 
     @property
     def is_deleted(self) -> bool:

@@ -55,7 +55,6 @@ class Announcer(Job):
         )
 
     def work(self) -> float:
-        """See `Job.work`."""
         try:
             self.announce()
         except HoldfastError as error:

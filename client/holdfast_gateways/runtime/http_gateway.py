@@ -97,7 +97,6 @@ class HttpGateway(Gateway):
         return self.running.enter_context(closing(exchange))
 
     def listen(self) -> str:
-        """See `Gateway.listen`."""
         return self.run_server(self._server)
 
     async def admit(self, held: AsyncExitStack, owner: str) -> None:

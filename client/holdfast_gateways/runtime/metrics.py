@@ -150,7 +150,6 @@ class GatewayMetrics(Collector):
             counts[2] += sent_bytes
 
     def values(self) -> Values:
-        """Returns what this process has counted."""
         values = self._requests.values()
         with self._lock:
             values["faults"] = {(self._name,): self._faults}
@@ -161,7 +160,6 @@ class GatewayMetrics(Collector):
         return values
 
     def collect(self) -> Iterable[Family]:
-        """Returns the samples of one scrape."""
         values = self.values()
         for other in self.other_workers():
             for name, series in other.items():
@@ -176,7 +174,6 @@ class GatewayMetrics(Collector):
             _LOG.info("serving metrics", gateway=self._name, listen=self._server.address)
 
     def stop(self) -> None:
-        """Stops serving the metrics."""
         if self._server is not None:
             self._server.close()
 

@@ -70,7 +70,6 @@ class RefusalReporter(Job):
         return _INTERVAL_S
 
     def finish(self) -> None:
-        """Tries to send the last refusals."""
         with suppress(HoldfastError):
             self.work()
 

@@ -36,7 +36,7 @@ from holdfast_kvstore.text import shortened
 
 Facts = dict[str, Any]
 Handler = Callable[[Client, Facts, bytes], tuple[Facts, bytes]]
-"""Runs in a worker. It takes a request's facts and body, and returns those of the reply."""
+"""Runs in a worker. It takes a request's JSON fields and body, and returns those of the reply."""
 _PIECE_BYTES = 256 << 10
 _MESSAGE_BYTES_MAX = 2048
 _CALL_S_MAX = 300.0
@@ -260,7 +260,6 @@ class CallServer:
         self.clients = ClientCache(self._connect, clients_max)
 
     def serve(self, channel: socket.socket) -> None:
-        """Answers the call on a socket, and closes it."""
         with suppress(OSError), channel, channel.makefile("rb") as stream:
             key, host, self._token, facts, size = json.loads(stream.readline())
             if len(body := stream.read(size)) < size:

@@ -52,7 +52,6 @@ class Worker:
         theirs.close()
         their_scrapes.close()
         self.name = ""
-        """The gateway's name, once the worker serves."""
         self.values: Values = {}
         """The worker's metrics, as of its last reply."""
         self.silent_checks = 0
@@ -81,7 +80,6 @@ class Worker:
             self.scrapes.send(values)
 
     def ask_to_stop(self) -> None:
-        """Asks the worker to stop, which starts its grace period."""
         self._send(_STOP)
 
     def kill(self) -> None:
@@ -91,7 +89,6 @@ class Worker:
         self.close()
 
     def close(self) -> None:
-        """Closes the supervisor's ends of the channels."""
         self._channel.close()
         self.scrapes.close()
 

@@ -32,7 +32,8 @@ _START_S = 120.0
 _REPORT_S = 1.0
 _CHECK_S = 1.0
 _SILENT_CHECKS_MAX = 20
-"""A worker is replaced after this many missed checks. A pause of the whole host counts as one."""
+"""A worker is replaced after this many missed checks. Counting checks instead of seconds keeps a
+pause of the whole host from looking like a hung worker."""
 _EXIT_S = 30.0
 """How long a worker may take to stop, beyond the grace period."""
 _LOG = structlog.get_logger("gateway")

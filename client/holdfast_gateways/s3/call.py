@@ -49,7 +49,6 @@ class Call:
 
     @cached_property
     def body(self) -> Body:
-        """The request's body."""
         return Body(self.request, self._identity.chunk_verifier)
 
     async def xml(self, root: str) -> xml_reader.Node:

@@ -22,7 +22,6 @@ class S3Config:
 
     gateway: GatewayConfig
     token: Callable[[], str]
-    """Returns the gateway token."""
     domains: Sequence[str] = ("localhost",)
     """Host names of the gateway. A request for `BUCKET.DOMAIN` addresses that bucket."""
     region: str = DEFAULT_REGION

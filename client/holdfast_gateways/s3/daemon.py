@@ -43,7 +43,6 @@ class S3Gateway(HttpGateway):
         self._ids = itertools.count(int.from_bytes(os.urandom(7)))
 
     def listen(self) -> str:
-        """See `Gateway.listen`."""
         self.keys.check()
         return super().listen()
 
@@ -52,12 +51,12 @@ class S3Gateway(HttpGateway):
         return {_REQUEST_ID: f"{next(self._ids):016X}"}
 
     def is_health_check(self, exchange: Exchange) -> bool:
-        """Excludes a bucket's own host name, where the health check's path is an object key."""
+        """Returns whether the request is a health check. On a bucket's own host name it never is,
+        because the same path names an object there."""
         host = exchange.headers.get("host", "")
         return super().is_health_check(exchange) and not bucket_of_host(host, self._s3.domains)
 
     async def handle(self, record: Record) -> Response:
-        """See `HttpGateway.handle`."""
         request, identity = Request(record.exchange, self._s3.domains), None
         if sts.is_sts(request):
             record.operation = sts.OPERATION
@@ -78,7 +77,6 @@ class S3Gateway(HttpGateway):
             raise
 
     def error_response(self, record: Record, error: Exception) -> tuple[str, Response]:
-        """See `HttpGateway.error_response`."""
         if record.operation == sts.OPERATION and isinstance(error, HoldfastError):
             return sts.error_response(record, error)
         found = translate(error) if isinstance(error, HoldfastError) else error

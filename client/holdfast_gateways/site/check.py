@@ -13,9 +13,10 @@ from holdfast_proto import sites_pb2 as pb
 
 
 def check(target: GatewayTarget) -> str:
-    """Only sites may call the gateway, so this asks the metadata nodes for its links.
+    """Checks the gateway's certificate, and asks the metadata nodes for the state of its links.
 
-    A link is up while the other site's metadata nodes answer this gateway's calls.
+    The check cannot ask the gateway, which accepts calls only from sites. A link is up while the
+    other site's metadata nodes answer this gateway's calls.
     """
     sites = target.admin.sites.list()
     if not sites.HasField("local"):
@@ -38,7 +39,8 @@ def _fault(target: GatewayTarget, local: pb.SiteInfo) -> str:
     tls.set_alpn_protocols(["h2"])
     address, timeout = split_address(target.address), target.tenant.deadline_s
     try:
-        # In TLS 1.3, the handshake ends here before the gateway misses a client certificate.
+        # This needs no client certificate: in TLS 1.3, the client's handshake is complete before
+        # the server checks for one.
         with socket.create_connection(address, timeout) as plain, tls.wrap_socket(plain):
             pass
     except ssl.SSLCertVerificationError:

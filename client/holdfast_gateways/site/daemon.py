@@ -9,12 +9,15 @@ from holdfast_kvstore.security.secret import load_secret
 
 
 class SiteGateway(Gateway):
-    """It authenticates other sites by their certificates, and calls with the cluster secret."""
+    """The gateway that links this cluster with other sites.
+
+    It authenticates other sites by their certificates, and calls its cluster with the cluster
+    secret.
+    """
 
     name = "site"
 
     def listen(self) -> str:
-        """See `Gateway.listen`."""
         secret, listen = load_secret(self.config.secret), self.config.listener.address
         link = SiteLink(self.upstream.address, secret, listen, self.upstream.tls, self._observe)
         address = link.start()

@@ -39,7 +39,8 @@ _CONTRACT = pb.DESCRIPTOR.services_by_name["FlightService"]
 _MESSAGE_BYTES_MAX = 64 << 20
 """The largest request. Except for an action, a request is read only once its call has a worker."""
 _ACTIONS_MAX = 8
-"""The most actions that are being read, or that are large and are waiting for a worker."""
+"""The most DoAction requests that are being read at once. A large one counts until its call
+ends."""
 _SMALL_ACTION_BYTES = 1 << 20
 _ACTION_WAIT_S = 30.0
 _VALID_S = 60.0
@@ -101,7 +102,7 @@ class SqlGateway(RpcGateway):
             body = next(_single(bodies))
             if len(body) <= _SMALL_ACTION_BYTES:
                 held.close()
-            # A handle holds all of a statement's state, so there is nothing to close.
+            # Closing a prepared statement does nothing: all its state is in the client's handle.
             if parsed(pb.Action, body).type != "ClosePreparedStatement":
                 yield from self._replies("DoAction", call, iter([body]))
 

@@ -89,7 +89,6 @@ class _Worker(TenantProcess):
     def __init__(self, tenant: str, upstream: Upstream, limits: QueryLimits) -> None:
         super().__init__(tenant, partial(_work, upstream, limits), _WORKER_MODULES)
         self.since_s = time.monotonic()
-        """The time at which the worker last became idle."""
         self.killed_for: HoldfastError | None = None
 
     def crash(self) -> Internal:
@@ -125,7 +124,6 @@ class WorkerPool:
         self._is_probed = False
 
     def start(self) -> None:
-        """Starts the fork server and the watchdog."""
         preload(_WORKER_MODULES)
         Thread(target=self._watch, name="sql-watchdog", daemon=True).start()
         Thread(target=self._sweep, name="sql-spill-sweeper", daemon=True).start()
@@ -229,7 +227,8 @@ class WorkerPool:
                 self._remove_directories()
 
     def _remove_directories(self) -> None:
-        """Removes dead workers' directories. Sweeps take turns, as one skips what another locks."""
+        """Removes the directories of dead workers. Only one thread does so at a time, because a
+        concurrent sweep would skip the directories that the other one has locked."""
         if self._removing.acquire(timeout=_REMOVAL_S):
             try:
                 worker_directories.sweep(self._limits.spill_directory)

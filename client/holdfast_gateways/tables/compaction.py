@@ -150,7 +150,8 @@ class Compaction:
     # ------------------------------------------------------------------------ data files
 
     def _index_deletes(self) -> None:
-        """Finds the data files that each delete file names. Its statistics may be truncated."""
+        """Reads each delete file to find the data files that it names. The paths in its statistics
+        cannot be used, because they may be truncated."""
         data = self._live(self._manifests, m.ManifestContent.DATA) if self._deletes else []
         numbers = {it.data_file.file_path: it.sequence_number or 0 for it in data}
         for entry in self._deletes:
@@ -172,7 +173,8 @@ class Compaction:
         }
         small = sorted(filter(self._is_small, files), key=lambda it: it.file_size_in_bytes)
         total = sum(it.file_size_in_bytes for it in small)
-        # A file waits until the others can double it, so that a row is rewritten only a few times.
+        # Leave a file out until the other small files together are at least as large. Each rewrite
+        # then doubles a file's size, so a row is rewritten only a few times.
         while (
             small and not self._fully and small[-1].file_size_in_bytes > max(total / 2, _TINY_BYTES)
         ):
@@ -302,7 +304,8 @@ class Compaction:
         is_ancestor = any(it.snapshot_id == start for it in main_branch(state.metadata))
         if not is_ancestor and any(it.snapshot_id == start for it in state.metadata.snapshots):
             raise ConditionFailed("another writer has rolled the table back, or replaced it")
-        # A new delete would miss the merged files, and an undone one would leave them short.
+        # The delete files must be unchanged. A new one would not apply to the merged files. If one
+        # was removed, the merged files would lack the rows that it no longer deletes.
         now = self._live(manifests, m.ManifestContent.DELETES)
         if self.removed and {it.data_file for it in now} != {it.data_file for it in self._deletes}:
             raise ConditionFailed("another writer has deleted rows")

@@ -113,10 +113,11 @@ class BaseCatalog(MetastoreCatalog):
 
 
 class Planner(ManifestGroupPlanner):
-    """Trusts the bounds of texts and bytes only in files that have one row group.
+    """A planner that uses a file's bounds for strings and bytes only if the file has one row group.
 
-    pyiceberg takes a file's bounds from those row groups that have any, and Arrow gives none to a
-    row group with a value above 4 KiB. The footer's statistics still prune such a file.
+    Arrow writes no bounds for a row group with a value above 4 KiB. pyiceberg then computes the
+    file's bounds from the other row groups, so they can be wrong. The statistics in the Parquet
+    footer are still used to prune such a file.
     """
 
     def _build_metrics_evaluator(self) -> Callable[[m.DataFile], bool]:
@@ -151,7 +152,8 @@ class _ThreadsWithContext(ThreadPoolExecutor):
 
 def correct_pyiceberg() -> None:
     """Applies all the patches to pyiceberg."""
-    # pyiceberg caches manifests by location for the whole process, and tenants can share one.
+    # Disable pyiceberg's process-wide cache of manifests. Its key is the location, and two tenants
+    # can have different files at the same location.
     m._manifest_cache._cache = None
     # With pyiceberg's decoder, a false length in a manifest would leak this process's memory.
     vars(pyiceberg.avro.file)["new_decoder"] = CheckedDecoder
@@ -173,10 +175,11 @@ def _remove_snapshots(update: Any, base: TableMetadata, context: Any) -> TableMe
 
 
 def without_snapshots(metadata: TableMetadata, ids: Collection[int]) -> TableMetadata:
-    """Removes snapshots as Java does. pyiceberg takes quadratic time, and differs in two ways.
+    """Removes snapshots as Iceberg's Java library does. pyiceberg's version takes quadratic time.
 
-    Here a child keeps its parent's id, which an incremental reader may need. And the snapshot log
-    loses everything up to its last gap, where time travel would find the wrong snapshot.
+    This version also differs from pyiceberg's in two ways. A snapshot keeps the id of its removed
+    parent, which an incremental reader may need. And the snapshot log is cut after the last removed
+    snapshot, because time travel would find the wrong snapshot in a log with gaps.
     """
     log = metadata.snapshot_log
     gap = max((at for at, it in enumerate(log) if it.snapshot_id in ids), default=-1)

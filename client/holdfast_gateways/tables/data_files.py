@@ -73,7 +73,8 @@ def gathered(batches: Iterable[pa.RecordBatch], size: int) -> Iterator[list[pa.R
 
 
 def _check_truncation(rows: pa.Table, column: str | None, width: int) -> None:
-    """Refuses a value whose truncation would wrap around, into a partition that filters miss."""
+    """Raises if the truncate transform would underflow for a value. Its row would land in the wrong
+    partition, where filters would miss it."""
     if column in rows.column_names and pa.types.is_signed_integer(kind := rows[column].type):
         least = pc.min(rows[column]).as_py() or 0
         if least - least % width < -(2 ** (kind.bit_width - 1)):

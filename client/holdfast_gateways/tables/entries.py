@@ -41,7 +41,6 @@ class Pointer(Entry):
     """Names the current state of a table. A commit replaces it by compare-and-swap."""
 
     metadata: str
-    """The path of the metadata file."""
     directory: str
     """The path of the table's location, which decides what vended keys cover and a purge deletes.
     It overrides the location in the metadata file, because a vended key can rewrite that file."""
@@ -50,7 +49,8 @@ class Pointer(Entry):
 
     @model_validator(mode="after")
     def _check(self) -> Pointer:
-        """Keeps a writer from claiming a directory into which it cannot put a metadata file."""
+        """Requires the metadata file to be inside `directory`. A writer can thus name only a
+        directory in which it may write."""
         if not self.directory or not self.metadata.startswith(f"{self.directory}/"):
             raise ValueError("the metadata file is outside the directory")
         return self

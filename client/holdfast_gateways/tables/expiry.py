@@ -23,7 +23,8 @@ from holdfast_gateways.tables.warehouse import Warehouse
 
 
 def now_ms(state: TableState) -> float:
-    """Returns the earlier of this host's time and the cluster's, which a new file reveals."""
+    """Returns the earlier of this host's time and the cluster's. It reads the cluster's time from
+    the ctime of a file that it writes."""
     volume, path = state.io.volume, f"{state.directory}metadata/holdfast-clock"
     try:
         cluster_ns = volume.put(path, b"").ctime_ns

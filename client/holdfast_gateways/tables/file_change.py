@@ -25,7 +25,10 @@ def is_blind(snapshot: Snapshot) -> bool:
 
 
 class FileChange:
-    """Adds and removes given files in one snapshot. pyiceberg would use filters, and two steps."""
+    """Adds and removes given files in one snapshot.
+
+    pyiceberg selects the files to remove by a filter, and needs two steps.
+    """
 
     def __init__(
         self,

@@ -41,11 +41,9 @@ class VolumeFileIO(FileIO):
         return match[2]
 
     def location_of(self, path: str) -> str:
-        """Returns the location of a path of the volume."""
         return f"s3://{self.bucket}/{path}"
 
     def new_input(self, location: str) -> _File:
-        """Returns a file to read."""
         return _File(location, self.volume, self.path_of(location))
 
     def new_output(self, location: str) -> _File:
@@ -53,7 +51,6 @@ class VolumeFileIO(FileIO):
         return self.new_input(location)
 
     def delete(self, location: str | InputFile | OutputFile) -> None:
-        """Deletes a file if it exists."""
         path = self.path_of(location if isinstance(location, str) else location.location)
         self.volume.delete(path, missing_ok=True)
 

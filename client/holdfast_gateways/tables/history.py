@@ -33,7 +33,8 @@ def within_count(metadata: TableMetadata) -> TableMetadata:
 def within_size(metadata: TableMetadata, size: int, size_max: int) -> TableMetadata:
     """Expires the oldest snapshots, whatever their retention, until the metadata fits `size_max`.
 
-    It frees a quarter of `size_max` if it can keep the last 1,000, and otherwise only enough.
+    To leave room, it shrinks the metadata to three quarters of `size_max`. It expires any of the
+    last 1,000 snapshots only if that is needed to fit `size_max` itself.
     """
     expired: set[int] = set()
     for count, goal in ((1000, size_max * 3 // 4), (100, size_max), (10, size_max), (1, size_max)):
@@ -47,8 +48,9 @@ def within_size(metadata: TableMetadata, size: int, size_max: int) -> TableMetad
 def _beyond(metadata: TableMetadata, count: int, depths: Mapping[str, int]) -> list[Snapshot]:
     """Returns the snapshots that a limit of `count` does not keep, the oldest first.
 
-    Kept are the last `count` of the table, and of each branch (or more, by `depths`). So are the
-    last `count` that removed rows, with their parents, which are needed to undo them.
+    The limit keeps the table's last `count` snapshots, and each branch's last `count`, or more if
+    `depths` says so. It also keeps the last `count` snapshots that removed rows, and their parents,
+    which are needed to undo them.
     """
     snapshots = sorted(metadata.snapshots, key=lambda it: it.sequence_number or 0)
     by_id = {it.snapshot_id: it for it in snapshots}

@@ -43,7 +43,6 @@ class MaintenanceLimits:
     """The time from a commit to the pass that it causes, and the least time between two passes."""
     memory_bytes: int = 2 << 30
     time_s: float = 900.0
-    """The time limit for one pass."""
 
 
 @dataclass(slots=True)
@@ -108,7 +107,6 @@ class Maintainer(Job):
         return 0
 
     def finish(self) -> None:
-        """Ends the process that runs the passes."""
         self._runner.close()
 
     def _reschedule(

@@ -28,7 +28,6 @@ class MaintenanceReport:
     """What a pass has done."""
 
     files_rewritten: int = 0
-    """Data files that compaction has replaced."""
     files_written: int = 0
     manifests_rewritten: int = 0
     snapshots_expired: int = 0

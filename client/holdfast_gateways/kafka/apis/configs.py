@@ -79,6 +79,7 @@ def _entry(
 
 
 async def describe(call: Call, request: Request) -> Response:
+    """Returns the settings of topics and of brokers."""
     has_synonyms = getattr(request, "include_synonyms", False)
 
     def describe_one(cluster: Cluster, resource: Request) -> Response:

@@ -67,6 +67,7 @@ def _partitions_of(topic: Request) -> int:
 
 
 async def create_partitions(call: Call, request: Request) -> Response:
+    """Adds partitions to topics."""
 
     def extend(cluster: Cluster, wanted: Request) -> None:
         topic = cluster.topic(_existing(wanted.name))

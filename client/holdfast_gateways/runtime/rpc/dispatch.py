@@ -47,7 +47,6 @@ _LOG = structlog.get_logger("gateway")
 
 @dataclass(slots=True)
 class _Tally:
-    """What the metrics record about one call."""
 
     code: str = "cancelled"
     is_fault: bool = False
@@ -80,7 +79,6 @@ class Dispatcher:
         self._stopping = stopping
 
     def handler(self) -> grpc.GenericRpcHandler:
-        """Returns the service for a gRPC server."""
         handlers = {
             method.name: self._handler_of(method) for method in self._service.contract.methods
         }

@@ -13,7 +13,8 @@ from holdfast.errors import InvalidArgument
 FIELDS_MAX = 1 << 18
 """The most fields in a request. A field of two bytes can take fifty bytes once parsed."""
 _COMPRESSED = (b"\x1f\x8b", b"\x78")
-"""The first bytes of gzip and deflate. As protobuf tags, they name fields that no request has."""
+"""The first bytes of gzip and deflate data. An uncompressed request cannot start with them, because
+as protobuf tags they name fields that no request has."""
 _ANY_HEADER = 32 + zlib.MAX_WBITS
 _VARINT, _LENGTH_DELIMITED = 0, 2
 _NUMBER_MASK = 2**29 - 1

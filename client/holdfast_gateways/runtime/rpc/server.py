@@ -70,7 +70,6 @@ class RpcGateway(Gateway):
             reflection.enable_server_reflection(names, self._server)
 
     def listen(self) -> str:
-        """See `Gateway.listen`."""
         address = self.config.listener.address
         try:
             if self._key_pair is None:
@@ -90,7 +89,8 @@ class RpcGateway(Gateway):
         return f"{address.rpartition(':')[0]}:{port}"
 
     def responds(self, timeout_s: float) -> bool:
-        """See `Gateway.responds`. The limit on calls keeps some threads free even under load."""
+        """Returns whether a thread becomes free in time. Load alone cannot make this False, because
+        there are more threads than calls may use."""
         return bool(wait([self._threads.submit(bool)], timeout_s).done)
 
     def sweep(self) -> None:

@@ -55,4 +55,5 @@ class Service:
     key_of: Callable[[object], str | None] = bearer_token
     """Returns the key in an `authorization` header."""
     is_raw: bool = False
-    """Whether methods take an iterator of serialized requests, to read once they have memory."""
+    """Whether methods take an iterator of serialized requests. A method can then put off reading a
+    request until it has memory for it."""

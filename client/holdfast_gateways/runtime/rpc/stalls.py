@@ -43,7 +43,6 @@ class StallWatch:
                 self._due_s.pop(context, None)
 
     def cancel_overdue(self) -> None:
-        """Cancels the calls that have waited for too long."""
         now_s = time.monotonic()
         with self._lock:
             overdue = [context for context, due_s in self._due_s.items() if due_s <= now_s]
@@ -113,8 +112,9 @@ class StallInterceptor(grpc.ServerInterceptor):
         while True:
             with self._watch.waiting(context):
                 if (request := next(stream, None)) is None:
-                    # gRPC can report the end of a cancelled stream before the cancellation. One
-                    # more read completes after that report, and makes `context.is_active` correct.
+                    # gRPC can report the end of a cancelled stream before it reports the
+                    # cancellation. A second read returns only after the cancellation is reported,
+                    # so that `context.is_active` is then correct.
                     next(stream, None)
                     return
             if len(request := decompressed(request, limit := self._message_bytes_max)) > limit:

@@ -39,7 +39,8 @@ async def authenticate(
 ) -> Identity:
     """Verifies that the request was signed for `method`. Raises S3Error and Unauthenticated.
 
-    It then removes the signature from the request's query, and moves the headers out of it.
+    It then removes the signature from the query, and turns the query parameters that stand for
+    headers into headers.
     """
     is_signed = "authorization" in request.headers or _SIGNATURE_PARAMETERS & request.query.keys()
     if anonymous_key and not is_signed:

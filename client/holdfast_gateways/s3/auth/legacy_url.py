@@ -27,7 +27,8 @@ _SIGNED_BY_CLIENTS = frozenset(
         "website",
     ]
 )
-"""The parameters that clients sign and that can sort after one of those accepted here."""
+"""The parameters that `_hidden_parameter` looks for. Clients sign them, and they can follow one of
+the accepted parameters in the sorted string that is signed."""
 
 
 def refusal(what: str) -> S3Error:
@@ -40,7 +41,11 @@ def refusal(what: str) -> S3Error:
 
 
 def _hidden_parameter(name: str, value: str) -> str | None:
-    """Returns a signed parameter hidden in `value`, which is possible as it is not escaped."""
+    """Returns the name of a signed parameter that is embedded in `value` as `&NAME`, or None.
+
+    Version 2 signs values without escaping, so two parameters and one that embeds the other have
+    the same signature.
+    """
     names = (part.partition("=")[0] for part in value.split("&")[1:])
     return next((it for it in names if it >= name and it in _SIGNED_BY_CLIENTS), None)
 

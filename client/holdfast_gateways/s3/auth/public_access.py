@@ -51,7 +51,8 @@ def acl_of(call: Call, info: ObjectInfo) -> str:
 
 
 def _bound(call: Call, name: str) -> bytes:
-    """Binds an ACL to the object's name, so that copies, renames and clones are private."""
+    """Returns the stored form of the ACL `name`. It includes a hash of the bucket and key, so the
+    ACL does not apply to a copied, renamed or cloned object."""
     return f"{name} {hashlib.sha256(f'{call.bucket}/{call.key}'.encode()).hexdigest()}".encode()
 
 

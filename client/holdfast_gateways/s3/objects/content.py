@@ -18,7 +18,8 @@ _DIGEST_BYTES_MAX = 40_000
 
 @dataclass(frozen=True, slots=True)
 class Content:
-    """The checksum and part sizes for one ETag. A change by another protocol voids them."""
+    """An object's checksum and part sizes. They are stored with the object's ETag, and are ignored
+    once another protocol has changed the file."""
 
     algorithm: Algorithm | None = None
     checksum: str = ""
@@ -68,7 +69,8 @@ class Content:
         return {self.algorithm.header: checksum, "x-amz-checksum-type": self.kind}
 
     def elements(self, checksum: str | None = None) -> dict[str, str]:
-        """Returns the XML fields for the object's checksum, or for a part's without a type."""
+        """Returns the XML fields for the object's checksum and its type. If a part's `checksum` is
+        given, it returns only the field for that."""
         if self.algorithm is None or checksum == "":
             return {}
         if checksum is not None:

@@ -36,7 +36,6 @@ class Form(NamedTuple):
     """One digit for each tag in the order sent: the tag's index among the sorted keys."""
 
     def ordered(self, tags: Mapping[str, str]) -> list[tuple[str, str]]:
-        """Returns the tags of the rule in the order in which they came."""
         pairs, order = sorted(tags.items()), list(map(int, self.tag_order))
         return [pairs[it] for it in order] if sorted(order) == [*range(len(pairs))] else pairs
 

@@ -20,7 +20,6 @@ _SHARED = ("prefix", "delimiter", "encoding-type")
 
 
 class _Listing:
-    """The parameters that all listings share."""
 
     def __init__(self, call: Call, limit_name: str = "max-keys") -> None:
         self._call = call
@@ -186,7 +185,8 @@ async def list_multipart_uploads(call: Call) -> Response:
 def _first_uploads(
     uploads: Iterable[UploadInfo], listing: _Listing, after: tuple[str, str]
 ) -> list[tuple[str, str, int]]:
-    """Returns (key, id, time) for one entry more than a page. A common prefix has no id."""
+    """Returns (key, upload id, time) for a page of entries, and for one more to show whether the
+    listing continues. The id of a common prefix is empty."""
     found: set[tuple[str, str, int]] = set()
     for upload in uploads:
         at = upload.key.find(listing.delimiter, len(listing.prefix)) if listing.delimiter else -1

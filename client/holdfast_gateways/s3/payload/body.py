@@ -42,7 +42,6 @@ class Body:
         self._source = request.form or request.exchange
         self._headers = headers = request.headers
         self.size = 0
-        """The bytes of content that have been read."""
         self.md5 = checksums.new_md5()
         self.hashes: list[Hash] = [self.md5]
         self.algorithm: Algorithm | None = None

@@ -53,12 +53,10 @@ class Algorithm:
 
     @property
     def header(self) -> str:
-        """The header or trailer that carries a checksum."""
         return f"x-amz-checksum-{self.name.lower()}"
 
     @property
     def element(self) -> str:
-        """The XML element that carries a checksum."""
         return f"Checksum{self.name}"
 
     def of_parts(self, kind: str, parts: Sequence[tuple[bytes, int]]) -> str:

@@ -81,7 +81,8 @@ class S3Error(Exception):
         self.headers = headers or {}
         self.details = details
         self.subjects: dict[str, Value] = {}
-        """Overrides the request's bucket, key or version, as for the source of a copy."""
+        """The bucket, key or version that the error is about, if it is not the request's own. An
+        example is the source of a copy."""
 
     def response(self, resource: str, request_id: str, subjects: Mapping[str, Value]) -> Response:
         """Returns the error as S3 sends it. `subjects` says what the request was about."""

@@ -57,7 +57,8 @@ _HARMLESS_HEADERS: dict[str, str | None] = {
     "x-amz-object-lock-legal-hold": "off",
     "x-amz-server-side-encryption-bucket-key-enabled": "false",
 }
-"""Exceptions to `_UNSUPPORTED_HEADERS`, each with its harmless value, or None if all are."""
+"""Headers of `_UNSUPPORTED_HEADERS` that are ignored if they have this value. None means any
+value."""
 _CONDITIONS = frozenset(
     ["if-match", "if-modified-since", "if-none-match", "if-unmodified-since", "content-range"]
 )

@@ -46,10 +46,10 @@ class Request:
             check_key(self.key)
 
     def hops(self) -> int:
-        """Returns the hop count that a function has sent. Raises InvalidArgument.
+        """Returns the hop count, which stops functions that trigger each other in a loop.
 
-        It is 0 for a presigned or unsigned request, whose sender could otherwise keep a function
-        from being called for an upload.
+        It is 0 for a presigned or unsigned request. Its sender could otherwise send a high count to
+        keep a function from being called for an upload. Raises InvalidArgument.
         """
         text = self.headers.get(_HOPS_HEADER)
         if text is None or "authorization" not in self.headers:

@@ -34,7 +34,6 @@ class Node:
         return self
 
     def all(self, name: str) -> list[Node]:
-        """Returns the children of that name."""
         return [child for child in self.children if child.name == name]
 
     def find(self, name: str) -> Node | None:

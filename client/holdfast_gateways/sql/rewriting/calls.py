@@ -121,7 +121,9 @@ class Call:
             return self._moving_float(arguments[0])
         if name == "sum" and len(arguments) == 1:
             if self._node["over"] and arguments[0].type in (pa.int16(), pa.int32()):
-                return self._built(arguments)  # Too few rows fit in memory to overflow the sum.
+                # A window holds its rows in memory, and so has too few of them to overflow this
+                # sum.
+                return self._built(arguments)
             return numbers.checked_sum(self._built, arguments[0])
         if name in _EXTREMES and any(it.type == times.INTERVAL for it in arguments):
             return times.extreme(self._built, arguments)
@@ -158,7 +160,8 @@ class Call:
         return numbers.passed_on(lambda each: corrected(template, left, right, *each), unified)
 
     def _rounded(self, arguments: Operands) -> Expression:
-        """Pins a rounded decimal's type, which the optimizer would change, so that joins miss."""
+        """Rounds a decimal, and casts it to a fixed type. The optimizer would otherwise change the
+        result's type, and a join on the result would then miss rows."""
         (number, places), result = arguments, self._built(arguments)
         if not number.has(pa.types.is_decimal128) or not places.is_constant:
             return result
@@ -193,7 +196,9 @@ class Call:
         return offset if self._name == "lead" else -offset
 
     def _looking_back(self, is_reversed: bool) -> Expression:
-        """Makes lag or lead look backward, because looking ahead misses values beyond nulls."""
+        """Rewrites lag or lead with IGNORE NULLS so that it looks at earlier rows, if necessary by
+        reversing the order. When DataFusion looks at later rows, it misses values that follow
+        nulls."""
         keys, name = self._window.get("order_by") or [], self._name
         if is_reversed and not keys:
             raise Unsupported(f"{name}() with IGNORE NULLS needs ORDER BY in its window")
@@ -203,7 +208,9 @@ class Call:
         over = {"WindowSpec": self._window | {"order_by": keys, "window_frame": None}}
         self._node = self._node | {"over": over}
         self._others = [self._bind(it, self._scope) for it in self._other_nodes()]
-        if keys:  # Disguise the key, or the optimizer reverses the call to share another's sort.
+        # Hide the sort key. Otherwise the optimizer would reverse this call again, to reuse the
+        # sort of another window.
+        if keys:
             at, is_descending = -len(keys), keys[0]["options"]["asc"] is False
             first = hidden(hidden(self._others[at]))
             self._others[at] = hidden(first) if is_descending else first

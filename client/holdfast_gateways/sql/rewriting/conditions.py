@@ -12,7 +12,11 @@ from holdfast_gateways.sql.rewriting.numbers import Operands, without_negative_z
 
 
 def comparison(sign: str, left: Expression, right: Expression) -> Expression:
-    """Returns `left sign right`. A constant goes right, or `n = 1 AND 1 = n` would be false."""
+    """Returns the comparison `left sign right`.
+
+    In an equality, a constant is moved to the right. DataFusion would otherwise simplify `n = 1 AND
+    1 = n` to false.
+    """
     if sign == "=" and left.is_constant and not right.is_constant:
         left, right = right, left.marked(Trait.CORRECTED)
     result = composed(f"({{}} {sign} {{}})", [left, right], BOOLEAN)
@@ -30,7 +34,8 @@ def in_list(operands: Operands, is_negated: bool) -> Expression:
     _refuse_random(operands[0], "IN")
     value, *items = map(without_negative_zero, operands)
     constants = [it for it in items if it.is_constant]
-    if len(constants) < len(items):  # DataFusion takes a CASE in the list for a constant.
+    # DataFusion mistakes a CASE in an IN list for a constant, so test variable items with `=`.
+    if len(constants) < len(items):
         tests = [in_list([operands[0], *constants], False)] if constants else []
         tests += (comparison("=", value, it) for it in items if not it.is_constant)
         result = connected("OR", [hidden(it) for it in tests])

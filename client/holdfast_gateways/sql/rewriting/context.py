@@ -35,11 +35,9 @@ class Context:
     _precomputed: dict[str, tuple[Node, list[Cte], int]] = field(default_factory=dict)
 
     def new_name(self, label: str = "") -> str:
-        """Returns a name that no other table or column has."""
         return f"{label.partition(GENERATED)[0]}{GENERATED}{self.mark()}"
 
     def table_schema(self, table: Node) -> pa.Schema:
-        """Returns the columns of a table that the statement reads."""
         self.table_count += 1
         return self.schema_of(select_sql("*", [{"relation": table, "joins": []}]))
 

@@ -55,8 +55,9 @@ class Conversions:
     def equated(self, operands: Operands) -> Operands:
         """Prepares two values that may be the keys of a join.
 
-        On plain columns, a merge join wrongly reports both sides as sorted, and tests its other
-        conditions on the wrong columns. Hiding the keys in a function call avoids both faults.
+        If the keys are plain columns, DataFusion's merge join has two bugs: it reports both sides
+        as sorted, and it tests the join's other conditions on the wrong columns. Wrapping the keys
+        in a function call avoids both.
         """
         left, right = operands
         if UNCORRELATED != left.depth != right.depth != UNCORRELATED:
@@ -111,12 +112,13 @@ class Conversions:
 
 
 def sort_key(operand: Expression) -> Expression:
-    """Returns the sort key for an expression: an interval's length, or an ordered number."""
+    """Returns a key that sorts correctly: intervals by their length, and NaN above all numbers."""
     return times.length(operand) if operand.has(types.is_interval) else numbers.ordered(operand)
 
 
 def _cast_template(data_type: Node, is_try: bool) -> tuple[str, pa.DataType | None]:
-    """Returns a cast's format string and result type. They are cached for long VALUES lists."""
+    """Returns a cast's format string and result type. The result is cached, because a long VALUES
+    list repeats the same cast."""
     if (found := _casts.get(key := repr((data_type, is_try)))) is None:
         node = {"kind": "TryCast" if is_try else "Cast", "data_type": data_type, "array": False}
         template, _ = outline({"Cast": node | {"expr": verbatim(""), "format": None}})

@@ -49,7 +49,8 @@ class Trait(Flag):
     """The query's FROM has a correlated subquery that aggregates without GROUP BY."""
     LIMITED = auto()
     LOCAL_TIME = auto()
-    """An instant after AT TIME ZONE, which stands for the time of day there."""
+    """The value is a result of AT TIME ZONE. It is an instant, but means the local time in that
+    zone."""
     UUID = auto()
 
 
@@ -64,7 +65,8 @@ class Expression:
     depth: int = UNCORRELATED
     """The nesting depth of the outermost query whose columns the expression uses."""
     leaves: frozenset[str] = frozenset()
-    """The columns and literals in the expression, which identify it however it is rewritten."""
+    """The columns and literals in the expression. Rewriting does not change them, so they serve to
+    recognize the same expression in different forms."""
     value: Any = None
     """The value of a literal or parameter."""
     name: tuple[str, ...] = ()
@@ -76,9 +78,10 @@ class Expression:
     is_single: bool = False
     """Whether the expression is a double that has only the precision of a REAL."""
     wide: Expression | None = None
-    """The expression without its final step, which only the end of a calculation needs.
+    """The expression without its last step, for use as an operand of further arithmetic.
 
-    That step is the cast that checks an integer for overflow, or the removal of a NaN's sign.
+    That step is the cast that checks an integer for overflow, or the removal of a NaN's sign. Only
+    the final result of a calculation needs it.
     """
     visible: Expression | None = None
     """The original expression, if this one wraps it in a call to hide it from the optimizer."""
@@ -87,7 +90,8 @@ class Expression:
     limits: tuple[int, int] | None = None
     """The least and the greatest value of an integer, if they are narrower than its type's."""
     listed: frozenset[str] | None = None
-    """For a condition that the optimizer takes for an IN list: the `leaves` of its operand."""
+    """For `x = ...` or `x IN (...)`, which the optimizer may merge into one IN list: the `leaves`
+    of x."""
     is_negated: bool = False
 
     @property
@@ -100,7 +104,6 @@ class Expression:
         return self.type is not None and is_kind(self.type)
 
     def marked(self, traits: Trait) -> Expression:
-        """Returns a copy of the expression with `traits` added."""
         return replace(self, traits=self.traits | traits)
 
 
@@ -122,7 +125,8 @@ def corrected(template: str, *operands: Expression, kind: pa.DataType | None = N
 
 
 def type_of(template: str, operands: Sequence[Expression]) -> pa.DataType | None:
-    """Asks DataFusion for a template's type, with columns or else literals as its operands."""
+    """Asks DataFusion for the result type of a template. It first tries columns of the operands'
+    types as placeholders, and then the operands' literal values."""
     if any(it.type is None for it in operands):
         return None
     kinds = tuple(dict.fromkeys(it.type for it in operands))
@@ -158,10 +162,11 @@ def hidden(operand: Expression) -> Expression:
 
 
 def field_of(whole: Expression, template: str, *keys: Expression) -> Expression:
-    """Returns the field of a struct, or an item of a map or list. `{0}` stands for the whole.
+    """Returns a struct's field, or an item of a map or list. In `template`, `{0}` is `whole`.
 
-    The whole struct is read, for two reasons. The optimizer would move a plain access into a
-    subquery, and lose or repeat its work. And a required field of a null struct would read as 0.
+    The SQL reads the whole struct instead of just the field, for two reasons. The optimizer would
+    move a plain field access into a subquery, and lose or repeat that subquery's work. And a
+    required field of a null struct would read as 0.
     """
     if not (whole.has(is_struct) or whole.has(is_map)) or whole.is_read_by_field:
         result = composed(f"({template.replace('{0}', '({0})')})", [whole, *keys])

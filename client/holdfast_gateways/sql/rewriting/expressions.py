@@ -82,7 +82,6 @@ class ExpressionBinder:
         return replaced(node, lambda each: verbatim(self.bind(each, scope, place).text))
 
     def bind(self, node: Node, scope: Scope, place: Place = Place.VALUE) -> Expression:
-        """Returns the corrected expression."""
         node = node if isinstance(node, Operation) else regrouped(node)
         if isinstance(node, Operation):
             result = self._operation(node, scope, place)

@@ -21,7 +21,8 @@ _INTERVAL = np.dtype([("months", "<i4"), ("days", "<i4"), ("nanoseconds", "<i8")
 def _interval_length(intervals: pa.Array) -> pa.Array:
     """Normalizes intervals to whole days and less than a day of nanoseconds.
 
-    DataFusion compares months, days and nanoseconds in turn, which is right only for this form.
+    DataFusion compares the months, then the days, then the nanoseconds. That orders intervals by
+    their length only after this normalization.
     """
     if not len(intervals):
         return intervals
@@ -29,7 +30,8 @@ def _interval_length(intervals: pa.Array) -> pa.Array:
     parts = np.frombuffer(data, _INTERVAL, intervals.offset + len(intervals)).copy()
     days, parts["nanoseconds"] = np.divmod(parts["nanoseconds"], DAY_NS)
     days += parts["days"] + parts["months"].astype(np.int64) * _MONTH_DAYS
-    parts["months"], parts["days"] = np.divmod(days, 2**31)  # Months count only days that overflow.
+    # The field `months` holds only the high bits of a day count that exceeds 31 bits.
+    parts["months"], parts["days"] = np.divmod(days, 2**31)
     buffers = [nulls, pa.py_buffer(parts.tobytes())]
     return pa.Array.from_buffers(intervals.type, len(intervals), buffers, offset=intervals.offset)
 

@@ -32,7 +32,7 @@ _JOINED, _CLAUSE, _HAS_SOURCE = "#joined", "#clause", "#has source"
 _BOTH, _SOURCE_ONLY, _TARGET_ONLY = "Matched", "NotMatched", "NotMatchedBySource"
 """The kinds of WHEN clause, as the parser names them."""
 _JOINS = {
-    # The key is whether the clauses need the unmatched rows of the source, and of the table.
+    # The key says whether unmatched source rows are needed, and whether unmatched table rows are.
     (False, False): "Inner",
     (True, False): "LeftOuter",
     (False, True): "RightOuter",
@@ -102,12 +102,14 @@ class Merge:
                 texts.append(f"cast_to_type({text}, {old})")
             items.append(_by_clause(texts, name))
         joined = select_sql(f"*, {self._chosen_clause()} AS {quoted(_CLAUSE)}", self._join.tree)
-        # A match that no clause takes is kept only to detect rows that match twice.
+        # With a WHEN MATCHED clause, keep the rows to which no clause applies. They are needed to
+        # detect a table row that matches two source rows.
         where = "" if _BOTH in self._kinds else f" WHERE {quoted(_CLAUSE)} IS NOT NULL"
         return f"SELECT {', '.join(items)} FROM ({joined}) AS {quoted(_JOINED)}{where}"
 
     def _chosen_clause(self) -> str:
-        """Returns SQL for the number of a row's clause. Conditions see only rows of their kind."""
+        """Returns SQL for the number of the WHEN clause that applies to a row. For example, the
+        condition of a WHEN MATCHED clause is evaluated only for matched rows."""
         cases = dict.fromkeys((_BOTH, _SOURCE_ONLY, _TARGET_ONLY), "")
         for number, (clause, kind) in enumerate(zip(self._clauses, self._kinds, strict=True)):
             node = clause["predicate"]
@@ -176,17 +178,20 @@ class Merge:
             raise Unsupported(
                 "a WHEN clause takes no aggregate or window: compute it in the source"
             )
-        # The join has both sides, so plan it alone to detect a column of the side that a row lacks.
+        # A clause for unmatched rows may use the columns of only one side. The join has both sides,
+        # so only planning the expression separately detects a column of the wrong one.
         if expression.type is None or (kind != _BOTH and not expression.name):
             try:
                 self._plan_as_written(node, kind)
-            except Exception as error:  # The rewritten statement may avoid any other error.
+            # Other errors may not occur once the statement is rewritten.
+            except Exception as error:
                 if "No field named" in str(error):
                     raise
         return expression
 
     def _plan_as_written(self, expression: Node, kind: str) -> None:
-        """Raises DataFusion's error, if any, for an expression over what a kind of clause sees."""
+        """Plans an expression against the tables that a clause of this kind may use, and raises
+        DataFusion's error if there is one."""
         source, target = self._node["source"], self._node["table"]
         tables = {_SOURCE_ONLY: [source], _TARGET_ONLY: [target]}.get(kind, [source, target])
         items = [{"relation": it, "joins": []} for it in tables]

@@ -103,7 +103,8 @@ def without_negative_zero(number: Expression) -> Expression:
 
 
 def compared(operands: Operands) -> Operands:
-    """Prepares numbers for a comparison. Beside a REAL, all become REALs, so that 0.7 matches."""
+    """Prepares numbers for a comparison. If one is a REAL, the decimals and floats are cast to
+    REAL, so that a stored 0.7 equals the literal 0.7."""
     if _are_single(operands):
         return [
             cast(it, pa.float32()) if it.has(is_decimal) or it.has(is_floating) else it
@@ -119,7 +120,7 @@ def _unchecked(number: Expression) -> Expression:
 
 
 def passed_on(build: Callable[[Operands], Expression], operands: Operands) -> Expression:
-    """Returns `build(operands)`, which inherits the operands' exact form or REAL precision."""
+    """Returns `build(operands)`, with `exact` or `is_single` carried over from the operands."""
     result = build(operands)
     if result.type == pa.float64() and _floats(operands):
         return replace(result, is_single=_are_single(operands))
@@ -197,7 +198,8 @@ def _checked(sign: str, left: Expression, right: Expression, plain: Expression) 
 def checked_sum(build: Callable[[Operands], Expression], operand: Expression) -> Expression:
     """Sums in a wider decimal and casts back, so that an overflow fails instead of wrapping."""
     plain, kind = passed_on(build, [operand]), operand.type
-    if plain.has(is_integer):  # With a plain cast, DataFusion would confuse two different sums.
+    # Widen by adding a decimal 0. With a plain cast, DataFusion would confuse two different sums.
+    if plain.has(is_integer):
         wide = corrected("({} + CAST(0 AS DECIMAL(1, 0)))", _unchecked(operand))
     elif kind and pa.types.is_decimal128(kind) and kind.precision > _DIGITS_MAX - _SUM_DIGITS:
         wide = cast(operand, pa.decimal256(2 * _DIGITS_MAX, kind.scale))

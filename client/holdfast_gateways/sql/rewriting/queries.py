@@ -37,7 +37,6 @@ class QueryBinder:
         self.expressions = ExpressionBinder(context, self.bind)
 
     def bind(self, query: Node, level: Level, wanted: Wanted = ()) -> Relation:
-        """Returns the corrected query."""
         declared = query["with"]["cte_tables"] if query["with"] else []
         ctes = [self._define(it, level, query["with"]["recursive"]) for it in declared]
         wanted = () if query["pipe_operators"] else wanted
@@ -78,7 +77,8 @@ class QueryBinder:
         return cte, visible, self._context.mark()
 
     def _compute_once(self, cte: Cte, level: Level, order: int) -> None:
-        """Precomputes a WITH query if DataFusion's running it for each use would be wrong."""
+        """Precomputes a WITH query if necessary. DataFusion runs it once for each use, which is
+        wrong if the runs can give different results, or if it would misplan the query's LIMIT."""
         relation, context = cte.relation, self._context
         differs = cte.uses > 1 and Trait.UNREPEATABLE in relation.traits
         if cte.is_recursive or relation.is_correlated:
@@ -191,7 +191,7 @@ class QueryBinder:
         return Relation({"Select": tree}, listed.columns, is_total=is_total), scope
 
     def _flexible_keys(self, group_by: Node, scope: Scope) -> frozenset[frozenset[str]]:
-        """Returns the `leaves` of those keys of GROUP BY that have an exact or a wide form."""
+        """Returns the `leaves` of the GROUP BY keys that have `exact` or `wide` set."""
         outputs = [it.source for it in scope.aliases]
         keys = [it for it in outputs if "All" in group_by and Trait.AGGREGATE not in it.traits]
 
@@ -214,7 +214,9 @@ class QueryBinder:
             meant = _by_position(written, outputs)
             if meant.name[-1:] == ("",):  # The column has no name to refer to.
                 meant = written
-            changed = meant if is_distinct else sort_key(meant)  # DISTINCT sorts only its output.
+            # With DISTINCT, ORDER BY may use only the selected expressions, so the key stays as it
+            # is.
+            changed = meant if is_distinct else sort_key(meant)
             return verbatim((written if changed is meant else changed).text)
 
         return replaced(query["order_by"], lambda it: key(it) if "SortKey" in it else it)

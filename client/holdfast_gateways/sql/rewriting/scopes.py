@@ -24,9 +24,9 @@ class Column:
     source: Expression
     """The expression that computes the column. Its text is empty for a column that is only read."""
     merged: Expression | None = None
-    """For a key of USING, the expression that the column's unqualified name refers to."""
+    """For a column that JOIN USING names, the expression that its unqualified name refers to."""
     is_hidden: bool = False
-    """Whether this is the second column of a key of USING, which `*` leaves out."""
+    """Whether `*` omits this column, because JOIN USING has merged it with the other side's."""
 
     alias: str = ""
     """The alias that the rewriter gave the column's table, if any. It replaces `table` in SQL."""
@@ -86,10 +86,10 @@ class Level:
     is_in_expression: bool = False
     traits: Trait = Trait.NONE
     outermost: int = UNCORRELATED
-    """The smallest `depth` of the query's expressions. It is below `depth` if it is correlated."""
+    """The smallest `depth` of the query's expressions. The query is correlated if this is less than
+    the query's own `depth`."""
 
     def nested(self, outer: Scope | None = None) -> Level:
-        """Returns the level of a query within this one."""
         return Level(self.depth + 1, outer or self.outer, dict(self.ctes), self.is_in_expression)
 
     def include(self, traits: Trait, depth: int) -> None:
@@ -110,7 +110,8 @@ class Scope:
     is_grouped: bool = False
     is_in_equality: bool = False
     group_keys: frozenset[frozenset[str]] = frozenset()
-    """The `leaves` of expressions that must keep the form that they have in GROUP BY."""
+    """The `leaves` of the GROUP BY keys. An expression with the same leaves must be rewritten
+    exactly like its key."""
 
     def find(self, parts: Sequence[str], text: str) -> Expression:
         """Returns a column or one of its fields. Its type is None if there is no such column."""
@@ -119,7 +120,9 @@ class Scope:
             for count in range(min(len(parts), 4), 0, -1):
                 if found := scope._column(parts[:count], "" if parts[count:] else text):
                     is_joined = len({it.table for it in scope.columns}) > 1
-                    if self.is_in_equality and is_joined:  # As a join key, the field would be lost.
+                    # DataFusion loses a field that is read on its own if it is a join key, so read
+                    # the whole struct.
+                    if self.is_in_equality and is_joined:
                         found = replace(found, is_read_by_field=False)
                     for name in parts[count:]:
                         found = field_of(found, f"{{0}}[{escaped(string_literal(name))}]")

@@ -58,7 +58,8 @@ class SelectList:
                 self._add(self._expressions.bind(content["expr"], self._scope), alias)
             else:
                 self._add_all(kind, content)
-        # DataFusion refuses `a.id` beside a column that is named only `id`, as a merged key is.
+        # DataFusion refuses a result that has both `a.id` and a plain `id`, such as the merged key
+        # of JOIN USING. So the qualified column gets a generated name.
         for item, column in self._qualified:
             if self.columns[column].name in self._unqualified:
                 source = self.columns[column].source
@@ -77,7 +78,8 @@ class SelectList:
         name = alias or (written[-1] if written else None)
         if name is None and number < len(self._given_names):
             name = self._given_names[number]
-        # ORDER BY must rewrite keys of these types, and so cannot refer to them by position.
+        # Floats and intervals need a name: ORDER BY wraps them in an expression, in which it cannot
+        # refer to a column by position.
         needs_name = not name and (expression.has(is_floating) or expression.has(is_interval))
         if alias or needs_name or Trait.CORRECTED in expression.traits:
             if name and not alias:

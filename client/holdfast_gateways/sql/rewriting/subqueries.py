@@ -88,7 +88,6 @@ class Subquery:
         self._select = self._query["body"].get("Select")
 
     def scalar(self) -> Expression:
-        """Returns the query as a scalar subquery."""
         return self._expression(self._relation)
 
     def _expression(self, relation: Relation) -> Expression:
@@ -99,7 +98,8 @@ class Subquery:
         return Expression(text, value.type, traits, self._depth, frozenset([text]))
 
     def exists(self, is_negated: bool) -> Expression:
-        """Returns EXISTS. DataFusion's join would miss the row of an aggregate over no rows."""
+        """Returns `EXISTS (query)`. DataFusion turns a correlated query into a join, and would miss
+        the one row that an aggregate yields for empty input. That case is rewritten or refused."""
         self._refuse_miscounted("EXISTS")
         if not self._is_correlated_total():
             return composed(f"({'NOT ' * is_negated}EXISTS {{}})", [self.scalar()], BOOLEAN)
@@ -137,7 +137,8 @@ class Subquery:
     def _compared(
         self, operand: Expression, conversions: Conversions
     ) -> tuple[Expression, Relation]:
-        """Converts both sides. A correlated query is edited, as it cannot be planned if wrapped."""
+        """Prepares `operand` and the query's column for a comparison. A correlated query is edited
+        in place, because DataFusion cannot plan it inside another SELECT."""
         items = [variant(it) for it in self._select["projection"]] if self._select else []
         if not self._relation.is_correlated or len(items) != 1 or "Wildcard" in items[0][0]:
             operand, *columns = conversions.compared([operand, *numbered_columns(self._relation)])

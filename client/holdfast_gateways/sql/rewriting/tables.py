@@ -42,7 +42,6 @@ class From:
         self._merges = False
 
     def bind(self, items: list[Node]) -> Relation:
-        """Returns the tables, with all their columns."""
         trees, columns = [], list[Column]()
         for item in items:
             joined = self._joined(item, columns)
@@ -88,7 +87,8 @@ class From:
     def _merged(
         self, operator: str, names: list[str], left: Sequence[Column], right: Sequence[Column]
     ) -> tuple[Node, list[Column]]:
-        """Returns the condition for USING, and columns in which each pair of keys is one."""
+        """Returns the ON condition that replaces USING, and the join's columns. Each pair of key
+        columns appears as one merged column."""
         columns, equalities = [*left, *right], []
         conversions, depth = self._context.conversions, self._level.depth
         for name in names:
@@ -126,9 +126,10 @@ class From:
         return table if kind == "NestedJoin" and not alias else self._named_apart(table, before)
 
     def _named_apart(self, table: Relation, before: Sequence[Column]) -> Relation:
-        """Renames columns that clash with an earlier table's, and names unnamed ones for USING.
+        """Renames the columns that have the same name as a column of an earlier table.
 
-        DataFusion pushes filters through a join by column name, and could pick the wrong table.
+        DataFusion pushes filters through a join by column name, and could pick the wrong table. If
+        the query has USING, columns without a name get one too.
         """
         taken = {it.name for it in before if it.name}
         is_unnamed = self._merges and not all(it.table and it.name for it in table.columns)

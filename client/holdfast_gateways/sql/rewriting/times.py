@@ -54,12 +54,16 @@ def distant(operand: Expression) -> Expression:
 
 
 def unified(operands: Operands, has_distant: bool) -> Operands:
-    """Prepares times that get one type, for which DataFusion would choose the coarser unit."""
-    if sum(not it.is_constant for it in operands) > 1:  # Row estimates fail on a date's cast.
+    """Prepares times that must get one common type. It casts them to the finer unit, because
+    DataFusion would choose the coarser one."""
+    # DataFusion fails when it estimates row counts for a cast to a date, so hide such casts.
+    if sum(not it.is_constant for it in operands) > 1:
         operands = [hidden(it) if it.has(is_date) and not it.name else it for it in operands]
     if not any(it.has(is_timestamp) for it in operands):
         return operands
-    if has_distant:  # One nanosecond operand would force that unit on all the others.
+    # Use microseconds: one operand in nanoseconds would force that unit on all the others, and it
+    # cannot hold distant years.
+    if has_distant:
         operands = [_in_microseconds(it) if it.has(is_date) else distant(it) for it in operands]
     needed_ns = max(min(map(_needed_step_ns, operands)), _UNIT_NS["us"])
     finer = "ms" if needed_ns == _UNIT_NS["ms"] else "us"
@@ -75,14 +79,16 @@ def unified(operands: Operands, has_distant: bool) -> Operands:
 
 
 def _beside_plain_time(time: Expression) -> Expression:
-    """Prepares a time to meet one without a zone, which must be read as UTC, not in its zone."""
+    """Prepares a time that is compared or combined with a time without a zone. The latter must be
+    read as UTC, but DataFusion would read it in the zone of `time`."""
     if Trait.LOCAL_TIME in time.traits:
         return without_zone(time)
     return time if _zone(time) in _UTC or time.name else in_utc(time)
 
 
 def _needed_step_ns(time: Expression) -> int:
-    """Returns the precision that a time needs. Constants need little, so files can be pruned."""
+    """Returns the precision that a time needs. A constant without a fraction counts as coarse, so
+    that the column beside it is not cast, and its statistics can still prune files."""
     if time.value is not None:
         return 1 if "." in str(time.value) else DAY_NS
     return DAY_NS if Trait.CLOCK in time.traits else _step_ns(time)
@@ -117,7 +123,8 @@ def extreme(build: Callable[[Operands], Expression], spans: Operands) -> Express
 
 
 def shifted(operands: Operands) -> Operands:
-    """Converts the time in `time ± interval` to microseconds if its unit would drop a part."""
+    """Prepares `time ± interval`. The time is cast to microseconds if its own unit might be too
+    coarse for the interval."""
     spans = [it for it in operands if _is_span(it)]
 
     def prepared(operand: Expression) -> Expression:
@@ -132,7 +139,8 @@ def shifted(operands: Operands) -> Operands:
 
 
 def with_days(sign: str, left: Expression, right: Expression) -> Expression | None:
-    """Returns a date plus or minus days, or None for other types. An interval could overflow."""
+    """Returns a date plus or minus an integer number of days, or None for other types. It computes
+    with integers, because an interval of that many days could overflow."""
     day, days = (right, left) if sign == "+" and left.has(is_integer) else (left, right)
     if day.type != pa.date32() or not days.has(is_integer):
         return None
@@ -141,7 +149,8 @@ def with_days(sign: str, left: Expression, right: Expression) -> Expression | No
 
 
 def total_of(field: str, span: Expression) -> Expression | None:
-    """Returns a duration in the unit `field`, or else None. DataFusion would count in 32 bits."""
+    """Returns the whole length of a duration in the unit `field`, or None for other types and
+    fields. DataFusion's own calculation would overflow 32 bits."""
     field = field.lower().removesuffix("s")
     if span.type is None or not is_duration(span.type) or field not in ("epoch", *_FIELD_NS):
         return None

@@ -52,7 +52,6 @@ class Name(NamedTuple):
 
     @property
     def identifier(self) -> tuple[str, ...]:
-        """The name within the volume, as Iceberg has it."""
         return (*self.namespace.split("."), self.table)
 
     @property
@@ -100,7 +99,8 @@ def find_source(scope: Scope, name: Name, share: Share | None = None) -> Source:
 
 
 def _top_directories(volume: Volume) -> Iterator[str]:
-    """Yields the highest directories that the key may list and read. A marker needs `read`."""
+    """Yields the topmost directories that the key may both list and read. The right to read is
+    needed for the marker files of namespaces."""
     for pair in product(volume.permitted_prefixes("list"), volume.permitted_prefixes("read")):
         if not (prefix := max(pair)).startswith(min(pair)):
             continue

@@ -83,7 +83,8 @@ def csv_table(files: Sequence[OpenFile], options: Mapping[str, str]) -> TextTabl
 
 
 def _check_doubts(inferred: Mapping[OpenFile, _Inferred], columns: Mapping[str, Evidence]) -> None:
-    """Raises for an ambiguous column, unless a file with the same delimiter settles it."""
+    """Raises if a file's column can be read in two ways, unless the other files rule one out. Only
+    files with the same delimiter can decide on the decimal mark."""
     is_mixed = len({each.delimiter for each in inferred.values()}) > 1
     for file, each in inferred.items():
         for name, evidence in zip(each.names, each.evidence, strict=True):
@@ -299,7 +300,8 @@ class QuoteCheck:
 def unescaped(file: OpenFile, lines: Iterator[str], options: Mapping[str, str]) -> Iterator[str]:
     """Rewrites lines for Python's parser, which would drop the backslash of `C:\\data`.
 
-    Outside quotes, Spark writes a backslash as it is, and Python's `csv` doubles it.
+    A backslash outside quotes can be ambiguous: Spark writes it as it is, while Python's `csv`
+    doubles it. The option `escape` says which applies.
     """
     has_quoting, where = options.get("quote") != "none", options["escape"]
     is_inside, number = False, int(options.get("skip", 0))

@@ -47,7 +47,7 @@ _POINT, _COMMA = _number(".", ","), _number(",", ".")
 _DAY_FIRST = Kind(pa.date32(), r"(\d\d?)/(\d\d?)/(\d{4})", iso=r"\3-\2-\1")
 _MONTH_FIRST = _DAY_FIRST._replace(iso=r"\3-\1-\2")
 _EXCLUDED = {".": _COMMA, ",": _POINT, "day-first": _MONTH_FIRST, "month-first": _DAY_FIRST}
-"""By the value of the option `decimal` or `dates`."""
+"""The kind that each value of the options `decimal` and `dates` rules out."""
 _TEXT = Kind(pa.string(), "")
 _INTEGER = Kind(pa.int64(), r"0|[-\x{2212}]?[1-9]\d{0,18}")
 _LIST = r"^\d+(,(0|[1-9]\d*))?$"
@@ -86,7 +86,6 @@ class Evidence:
 
     @classmethod
     def of(cls, cells: Sequence[str], delimiter: str, options: Mapping[str, str]) -> Evidence:
-        """Returns the evidence from a batch of cells."""
         values = _trimmed(cells, options).drop_null()
         if not len(values):
             return cls()
@@ -105,11 +104,9 @@ class Evidence:
 
     @property
     def is_typed(self) -> bool:
-        """Whether the cells fit a type other than text."""
         return self.has_values and bool(self.kinds)
 
     def merged(self, other: Evidence) -> Evidence:
-        """Returns the combined evidence from the cells of `self` and of `other`."""
         return Evidence(
             tuple(kind for kind in self.kinds if kind in other.kinds),
             self.has_values or other.has_values,

@@ -26,7 +26,8 @@ class Digits(NamedTuple):
     is_double: bool = True
     """Whether each number is the same after a conversion to a double and back."""
     is_printed: bool = True
-    """Whether each number is a printed double, perhaps with needless digits, as by `%.18e`."""
+    """Whether each number could be the printed form of a double, even with excess digits
+    (`%.18e`)."""
     is_floating: bool = False
     """Whether some number was evidently written from a double, as 1e-1 or 0.10000000000000001."""
 
@@ -63,7 +64,6 @@ class Digits(NamedTuple):
         return cls(whole, scale, is_double, is_printed, bool(written_exponent) or has_noise)
 
     def merged(self, other: Digits) -> Digits:
-        """Returns the precision that the numbers of both `self` and `other` need."""
         return Digits(
             max(self.whole, other.whole),
             max(self.scale, other.scale),

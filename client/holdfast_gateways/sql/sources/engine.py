@@ -51,7 +51,8 @@ class Engine:
             directory = worker_directories.claim(worker_directories.IN_MEMORY)
         self.files = InputFiles(directory / "input")
         (spill := directory / "spill").mkdir()
-        # Spill files go to TMPDIR, since setting a limit resets a session's own directory.
+        # Choose the spill directory through TMPDIR. A session's own setting for it is reset when
+        # its spill limit is set.
         os.environ["TMPDIR"] = str(spill)
         # A tenant's text index could otherwise make Lance load a dictionary of this host.
         os.environ["LANCE_LANGUAGE_MODEL_HOME"] = os.devnull

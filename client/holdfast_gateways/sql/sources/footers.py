@@ -34,7 +34,6 @@ class Footer:
     schema: pa.Schema
 
     def metadata(self) -> pq.FileMetaData:
-        """Returns the footer as parsed by pyarrow."""
         return pq.read_metadata(pa.BufferReader(_MAGIC + _with_end(self.for_pyarrow)))
 
 
@@ -94,9 +93,10 @@ class SoundFile:
 
 
 def comparable_columns(wanted: pa.Schema, footers: Sequence[Footer]) -> list[str]:
-    """Returns the columns that have the wanted type in every file, except floats (NaN).
+    """Returns the columns whose statistics can be trusted across all the files.
 
-    For other columns, DataFusion's combined minimum and maximum would omit the differing files.
+    Such a column has the wanted type in every file. Otherwise, DataFusion would leave the differing
+    files out of its combined minimum and maximum. Floats never qualify, because of NaN.
     """
     types = {it.name: it.type for it in wanted if not pa.types.is_floating(it.type)}
     previous = None

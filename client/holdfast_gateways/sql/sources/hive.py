@@ -28,7 +28,8 @@ _TESTS: dict[str, Callable[[Any, Any], bool]] = {
 
 
 def directory_values(paths: Sequence[str], pattern: str, option: str) -> Texts:
-    """Returns each path's partition values, by default only from the first wildcard on."""
+    """Returns each path's partition values. By default, only the directories from the first
+    wildcard of `pattern` on count."""
     starts = {"": pattern.partition("*")[0].count("/"), "all": 0, "none": None}
     if option not in starts:
         raise InvalidArgument(f"the option partitions is {option!r}, not all|none")

@@ -130,7 +130,8 @@ class TableReader:
         return [task for task in tasks if task.file.file_path in wanted]
 
     def _refuse_equality_deletes(self) -> None:
-        """Refuses equality deletes before planning, which could wrongly prune their files."""
+        """Raises if the table has equality deletes. This check precedes the planning of the scan,
+        because the planner could wrongly prune the delete files, and they would go unnoticed."""
         snapshot, io = self._scan.snapshot(), self._scan.io
         if snapshot is not None and any(
             entry.data_file.content == DataFileContent.EQUALITY_DELETES
@@ -159,7 +160,8 @@ class TableReader:
         return reduce(DataFrame.union, frames)
 
     def _open(self, task: FileScanTask) -> tuple[OpenFile, Names | None]:
-        """Returns a file and its names for the columns, which are None if it needs pyiceberg."""
+        """Opens a data file. Also returns the names that the table's columns have in it, or None if
+        only pyiceberg can read the file."""
         io = self._scan.io
         assert isinstance(io, VolumeFileIO)
         file = OpenFile(self._scope, io.volume, io.path_of(task.file.file_path))

@@ -19,7 +19,6 @@ _ENTRY_BYTES = 512
 
 
 class _Scope(Protocol):
-    """The part of a call's `Scope` that an open file uses."""
 
     engine: Engine
     held: ExitStack

@@ -34,7 +34,8 @@ _INTEGER_DIGITS = {8: 3, 16: 5, 32: 10, 64: 20}
 def parquet_source(
     scope: Scope, files: Sequence[OpenFile], texts: Texts, share: Share | None
 ) -> Source:
-    """Returns the source for Parquet files. A share keeps the types chosen for all the files."""
+    """Returns the source for Parquet files. With a `share`, it uses the schema that was inferred
+    from all the files of the scan, and not only from those in the share."""
     for number, file in enumerate(files):
         if share and file.etag != share.files[number][1]:
             raise ConditionFailed(f"{file.url} has changed since the query began: run it again")
@@ -68,9 +69,10 @@ def _decoded(text: str | bytes) -> pa.Schema:
 def _with_partitions(
     frame: DataFrame, values: Mapping[OpenFile, Mapping[str, pa.Scalar]], added: pa.Schema
 ) -> DataFrame:
-    """Adds the partition columns by each row's file, which `InputFiles` names DIR/NUMBER.parquet.
+    """Adds the partition columns, whose values are looked up by the number of each row's file.
 
-    A union of one scan per partition would hold a row group of each in memory at once.
+    `InputFiles` names the files DIR/NUMBER.parquet. The alternative, a union of one scan per
+    partition, would hold a row group of each partition in memory at once.
     """
     name = functions.split_part(functions.input_file_name(), lit("/"), lit(-1))
     number = functions.split_part(name, lit("."), lit(1)).cast(pa.int64()) + lit(1)

@@ -48,7 +48,6 @@ class Scope:
         self._allow_retry, self._has_changed = allow_retry, False
         self.cluster, self.job, self.engine, self.limits = cluster, job, engine, engine.limits
         self.tables: dict[tuple[str, tuple[str, ...]], Table] = {}
-        """The Iceberg tables that were loaded, by volume and name."""
         self.scanned_bytes = 0
         self._last_read: deque[str] = deque(maxlen=8)
         """The URLs of the files read last. DataFusion's error for a damaged page names no file."""
@@ -74,7 +73,6 @@ class Scope:
 
     @property
     def has_failed(self) -> bool:
-        """Whether a callback has raised."""
         return self._failure is not None
 
     def _url_of(self, name: re.Match[str]) -> str:
@@ -102,7 +100,6 @@ class Scope:
         self._allow_retry(False)
 
     def count(self, scanned_bytes: int, url: str = "") -> None:
-        """Adds to the bytes scanned."""
         with self._lock:
             if url and url not in self._last_read:
                 self._last_read.append(url)

@@ -67,7 +67,8 @@ Batches = Callable[[Sequence[str]], Iterable[pa.RecordBatch]]
 
 def streamed(scope: Scope, schema: pa.Schema, batches: Batches) -> DataFrame:
     """Returns a frame whose rows Python produces while the query runs."""
-    # LIMIT stops the pushdown of filters to pyarrow, whose NOT IN would let nulls pass.
+    # The LIMIT limits nothing. It only keeps DataFusion from pushing filters down to pyarrow, whose
+    # NOT IN would let nulls pass.
     return scope.context.read_table(_Dataset(scope, schema, batches)).limit(_NO_LIMIT)
 
 
@@ -146,7 +147,7 @@ def plain_schema(schema: pa.Schema) -> pa.Schema:
 
 
 def once_for(files: Sequence[OpenFile], how: object, infer: Callable[[], T]) -> T:
-    """Returns `infer()`, which runs once for these versions of the files and each `how`.
+    """Returns `infer()`, cached by the versions of `files` and by the further cache key `how`.
 
     A worker serves only one tenant, so it may remember the schemas that it has inferred.
     """

@@ -67,7 +67,8 @@ def _fetched(
     """Yields a partition, the offsets that are wanted of it, and record batches."""
     unread = _wanted_offsets(topic, bounds)
     since_ms, until_ms = _limits(bounds, "timestamp", datetime_to_millis)
-    # The first fetch is small, for a LIMIT. A search by time discards part of what it reads.
+    # Start with a small fetch, in case a LIMIT needs only a few rows. A search by time starts with
+    # a large one, because it discards part of what it reads.
     max_bytes = _FETCH_BYTES_MAX if since_ms > 0 else _FETCH_BYTES_MIN
     while unread and since_ms <= until_ms:
         some = list(islice(unread.items(), _FETCHED_PARTITIONS_MAX))
@@ -112,7 +113,8 @@ def _size(topic: TopicInfo, partition: int, offsets: range) -> int:
 def _limits(
     bounds: Sequence[Bound], column: str, number: Callable[[Any], int] = int
 ) -> tuple[int, int]:
-    """Returns the least and the greatest value that is wanted. `number` may round down."""
+    """Returns the least and the greatest value of a column that the bounds allow. `number` converts
+    a bound's value to an integer, and is allowed to round down."""
     lowest, highest = -_INTEGER_MAX - 1, _INTEGER_MAX
     for _, operator, value in (it for it in bounds if it.column == column):
         values = [*map(number, value if operator == "in" else [value])]

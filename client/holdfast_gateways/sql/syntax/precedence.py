@@ -83,7 +83,7 @@ def regrouped(node: Node) -> Node:
 
 
 def _rotated(operation: Operation) -> Operation:
-    """Moves an operator below those of its operands that bind less tightly."""
+    """Rotates the tree at an operator, so that operators with lower precedence end up above it."""
     level, left, right = _LEVELS[operation.name], operation.left, operation.right
     if isinstance(right, Operation) and right.left and _LEVELS[right.name] <= level:
         return _rotated(right._replace(left=_rotated(operation._replace(right=right.left))))

@@ -28,7 +28,8 @@ from holdfast_gateways.sql.syntax.tokens import (
 from holdfast_gateways.sql.syntax.tree import parsed
 
 TARGET, FILE, ROW = "#target", "#file", "#row"
-"""The names, in the query of a DELETE, UPDATE or MERGE, of the table and of a row's position."""
+"""The query of a DELETE, UPDATE or MERGE uses these names for the changed table, and for the
+columns that hold each row's file and its position in that file."""
 ACTION = "#action"
 """The column of a MERGE's query that holds each row's action: "INSERT", "UPDATE" or "DELETE"."""
 ALL_COLUMNS = "#all"

@@ -61,7 +61,6 @@ class Tokens:
         return self.words[at] if 0 <= at < len(self.words) else ""
 
     def name(self, at: int) -> str:
-        """Returns the name that a token stands for."""
         text = self.texts[at]
         return text[1:-1].replace('""', '"') if self.words[at] == QUOTED else text.lower()
 
@@ -96,7 +95,6 @@ class Tokens:
         return "".join(pieces)
 
     def edited(self, edits: Mapping[int, str]) -> str:
-        """Returns the whole text with the edits."""
         return self.text(0, len(self), edits) if edits else self.sql
 
 

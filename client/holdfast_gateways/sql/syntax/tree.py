@@ -41,7 +41,6 @@ class Parsed(NamedTuple):
     tree: Node
     """The syntax tree, or None if the text is not a valid statement."""
     error: str = ""
-    """The parser's message if the text is not valid."""
 
 
 @lru_cache(2)
@@ -182,7 +181,8 @@ def printed(statement: Node) -> str:
 
 
 def _printable(node: Node) -> Node:
-    """Returns a tree that sqlparser prints correctly. It would drop quotes, and print `--1`."""
+    """Returns an equivalent tree that sqlparser prints correctly. It would otherwise drop quotes
+    within names and strings, and print a double negation as `--1`, which starts a comment."""
     if isinstance(node, list | tuple):
         return type(node)(map(_printable, node))
     if not isinstance(node, dict):

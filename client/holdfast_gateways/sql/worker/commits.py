@@ -62,7 +62,8 @@ def commit(
     is_append = removed is not None and not removed and not sets_all_rows
     if sets_all_rows or is_upsert or removed is None:
         allowed = [Operation.REPLACE]
-    # Under another schema the new rows would read as nulls, and under another spec be pruned.
+    # The schema and the partition spec must not change meanwhile. With another schema, the new rows
+    # would read as nulls. With another spec, scans could wrongly prune them.
     required += (*_layout_of(base), u.AssertTableUUID(uuid=base.table_uuid))
     for attempt in range(1, _ATTEMPTS_MAX + 1):
         metadata, updates = table.metadata, [*redefinition]
@@ -95,7 +96,11 @@ def commit(
 def _may_follow(
     base: TableMetadata, new: TableMetadata, allowed: Collection[Operation], allows_blind: bool
 ) -> bool:
-    """Returns whether the layout is the same, and new snapshots are of `allowed` kinds, if any."""
+    """Returns whether a change that was made for `base` can still be committed on top of `new`.
+
+    The schema and partition spec must be unchanged, and each snapshot since `base` must be of an
+    `allowed` kind or, with `allows_blind`, a blind append. An empty `allowed` permits any snapshot.
+    """
     if new.table_uuid != base.table_uuid or _layout_of(new) != _layout_of(base):
         return False
     for snapshot in main_branch(new):

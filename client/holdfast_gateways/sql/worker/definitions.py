@@ -97,7 +97,8 @@ def redefine(
 ) -> None:
     """Changes the columns and partitioning of a table whose rows are all being replaced.
 
-    A column with the same name and type is kept. Without `partitioning`, so are its partitions.
+    A column with the same name and type is kept. If `partitioning` is not given, the partition
+    fields on those columns are kept too.
     """
     old = transaction.table_metadata.schema()
     new = assign_fresh_schema_ids(iceberg_schema(schema))

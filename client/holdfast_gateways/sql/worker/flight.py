@@ -1,6 +1,7 @@
 """The calls of Flight SQL, with their tickets and handles of prepared statements.
 
-Both are signed with the caller's key, and grant nothing: files are read with that key too.
+Tickets and handles are signed with the caller's key. They grant no access of their own, because
+files are read with that key too.
 """
 
 from __future__ import annotations
@@ -104,7 +105,6 @@ class FlightCall:
         """The text of the call's statement, while that is not in the audit log yet."""
 
     def run(self, requests: Iterator[bytes]) -> Iterator[Message]:
-        """Yields the replies."""
         try:
             yield from self._run(requests)
         except Exception:
@@ -113,7 +113,8 @@ class FlightCall:
             raise
 
     def _record(self, action: str, text: str) -> None:
-        """Audits a statement before it runs, also from a ticket, as callers can sign their own."""
+        """Audits a statement before it runs. A statement in a ticket is audited too, because
+        callers can sign tickets themselves."""
         self._unrecorded, job = "", self._scope.job
         if not job.attempt:
             audit = self._scope.cluster.audit
@@ -189,7 +190,7 @@ class FlightCall:
             query = self._query(request)
             schema = query.schema() if self._scope.job.wants_schema else pa.schema([])
             endpoints = self._spread(request, query)
-        else:  # A change runs now, because a client may fetch its result twice or not at all.
+        else:  # Run a change now instead of in DoGet, which a client may call twice or not at all.
             count, undo = self._change(request)
             schema = _COUNT.with_metadata(undo)
             endpoints = [self._endpoint({"count": count, "undo": undo})]
@@ -235,7 +236,8 @@ class FlightCall:
             query = self._query(content)
             schema = query.schema()
             batches = query.batches(schema)
-            # Compute the first batch now: clients report errors best before the schema.
+            # Compute the first batch before sending the schema. Clients report an error more
+            # clearly if it arrives before the schema.
             return flight.encode(schema, chain(list(islice(batches, 1)), batches))
         if "count" in content:
             table = pa.table([[content["count"]]], _COUNT.with_metadata(content.get("undo", {})))
@@ -323,7 +325,8 @@ def _uploaded(messages: Iterator[pb.FlightData]) -> tuple[pa.Schema, Iterator[pa
 
 
 def _in_milliseconds(kind: pa.DataType) -> pa.DataType:
-    """Returns a time type in milliseconds, which Arrow's JDBC driver sends for any unit."""
+    """Returns a time type with its unit changed to milliseconds. Arrow's JDBC driver sends
+    milliseconds whatever unit a parameter declares."""
     if pa.types.is_timestamp(kind):
         return pa.timestamp("ms", kind.tz)
     return pa.time32("ms") if pa.types.is_time(kind) else kind

@@ -64,7 +64,8 @@ class Planner:
     def explained(
         self, correct: Callable[[], tuple[Rewritten, DataFrame]]
     ) -> tuple[Rewritten, DataFrame]:
-        """Returns `correct()`. If that fails, it prefers the error of the original statement."""
+        """Returns `correct()`. If that fails and the uncorrected statement fails too, it raises the
+        latter's error, which refers to what the user wrote."""
         try:
             return correct()
         except Exception as error:

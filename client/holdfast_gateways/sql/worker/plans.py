@@ -25,7 +25,8 @@ _WIDEST: dict[str, Callable[[Any, Any], Any]] = {"<=": max, ">=": min, "in": fro
 _MILLISECONDS = pa.timestamp("ms", "UTC")
 _DAYS = "Date32"
 _ORDERED_CASTS = (_DAYS, 'Timestamp(µs, "UTC")')
-"""The casts of a `_MILLISECONDS` column that keep its order, so bounds apply to the column."""
+"""The casts that preserve the order of a `_MILLISECONDS` column. A bound on such a cast can be
+turned into a bound on the column."""
 _Column = tuple[str, str]
 """The name of a scan's column, and the type to which it is cast, or "" without a cast."""
 
@@ -71,7 +72,9 @@ def bounds_of_scans(
     found: dict[str, set[Bound]] = {}
     for scan, parent in scans:
         name, above, computed, bounds = scan.table_name(), parent, None, set()
-        if isinstance(parent, expr.Projection):  # It holds the filter's common subexpressions.
+        # The optimizer may put a projection between a scan and its filter, to compute the filter's
+        # common subexpressions.
+        if isinstance(parent, expr.Projection):
             above, computed = parents[id(parent)], _computed_columns(parent)
         if isinstance(above, expr.Filter) and scan.fetch() is None:
             times = {it.name for it in (schemas or {}).get(name, ()) if it.type == _MILLISECONDS}

@@ -96,7 +96,6 @@ class Query:
         scope.held.callback(self.__dict__.clear)
 
     def bind(self, values: Sequence[pa.Scalar]) -> Query:
-        """Sets the parameters."""
         if len(values) != (count := self._statement.parameter_count):
             raise InvalidArgument(f"the statement has {count} parameters, and got {len(values)}")
         self._values = {str(number): value for number, value in enumerate(values, 1)}
@@ -209,7 +208,6 @@ class Query:
         return Trait.UUID in self._first[0].traits
 
     def schema(self) -> pa.Schema:
-        """Returns the columns of the result."""
         names, frame = self._planner.names(*self._first), self._first[1]
         # Types are coerced only while optimizing, which may need the parameters' values.
         with suppress(Exception):
@@ -217,7 +215,6 @@ class Query:
         return plain_schema(pa.schema(zip(names, frame.schema().types, strict=True)))
 
     def parameter_types(self) -> dict[str, pa.DataType]:
-        """Returns the types of the parameters whose context in the statement determines one."""
         tree = parsed(self._statement.sql).tree
         limits = [it for name, it in walk(tree) if name == "limit_clause"]
         counts = {it: pa.int64() for name, it in walk(limits) if name == "Placeholder"}
@@ -235,7 +232,6 @@ class Query:
         return source.files(list(plans.bounds_of_scans(optimized).get("source_0", ())))
 
     def batches(self, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
-        """Runs the query."""
         corrected, frame = self._first
         holds_rows = corrected.precomputed or not plans.is_streaming(frame.logical_plan())
         if self._sources or holds_rows or Trait.SUBQUERY in corrected.traits:

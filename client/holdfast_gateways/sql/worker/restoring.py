@@ -53,7 +53,8 @@ def restore(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.
             files = [it.file for it in returning if it.file in whole]
             foreign = [it for it in files if not own.owns(it.file_path)]
             writer.copy([it for it in files if own.owns(it.file_path)])
-            # A file that was added in place keeps its path, and so its own access rules.
+            # A file that is not the table's own is not copied, so that the access rules of its path
+            # still apply.
             files = [*writer.flush(), *foreign]
             count = sum(it.record_count for it in files)
             count += sum(_row_count(reader, task) for file in kept for task in old[file])

@@ -134,7 +134,6 @@ class Target:
         return by_file[number]
 
     def marked_files(self) -> list[DataFile]:
-        """Returns the files that have rows marked for removal."""
         return [self._tasks[number].file for number in self._marked]
 
     def unmarked_rows(self) -> Iterator[pa.RecordBatch]:

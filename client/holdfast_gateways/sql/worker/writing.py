@@ -44,7 +44,6 @@ class FileWriter:
             self.discard()
 
     def write(self, batches: Iterable[pa.RecordBatch]) -> None:
-        """Adds rows."""
         for batch in batches:
             if unknown := set(batch.schema.names) - set(self._schema.names):
                 raise InvalidArgument(f"the table has no column {min(unknown)!r}")
