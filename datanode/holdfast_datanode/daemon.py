@@ -83,7 +83,6 @@ class DataNode:
         self._node: Node | None = None
 
     def stop(self) -> None:
-        """Makes `run` shut the node down gracefully."""
         self._ending.set()
 
     def pause_workers(self) -> None:
@@ -92,12 +91,10 @@ class DataNode:
             thread.pause()
 
     def resume_workers(self) -> None:
-        """Resumes background work."""
         for thread in self._jobs.threads:
             thread.resume()
 
     def worker_statuses(self) -> list[JobStatus]:
-        """Returns the record of each background job."""
         return self._jobs.statuses()
 
     def run(self) -> None:
@@ -179,7 +176,6 @@ class DataNode:
         *,
         is_new: bool,
     ) -> None:
-        """Starts the background work and the heartbeats."""
         flash, joined = self._config.flash, membership.joined
         restored, own_mark = flash.path is not None, node.flash_mark()
         is_old_image = own_mark is not None and (

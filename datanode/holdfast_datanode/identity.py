@@ -134,7 +134,6 @@ class DataDirectory:
         return aside
 
     def store_identity(self, identity: Identity) -> None:
-        """Writes `identity` to the identity file durably."""
         form = {
             "version": _FORM_VERSION,
             "node": identity.node,

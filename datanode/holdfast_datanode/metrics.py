@@ -251,7 +251,6 @@ class DataNodeCollector(Collector):
         self._membership = membership
 
     def collect(self) -> Iterable[Family]:
-        """Returns the samples of one scrape."""
         stats = self._stats()
         values = {**stats, **self._membership(), **_worker_values(self._workers())}
         values["tenant_used_bytes"] = {

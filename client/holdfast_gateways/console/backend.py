@@ -25,7 +25,6 @@ class Backend:
         self._sessions = sessions
 
     def log_in(self, arguments: Arguments) -> Session:
-        """Starts a session if the cluster accepts the key."""
         key = arguments.text("key").strip()
         if not key.startswith("hf") or not is_well_formed(key):
             # The input may be the cluster secret, which must not be forwarded.

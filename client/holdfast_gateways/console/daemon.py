@@ -84,7 +84,6 @@ class Console(HttpGateway):
         super().sweep()
 
     def common_headers(self) -> dict[str, str]:
-        """Returns the headers that restrict what browsers do with a response."""
         return browser.SECURITY_HEADERS
 
     def error_response(self, record: Record, error: Exception) -> tuple[str, Response]:

@@ -75,7 +75,6 @@ class Sessions:
         self._sessions: dict[str, Session] = {}
 
     def add(self, session: Session) -> None:
-        """Starts a session, and ends another if a limit requires it."""
         session.started_at_s = session.used_at_s = self._monotonic_s()
         with self._lock:
             self._sessions[session.id] = session
@@ -120,7 +119,6 @@ class Sessions:
             session.admin.close()
 
     def sweep(self) -> None:
-        """Drops expired sessions, and with them their keys."""
         for session in filter(self._has_expired, self._all()):
             self.end(session)
 

@@ -29,7 +29,6 @@ class Claims:
         self._in_flight = InFlight()
 
     def create(self, request: pb.CreateVolumeRequest) -> pb.CreateVolumeResponse:
-        """Creates an empty volume, or clones a volume or a snapshot."""
         require(name=request.name, volume_capabilities=request.volume_capabilities)
         for capability in request.volume_capabilities:
             mount_arguments(capability)

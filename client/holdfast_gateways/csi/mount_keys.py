@@ -37,11 +37,9 @@ class MountKeys:
         self._prefix = f"{_MARK}{digest(id_file.read_text().strip() + node, 16)}:"
 
     def description(self, path: str) -> str:
-        """Returns the description of the keys for a mount point."""
         return f"{self._prefix}{digest(path, 16)} on {self._node}"
 
     def create(self, volume_id: str, path: str, *, read_only: bool) -> AccessKey:
-        """Creates a key for the files of one volume."""
         return self._cluster.keys.create(
             volumes=[volume_id.partition("@")[0]],
             actions=["read", "list"] if read_only else ["read", "list", "write", "delete"],

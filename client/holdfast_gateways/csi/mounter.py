@@ -163,7 +163,6 @@ class Mounter:
         self._processes = {at: it for at, it in self._processes.items() if it.child.poll() is None}
 
     def has_processes(self) -> bool:
-        """Returns whether any of this mounter's own mount processes is running."""
         return any(it.child.poll() is None for it in self._processes.copy().values())
 
     def close(self) -> None:

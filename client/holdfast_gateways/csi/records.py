@@ -50,7 +50,7 @@ class Record:
         return is_held(self._file)
 
     def write(self, info: pb.MountInfo) -> None:
-        """Overwrites the file in place, because a new one would lack the lock."""
+        """Overwrites the record's file in place, because a new file would not carry the lock."""
         with self._file.open("r+b") as file:
             file.truncate(file.write(info.SerializeToString()))
 

@@ -34,7 +34,6 @@ class Renewals:
         self._renew = renew
         self._threads = ThreadPoolExecutor(threads, "holdfast-renewal")
         self._attempts: dict[str, _Attempt] = {}
-        """The latest attempt for each mount path."""
 
     def start(self, due: Iterable[pb.MountInfo]) -> None:
         """Starts the renewals whose backoff has passed. Only one thread may call this method."""

@@ -37,7 +37,6 @@ class Snapshots:
         self._in_flight = InFlight()
 
     def create(self, request: pb.CreateSnapshotRequest) -> pb.SnapshotEntry:
-        """Takes a snapshot, which is ready at once."""
         require(name=request.name, source_volume_id=request.source_volume_id)
         check_names("parameter", request.parameters)
         name = self._names.of(request.name)

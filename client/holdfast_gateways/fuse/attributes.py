@@ -30,7 +30,6 @@ _XATTR_PREFIXES = (b"user.", b"trusted.")
 _FLUSH_XATTR = FLUSH_XATTR.encode()
 _BLOCK_BYTES = 4096
 _SIZE = 6
-"""The index of the size in a `Stat`."""
 
 
 class Attributes:

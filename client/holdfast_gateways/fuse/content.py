@@ -21,11 +21,9 @@ class StoredContent:
         self.stored_bytes = self.size - pinned.info.hole_bytes
 
     def read(self, start: int, end: int) -> memoryview | bytes:
-        """Returns the bytes of a range, up to the end of the file."""
         return self._cache.read(self.pinned, start, end)
 
     def ranges(self) -> list[tuple[int, int]]:
-        """Returns the ranges that are not holes."""
         return self.pinned.stored_ranges()
 
     def close(self) -> None:
@@ -43,7 +41,6 @@ class LocalContent:
 
     @classmethod
     def copy_of(cls, source: StoredContent) -> LocalContent:
-        """Returns a new temporary file with the same bytes."""
         file = tempfile.TemporaryFile()  # noqa: SIM115
         file.truncate(source.size)
         content = cls(file)
@@ -56,7 +53,6 @@ class LocalContent:
         return self._file.fileno()
 
     def read(self, start: int, end: int) -> bytes:
-        """Returns the bytes of a range, up to the end of the file."""
         return os.pread(self._file.fileno(), end - start, start)
 
     def ranges(self) -> list[tuple[int, int]]:
@@ -64,7 +60,6 @@ class LocalContent:
         return [(0, self.size)]
 
     def apply(self, overlay: Overlay) -> None:
-        """Writes an overlay's changes to the temporary file."""
         size = overlay.size(self.size)
         if overlay.cut is not None:
             self._file.truncate(min(self.size, overlay.cut))

@@ -41,7 +41,7 @@ from holdfast_proto import handover_pb2 as pb
 _LOG = structlog.get_logger("mount")
 _REQUEST_BYTES = 1 << 20
 _READ_AHEAD_BYTES = 256 << 10
-"""The kernel also reads this much around each fault in a memory map."""
+"""The kernel's read-ahead. It also reads this much around each fault in a memory map."""
 _BACKGROUND_REQUESTS_MAX = 12
 _TICK_S = 0.25
 _YOUNG_OBJECTS_MAX = 20_000

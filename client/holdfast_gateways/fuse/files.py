@@ -60,7 +60,6 @@ class Files:
         mount.buffered_bytes = lambda: sum(it.growth_bytes for it in list(self._files.values()))
         mount.on_loss = self._note_loss
         self.is_denied = False
-        """Whether the cluster has refused the mount's key."""
 
     def find(self, node: Node) -> OpenFile | None:
         return self._files.get(node)
@@ -207,7 +206,6 @@ class Files:
     def fallocate(
         self, request: FuseRequest, _: Node, number: int, offset: int, length: int, mode: int
     ) -> None:
-        """Extends the file, or punches a hole."""
         zeroing = protocol.FALLOC_PUNCH_HOLE | protocol.FALLOC_ZERO_RANGE
         if mode & ~(zeroing | protocol.FALLOC_KEEP_SIZE):
             raise failure(errno.EOPNOTSUPP)

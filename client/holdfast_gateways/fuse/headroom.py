@@ -80,7 +80,6 @@ class Headroom:
             return False
 
     def read(self) -> VolumeInfo:
-        """Fetches and returns the volume's current usage."""
         with self._lock:
             return self._read()
 

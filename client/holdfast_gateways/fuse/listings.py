@@ -149,7 +149,6 @@ class Listings:
                 self._closed.put(node.number, offsets, _EMPTY_NAMES + len(offsets.names))
 
     def fsyncdir(self, _: FuseRequest, __: Node) -> None:
-        """Commits the deferred changes of the whole mount."""
         self._mount.posix.flush()
         self._mount.losses.report()
 

@@ -80,7 +80,6 @@ class Locks:
         self._session: LockSession | None = None
         self._held: dict[Node, _Holdings] = {}
         self._waiters: dict[int, _Waiter] = {}
-        """The lock requests that are in progress, by request id."""
         self._is_paused = False
         mount.resets.on_retired = self._retire
 
@@ -109,7 +108,6 @@ class Locks:
         pid: int,
         wait: bool,
     ) -> object:
-        """Changes the locks of a process on a range."""
         wanted = FileLock(_mode(kind), owner, first, last + 1, False, pid)
         return self._change(_Waiter(request, node, handle, wanted, wait), kind == fcntl.F_UNLCK)
 
@@ -123,7 +121,6 @@ class Locks:
         pid: int,
         wait: bool,
     ) -> object:
-        """Changes the lock of an open file description."""
         wanted = FileLock(_mode(kind), owner, 0, _END, True, pid)
         return self._change(_Waiter(request, node, handle, wanted, wait), kind == fcntl.F_UNLCK)
 
@@ -164,7 +161,6 @@ class Locks:
         return all(it.is_paused and not it.is_interrupted for it in list(self._waiters.values()))
 
     def save(self, state: pb.MountState) -> None:
-        """Adds the locks, and the paused requests, to the state for a successor."""
         if self._session and (session := self._mount.posix.save_locks(self._session)) is not None:
             state.lock_session = session
         for node, held in self._held.items():

@@ -119,21 +119,17 @@ class MountedVolume:
         self.kernel.expire_walkable(is_waiting=False)
 
     def lease_begins(self) -> None:
-        """See `CacheUser`."""
         self.headroom.forget()
 
     def lease_ends(self) -> None:
-        """See `CacheUser`."""
         self.on_lease_end()
         self.kernel.expire_walkable(is_waiting=True)
         self.headroom.forget()
 
     def may_defer(self, nbytes: int) -> bool:
-        """See `CacheUser`."""
         return self.headroom.claim(nbytes, 1, _DEFERRED_SHARE)
 
     def changes_lost(self, paths: list[str], incomplete: set[int], error: HoldfastError) -> None:
-        """See `CacheUser`."""
         shown = list(dict.fromkeys(paths))[:_LOGGED_PATHS_MAX]
         _LOG.error("changes to files are lost", changes=len(paths), paths=shown, error=str(error))
         self.losses.add_unreported(set(map(self.tree.number_of, incomplete)), number_of(error))

@@ -178,7 +178,6 @@ class Names:
     def mknod(
         self, request: FuseRequest, directory: Node, raw: bytes, mode: int, device: int
     ) -> EntryReply:
-        """Creates a special file, or a regular one without opening it."""
         special = 0 if stat.S_ISREG(mode) else stat.S_IFMT(mode)
         owned = self._owned(request, directory, mode)
 

@@ -73,7 +73,6 @@ class OpenFile:
     # ------------------------------------------------------------------------ reading
 
     def attributes(self) -> FileStat:
-        """Returns the attributes as they will be after a commit."""
         with self._lock:
             entry, stored = self.node.entry, self._content.stored_bytes
             for changes in self._layers():
@@ -158,7 +157,6 @@ class OpenFile:
 
     @property
     def held_bytes(self) -> int:
-        """The memory of all uncommitted changes."""
         sending = self._sending
         return self.pending_bytes + (sending.overlay.nbytes if sending else 0)
 
@@ -168,7 +166,6 @@ class OpenFile:
         return self._pending.began_at_s or None
 
     def writers(self) -> set[int]:
-        """Returns the threads that have made the uncommitted changes."""
         with self._lock:
             return {thread for changes in self._layers() for thread in changes.writers}
 
@@ -206,7 +203,6 @@ class OpenFile:
             self._lock.release()
 
     def set_attributes(self, attributes: dict[str, Any]) -> None:
-        """Buffers a change of the mode, owner or times."""
         with self._lock:
             self._touch().attributes.update(attributes)
 

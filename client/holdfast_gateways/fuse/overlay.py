@@ -41,7 +41,6 @@ class Overlay:
 
     @property
     def nbytes(self) -> int:
-        """The cost of keeping and committing the changes."""
         return self.data_bytes + len(self.ranges) * _RANGE_COST_BYTES
 
     def size(self, below: int) -> int:
@@ -49,7 +48,6 @@ class Overlay:
         return max(self.end, below if self.cut is None else min(below, self.cut))
 
     def write(self, offset: int, data: bytes) -> None:
-        """Adds data. It joins the range that it overlaps or continues."""
         end = offset + len(data)
         self.end = max(self.end, end)
         if self.ranges and (last := self.ranges[-1]).end == offset and last.data is not None:
@@ -143,7 +141,6 @@ class Changes:
     writers: set[int] = field(default_factory=set)
 
     def applied_to(self, entry: FileStat) -> FileStat:
-        """Returns a file's attributes with the changed mode, owner and times."""
         attributes = {**self.attributes, "ctime_ns": self.ctime_ns}
         if "mode" in attributes:
             attributes["mode"] |= entry.mode & ~0o7777

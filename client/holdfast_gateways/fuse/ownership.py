@@ -44,7 +44,6 @@ class Ownership:
     groups: IdMap = field(default_factory=lambda: IdMap(os.getegid()))
 
     def shown(self, entry: FileStat, *, is_root: bool = False) -> tuple[int, int, int]:
-        """Returns the mode, the owner and the group."""
         uid = self.users(entry.uid) if self.uid is None else self.uid
         gid = self.groups(entry.gid)
         if self.shared_gid is None:
@@ -55,7 +54,6 @@ class Ownership:
         return mode, uid, self.shared_gid
 
     def of_new(self, uid: int, gid: int, directory: FileStat) -> dict[str, int]:
-        """Returns the stored ids of an inode that a user creates in a directory."""
         if self.shared_gid is not None:
             gid = self.groups(self.shared_gid)
         else:

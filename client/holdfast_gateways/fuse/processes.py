@@ -11,7 +11,6 @@ from contextvars import ContextVar
 from pathlib import Path
 
 CALLER: ContextVar[int] = ContextVar("caller", default=0)
-"""The thread whose request is being served."""
 _PF_EXITING, _PF_SIGNALED = 0x4, 0x400
 
 

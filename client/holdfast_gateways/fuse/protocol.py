@@ -10,7 +10,6 @@ from holdfast import errors
 from holdfast_kvstore.reasons import Reason
 
 ROOT = 1
-"""The kernel's number for the root of a mount."""
 NAME_BYTES_MAX = 255
 
 CAPABILITIES = (

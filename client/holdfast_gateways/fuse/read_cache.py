@@ -28,7 +28,6 @@ class _Block:
     fetch: Future[memoryview]
     """The read that delivers this block. Blocks that are fetched together share it."""
     start: int
-    """The block's offset within the fetched bytes."""
     nbytes: int
     streak: int = 0
     """How many consecutive blocks were read up to this one; 0 while it is unread."""
@@ -45,7 +44,6 @@ class ReadCache:
         self._fetchers = ThreadPoolExecutor(_FETCHERS, "holdfast-read-ahead")
 
     def read(self, content: Content, start: int, end: int) -> memoryview | bytes:
-        """Returns the bytes of a range, up to the end of the content."""
         end = min(end, content.info.size)
         if start >= end:
             return b""

@@ -14,7 +14,6 @@ from holdfast_gateways.fuse.tree import Node, Tree
 from holdfast_native import FuseRequest
 
 READERS = 16
-"""The number of threads that read requests from the kernel."""
 _WATCH_S = 0.01
 """How often a reader on standby checks whether it is needed."""
 _SHARED_S = 0.03

@@ -32,7 +32,6 @@ class Resets:
         self.on_retired: Callable[[Node], None] = lambda node: None
 
     def catch_up(self, position: int) -> None:
-        """Updates the tree for the reset at a position of the change log."""
         tree = self._tree
         with self._lock:
             if position <= tree.position:

@@ -106,7 +106,6 @@ class Tree:
         return ROOT if inode == self.root.entry.inode else self.aliases.get(inode, inode)
 
     def find(self, inode: int) -> Node | None:
-        """Returns the node of one of the volume's inodes."""
         node = self.nodes.get(self.number_of(inode))
         return None if node is None or node.is_retired else node
 
@@ -149,7 +148,6 @@ class Tree:
     # ------------------------------------------------------------------------ attributes
 
     def reference(self, entry: FileStat, since_s: float, name: Name) -> Node:
-        """Counts a lookup by the kernel, which has found `entry` under a name."""
         with self.lock:
             number = self.aliases.get(entry.inode, entry.inode)
             node = self.nodes.get(number)
@@ -218,7 +216,6 @@ class Tree:
     # ------------------------------------------------------------------------ names
 
     def child(self, name: Name) -> Node | None:
-        """Returns the inode that was last seen under a name."""
         children = name[0].children
         return None if children is None else children.get(name[1])
 

@@ -29,7 +29,6 @@ class Arrival(NamedTuple):
     place: int
     """The hash of topic and partition, because a name may be long."""
     producer: tuple[int, int]
-    """The producer's id and epoch."""
     sequence: int
     time_s: float
     starts_over: bool = False

@@ -73,7 +73,6 @@ class Connection(Stream):
         self._peer = peer
         self._session = Session(broker, peer.rpartition(":")[0])
         self._responses: list[asyncio.Task[None]] = []
-        """The requests in progress, in order."""
         self._reading: asyncio.Task[None] | None = None
 
     @property
@@ -94,7 +93,6 @@ class Connection(Stream):
             await asyncio.wait(tasks)
 
     def check_deadline(self, now_s: float) -> None:
-        """Closes the connection if the client has kept it waiting for too long."""
         if not self.is_idle and self.deadline_s < now_s + self._stall_s:
             self._allow(self._stall_s)
         if now_s > min(self._write_deadline_s, self.deadline_s):
@@ -166,7 +164,6 @@ class Connection(Stream):
             self.deadline_s = monotonic() + seconds
 
     def _admit(self, size: int, key: int, version: int) -> Api:
-        """Checks a frame before any memory is allocated for it."""
         if (api := APIS.get(key)) is None:
             raise MalformedError(f"API {key} is not supported, or the client does not speak Kafka")
         caller = self._session.caller
@@ -182,7 +179,6 @@ class Connection(Stream):
         return api
 
     async def _dispatch(self, exchange: _Exchange) -> None:
-        """Reads the rest of a frame, and starts its handler."""
         api, unread = exchange.api, exchange.size - _HEAD.size + 4
         size = min(exchange.size, api.bytes_max)
         items_max = min(_ITEMS_MAX, size // 2)
@@ -277,7 +273,6 @@ class Connection(Stream):
 
 
 def _frames(exchange: _Exchange, call: Call, response: Response | None) -> list[list[Buffer]]:
-    """Returns the pieces of the frame for each request of an exchange."""
 
     def encode(response: Response) -> list[Buffer]:
         response = {**response, "throttle_time": call.throttle_ms}

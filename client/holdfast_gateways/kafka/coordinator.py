@@ -60,7 +60,6 @@ class Coordinator:
             await asyncio.sleep(_TICK_S)
 
     def coordinates(self, tenant: str, name: str) -> bool:
-        """Returns whether this gateway may act on a group now."""
         return self._peers.is_mine(tenant, name) and self._peers.has_lease()
 
     def adopt(self, tenant: str, name: str, group: Group) -> None:

@@ -29,7 +29,6 @@ _GATHER_S_MAX = 30.0
 """The longest wait for `min_bytes` of records to accumulate."""
 _GATHER_PAUSE_S = 0.1
 _AHEAD_S = 1.0
-"""How long records that were read ahead are kept."""
 _PAUSE_FETCHES = 8
 """The number of fetches for which read-ahead pauses after its records went unused."""
 

@@ -41,7 +41,6 @@ class Client(NamedTuple):
     host: str
     scope: Scope
     new_member_id: str
-    """The id that the client gets if it is not a member yet."""
     can_skip_assignment: bool
 
 
@@ -264,7 +263,6 @@ class Group:
             member.heard_s, member.is_confirmed = now_s, False
 
     def dismiss(self, code: ErrorCode, now_s: float) -> None:
-        """Fails the requests that are waiting."""
         for member in self.members.values():
             member.respond({"error_code": code, "member_id": member.id}, now_s)
 

@@ -73,7 +73,6 @@ def to_batch(message_set: memoryview) -> memoryview:
 
 
 def _messages(data: memoryview) -> Iterator[tuple[str | None, Record]]:
-    """Yields the codec and the content of each message."""
     while data:
         _, length, crc, magic, attributes = _HEAD.unpack_from(data)
         if magic not in (0, 1) or attributes & CODEC_MASK >= CODECS.index("zstd"):

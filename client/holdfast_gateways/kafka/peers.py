@@ -16,13 +16,12 @@ from holdfast_proto import gateway_pb2 as pb
 
 CLUSTER_ID = "holdfast"
 _INTRODUCTION_S = 2 * INTERVAL_S
-"""Time for the other gateways to learn of a new one."""
+"""How long a new gateway waits for the other gateways to learn of it."""
 
 
 @dataclass(frozen=True, slots=True)
 class _View:
     gateways: dict[str, str] = field(default_factory=dict)
-    """The address of each gateway, by its instance id."""
     valid_from_s: float = math.inf
     valid_until_s: float = -math.inf
 
@@ -103,7 +102,6 @@ class Peers(Announcer):
         return is_valid and not self.is_stopping
 
     def awaits_lease(self) -> bool:
-        """Whether this gateway has no lease, and is trying to get one."""
         return not self.has_lease() and not self.is_stopping
 
 

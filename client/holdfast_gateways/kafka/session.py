@@ -40,7 +40,8 @@ _FLUSH_ITEMS = 512
 _THROTTLE_MS = 250
 _ITEMS_S_MAX = 20.0
 _RECHECK_S = 5.0
-"""How long the check of a group is cached, and so how long a revoked key can send heartbeats."""
+"""How long a key's permission to use a group is cached. A revoked key can therefore send heartbeats
+for this long."""
 
 
 @dataclass(slots=True)
@@ -143,7 +144,6 @@ class Session:
         self.awaits_token = False
         """Whether the next frame is a bare SASL token, as after version 0 of SaslHandshake."""
         self.is_ending = False
-        """Whether the connection is closed after the next response."""
         self.scope: Scope = ()
         """The topics that the key may read. It is empty until `check_group` has been called."""
         self._checked_group = ("", 0.0)
@@ -174,7 +174,6 @@ class Call:
         self.version = version
         self.client_id = client_id
         self.memory = Reservation(self.broker.responses, self.tenant)
-        """The memory that is reserved for the response."""
         self.code = ErrorCode.none
         """The first error in the response."""
         self.throttle_ms = 0
@@ -182,7 +181,6 @@ class Call:
         self._retriable = retriable
 
     async def run(self, action: Callable[[Cluster], Result]) -> Result:
-        """Calls the cluster with the caller's key."""
         return await self.broker.backend.call(self.session.caller, action)
 
     async def attempt_each(

@@ -30,7 +30,6 @@ class CallSlots:
         self._changed = Condition()
 
     def try_take(self, tenant: str) -> bool:
-        """Takes a slot if the tenant may have one more."""
         with self._changed:
             held, free = self._held[tenant], self._free
             if (

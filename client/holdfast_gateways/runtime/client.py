@@ -36,7 +36,6 @@ class Handles(Generic[Handle]):
         self._is_stale = is_stale
         self._monotonic_s = monotonic_s
         self._handles: LruCache[str, tuple[Handle, float]] = LruCache(_HANDLES_MAX)
-        """Each handle, and the time at which it is due to be reopened."""
 
     def run(self, name: str, action: Callable[[Handle], Result]) -> Result:
         """Calls `action` with the handle of `name`, and with a fresh one if that was stale."""
@@ -50,7 +49,6 @@ class Handles(Generic[Handle]):
         return action(self.open(name))
 
     async def run_async(self, name: str, action: Callable[[Handle], Awaitable[Result]]) -> Result:
-        """As `run`, for an asynchronous action."""
         handle, due_s = self._handles.get(name) or (None, 0.0)
         if handle is not None and self._monotonic_s() >= due_s:
             handle = await on_loop(lambda: self._cached(name))

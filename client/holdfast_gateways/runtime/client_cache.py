@@ -25,7 +25,6 @@ SWEEP_S = 5.0
 @dataclass(eq=False, slots=True)
 class _Entry:
     name: tuple[str, str] = field(repr=False)
-    """The tenant and the key."""
     client: Client
     users: int = 0
     used_at_s: float = 0.0

@@ -8,7 +8,7 @@ from email.utils import formatdate, parsedate_to_datetime
 from functools import lru_cache
 
 _TIME_S_MAX = 253_402_300_799
-"""The end of the year 9999. Other protocols can give a file any time."""
+"""The latest time that can be formatted, the end of 9999. Other protocols can set later ones."""
 
 
 @lru_cache(maxsize=1024)

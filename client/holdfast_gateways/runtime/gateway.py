@@ -94,7 +94,6 @@ class Gateway(ABC):
         self.running.callback(self.jobs.start(job).stop, stop_s)
 
     def run_server(self, server: SocketServer) -> str:
-        """Starts a server, which `stop` will stop, and returns its address."""
         address = server.start(shares_port=self.config.workers > 1)
         self.running.callback(server.stop)
         self._servers.append(server)

@@ -85,7 +85,6 @@ class HttpGateway(Gateway):
 
     @cached_property
     def token_exchange(self) -> TokenExchange:
-        """Gets the keys of roles, for callers that bring an OIDC token."""
         upstream = self.upstream
         exchange = TokenExchange(
             upstream.address,

@@ -62,7 +62,8 @@ _LOG = structlog.get_logger("gateway")
 def is_fault(error: BaseException) -> bool:
     """Returns whether the gateway or the cluster, and not the caller, is to blame for an error.
 
-    A worker that dies in a call is no fault: the tenant's own limit or file is the likely cause.
+    A worker's death during a call does not count, because the likely cause is the tenant's own file
+    or memory limit.
     """
     kinds = Corrupt | DeadlineExceeded | Internal | OutcomeUnknown | Unavailable
     if not isinstance(error, kinds) or isinstance(error, Busy):

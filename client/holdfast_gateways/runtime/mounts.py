@@ -24,7 +24,6 @@ class Mount(NamedTuple):
     parent: bytes
     device: bytes
     root: bytes
-    """The path within the file system."""
     point: bytes
     options: bytes
     kind: bytes

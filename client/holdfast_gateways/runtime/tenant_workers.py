@@ -128,7 +128,6 @@ class TenantWorkers:
         self._watching: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Loads the workers' libraries in the background."""
         preload(self._modules)
 
     def stop(self) -> None:

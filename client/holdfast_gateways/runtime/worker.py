@@ -53,7 +53,6 @@ class Worker:
         their_scrapes.close()
         self.name = ""
         self.values: Values = {}
-        """The worker's metrics, as of its last reply."""
         self.silent_checks = 0
         self._is_asked = True
 
@@ -83,7 +82,6 @@ class Worker:
         self._send(_STOP)
 
     def kill(self) -> None:
-        """Kills the process, which also closes its listening socket."""
         self.process.kill()
         self.process.join(_KILL_S)
         self.close()

@@ -52,7 +52,6 @@ class Call:
         return Body(self.request, self._identity.chunk_verifier)
 
     async def xml(self, root: str) -> xml_reader.Node:
-        """Reads and verifies the body, and returns its root element."""
         if (size := self.body.declared_size) is None or size > _UNAUTHORIZED_XML_BYTES_MAX:
             await self.on_volume(lambda _: None)
         data = await self.body.read_all(xml_reader.XML_BYTES_MAX)
@@ -71,7 +70,6 @@ class Call:
         return await on_loop(lambda: self._client.volumes.run(self.bucket, action))
 
     def on_objects(self, action: Callable[[Objects], Awaitable[Result]]) -> Awaitable[Result]:
-        """As `on_volume`, for the calls of `objects.aio`."""
         return self._client.volumes.run_async(self.bucket, lambda it: action(self.objects(it)))
 
     def objects(self, volume: Volume) -> Objects:
@@ -79,7 +77,6 @@ class Call:
         return volume.objects if self.is_anonymous else volume.objects.following_links
 
     async def get_property(self, name: str) -> str:
-        """Returns a property of the bucket, or "" if it is not set."""
         settings = await self.on_volume(lambda volume: volume.objects.settings())
         return settings.properties.get(name, "")
 
@@ -88,6 +85,5 @@ class Call:
         await self.on_volume(lambda volume: volume.objects.configure(properties={name: value}))
 
     def keep(self, opened: Opened) -> Opened:
-        """Keeps a file open until the end of the call."""
         self.held.enter_context(opened)
         return opened

@@ -47,7 +47,6 @@ class S3Gateway(HttpGateway):
         return super().listen()
 
     def common_headers(self) -> dict[str, str]:
-        """Returns the header with a new request id."""
         return {_REQUEST_ID: f"{next(self._ids):016X}"}
 
     def is_health_check(self, exchange: Exchange) -> bool:

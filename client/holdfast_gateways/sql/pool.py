@@ -101,7 +101,6 @@ class _Worker(TenantProcess):
         )
 
     def kill_for(self, reason: HoldfastError) -> None:
-        """Ends a busy worker. Its call raises `reason`."""
         self.killed_for = reason
         self.process.kill()
 
@@ -145,7 +144,6 @@ class WorkerPool:
     def run(
         self, job: Job, requests: Iterator[bytes], is_active: Callable[[], bool]
     ) -> Generator[bytes, None, int]:
-        """Yields the replies to a call, and returns the number of bytes scanned."""
         call = _Call(requests, is_active)
         while True:
             try:

@@ -67,7 +67,6 @@ class Job:
     tenant: str
     key: str = field(repr=False)
     host: str
-    """The caller's IP address."""
     volume: str
     """The default volume. With `namespace`, it completes table names that are not qualified."""
     namespace: str

@@ -51,8 +51,6 @@ such files are after compression, rewriting them would gain nothing."""
 
 @dataclass(slots=True)
 class _Changes:
-    """The manifests of the new snapshot, and those that they replace."""
-
     replaced: set[m.ManifestFile] = field(default_factory=set)
     written: list[m.ManifestFile] = field(default_factory=list)
     dropped_deletes: list[m.DataFile] = field(default_factory=list)

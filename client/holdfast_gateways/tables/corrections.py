@@ -258,7 +258,7 @@ def _zeros(kind: pa.DataType, length: int, is_null: pa.Array | None = None) -> p
 
 
 def _truncate(self: TruncateTransform[Any], source: IcebergType) -> Callable[[Any], Any]:
-    """Makes the truncate transform accept large binary, as which pyiceberg reads binary columns."""
+    """Lets the truncate transform take large binary, pyiceberg's type for binary columns."""
     truncate = _TRUNCATE(self, source)
     return lambda it: truncate(it.cast(pa.binary()) if it.type == pa.large_binary() else it)
 

@@ -18,7 +18,7 @@ from holdfast.errors import InvalidArgument
 from holdfast_gateways.tables.corrections import write_files
 
 _BOUND_BYTES_MAX = 4096
-"""Arrow writes no bounds for a row group with a longer value."""
+"""The longest value with which Arrow still writes the bounds of a row group."""
 _TEXTS = (pa.string(), pa.large_string(), pa.binary(), pa.large_binary())
 _PATH_VALUE_BYTES_MAX = 64
 """The longest partition value in a path. Escaping can triple it, and a path has 1,024 bytes."""

@@ -71,7 +71,6 @@ class FileChange:
         return small if is_enabled and len(small) >= least else set()
 
     def write(self, is_append: bool, is_blind: bool) -> Snapshot:
-        """Writes the manifests and their list."""
         metadata, spec_id = self._metadata, self._metadata.default_spec_id
         manifests = self.writer.manifests(
             spec_id, self._rewritten.pop(spec_id, ()), self._added, self.gone

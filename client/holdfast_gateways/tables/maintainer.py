@@ -74,7 +74,6 @@ class Maintainer(Job):
         """The pending tasks by tenant and table. The tenant that has waited longest comes first."""
 
     def note(self, tenant: str, key: str, table: TablePath) -> None:
-        """Schedules a pass over a table to which `key` has committed."""
         due_s = time.monotonic() + self.limits.delay_s
         with self._lock:
             tasks = self._tasks.setdefault(tenant, {})

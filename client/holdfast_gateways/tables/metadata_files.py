@@ -19,7 +19,8 @@ METADATA_BYTES_MAX = 16 << 20
 METADATA_SUFFIXES = (".metadata.json", ".metadata.json.gz")
 _REMEMBERED_BYTES_MAX = 2 << 20
 _RECENT: deque[tuple[bytes, TableMetadata]] = deque(maxlen=4)
-"""A cache of parsed metadata. Its key is the whole file, so a caller must be able to read that."""
+"""A cache of parsed metadata. Its key is the file's whole content, so a caller gets a cached result
+only after reading the file with its own access key."""
 _LOG = structlog.get_logger("gateway")
 
 
@@ -38,7 +39,8 @@ def read_metadata(volume: Volume, path: str) -> TableMetadata:
 
 
 def encoded(new: TableMetadata, base: TableMetadata | None) -> tuple[bytes, TableMetadata]:
-    """Returns the file for `new`, within the size limit, and its parse. Raises InvalidArgument."""
+    """Encodes `new` as a metadata file within the size limit. Returns the content, and the metadata
+    that it holds. Raises InvalidArgument."""
     content = new.model_dump_json().encode()
     may_expire = properties.flag(new, properties.GC_ENABLED, True)
     if len(content) > METADATA_BYTES_MAX and may_expire:
@@ -54,7 +56,8 @@ def encoded(new: TableMetadata, base: TableMetadata | None) -> tuple[bytes, Tabl
         raise InvalidArgument(
             f"the new metadata is larger than {METADATA_BYTES_MAX} bytes: {advice}"
         )
-    # Parse the result, so that no unloadable table is stored. Skip the snapshots of `base`.
+    # Parse the result, so that a table that cannot be loaded is never stored. The snapshots that
+    # come from `base` were parsed before, and are skipped.
     loaded = set(map(id, base.snapshots if base else ()))
     added = [it for it in new.snapshots if id(it) not in loaded]
     rest = new.model_copy(update={"snapshots": added, "snapshot_log": []})

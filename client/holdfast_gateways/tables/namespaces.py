@@ -90,7 +90,8 @@ class Namespaces(BaseCatalog):
         return self._children(levels, entries.POINTER_SUFFIX)
 
     def visible_tables(self, name: Identifier) -> Iterator[Identifier]:
-        """Yields the tables below the highest namespace around `name` that the key can list."""
+        """Finds the outermost namespace above `name` that the key may list, and yields all the
+        tables below it."""
         for depth in range(len(name)):
             with suppress(PermissionDenied):
                 pending = self.list_namespaces(name[:depth])

@@ -139,7 +139,8 @@ def _check_unshared(state: TableState, files: list[Entry]) -> None:
 def _in_volume_snapshots(
     volume: Volume, name: Identifier, state: TableState
 ) -> Iterator[TableState]:
-    """Yields the table's versions in volume snapshots, whose files engines read in this volume."""
+    """Yields the table's versions in snapshots of the volume. Their files must be kept, because the
+    locations in their metadata point into the live volume."""
     for frozen in map(Warehouse, volume.open_snapshots()):
         with suppress(NoSuchTableError):
             if (old := frozen.state_of(name)).metadata.table_uuid == state.metadata.table_uuid:

@@ -18,7 +18,8 @@ from holdfast_gateways.tables.table_state import TableState
 _GENERATED_NAME = re.compile(
     r"(?!part-).*[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}.*\.(parquet|orc|avro|json|stats|puffin)"
 )
-"""Matches names from Iceberg's writers, which have a UUID. "part-" marks plain Spark's files."""
+"""Matches the file names of Iceberg's writers, which contain a UUID. Names that start with "part-"
+have one too, but Spark writes them without Iceberg."""
 
 
 class OwnFiles(VolumeFileIO):
@@ -37,7 +38,6 @@ class OwnFiles(VolumeFileIO):
         )
 
     def is_in_folders(self, path: str) -> bool:
-        """Returns whether a path lies where the table's writers put their files."""
         return path.startswith(self._folders)
 
     def owns(self, location: str) -> bool:

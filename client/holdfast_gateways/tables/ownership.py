@@ -112,7 +112,6 @@ class Neighbors:
 
 
 def _files_of(state: TableState) -> Iterator[str]:
-    """Yields the paths of the table's files that are in the volume."""
     metadata, io = state.metadata, state.io
     locations = {state.metadata_location, *(one.metadata_file for one in metadata.metadata_log)}
     locations |= {one.statistics_path for one in metadata.statistics}

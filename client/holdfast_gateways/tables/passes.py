@@ -52,7 +52,6 @@ class PassRunner:
     def run(
         self, tenant: str, key: str, argument: object, is_stopping: Callable[[], bool]
     ) -> Outcome:
-        """Returns the outcome of a pass with a tenant's key."""
         outcome = None
         try:
             worker = self._worker
@@ -79,12 +78,10 @@ class PassRunner:
         return outcome
 
     def close_if_idle(self) -> None:
-        """Ends the process if it has had no pass for a while."""
         if time.monotonic() >= self._idle_end_s:
             self.close()
 
     def close(self) -> None:
-        """Ends the process. The next pass starts another."""
         if self._worker is not None:
             self._worker.close()
             self._worker.process.has_exited(1)
@@ -101,7 +98,6 @@ class TenantProcess(WorkerProcess):
             super().__init__(work, theirs.fileno(), modules)
 
     def close(self) -> None:
-        """Kills the process, and closes the connection."""
         self.process.kill()
         self.connection.close()
 

@@ -27,7 +27,8 @@ ORPHAN_AGE_MS = "holdfast.maintenance.orphan-age-ms"
 
 DAY_MS = 86_400_000
 _OF_NEW_TABLES = {"write.parquet.compression-codec": "zstd", SNAPSHOT_AGE_MS: str(5 * DAY_MS)}
-"""Iceberg's defaults, stored only in new tables, so that other tables keep their whole history."""
+"""Iceberg's default properties, which are stored when a table is created. A table that lacks them
+keeps its whole history."""
 _SNAPSHOTS_OF_NEW_TABLES = 1000
 _RESERVED = {
     "format-version",
@@ -78,7 +79,8 @@ def of_new_table(wanted: Mapping[str, str], schema: Schema) -> dict[str, str]:
         if column != name and column not in schema.column_names:
             raise InvalidArgument(f"the table property {name} names no column of the table")
     version = {"format-version": wanted.get("format-version", "2")}
-    # A table that asks for a retention time gets no default count, which could shorten it.
+    # A table with its own retention time gets no default limit on the number of snapshots, because
+    # that limit could expire them earlier.
     count = {} if SNAPSHOT_AGE_MS in wanted else {SNAPSHOTS_MAX: str(_SNAPSHOTS_OF_NEW_TABLES)}
     return _OF_NEW_TABLES | count | storable(wanted, {}) | version
 
@@ -121,7 +123,8 @@ def folder_of(metadata: TableMetadata, io: VolumeFileIO, kind: str) -> str:
 
 
 def may_have_outside_files(metadata: TableMetadata) -> bool:
-    """Returns whether files were added in place, which sets a name mapping, or put elsewhere."""
+    """Returns whether the table may have files outside its location. The signs are a custom write
+    path, or the name mapping that is set when existing files are added."""
     signs = {"schema.name-mapping.default", "write.data.path", "write.metadata.path"}
     return not signs.isdisjoint(metadata.properties)
 

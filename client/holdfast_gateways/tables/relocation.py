@@ -44,7 +44,6 @@ class Relocation:
         self._copied: set[str] = set()
 
     def run(self, metadata: TableMetadata) -> TableMetadata:
-        """Writes the files, and returns the metadata that names them."""
         snapshots = [
             it.model_copy(update={"manifest_list": self._avro(it.manifest_list, self._in_list)[0]})
             for it in metadata.snapshots

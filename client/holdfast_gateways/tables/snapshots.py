@@ -85,7 +85,6 @@ class SnapshotWriter:
         return self.with_manifests(Snapshot.model_validate(snapshot), manifests)
 
     def with_manifests(self, snapshot: Snapshot, manifests: Sequence[m.ManifestFile]) -> Snapshot:
-        """Returns a snapshot with a new manifest list."""
         location = self._new_location(f"snap-{snapshot.snapshot_id}-0-{uuid.uuid4()}.avro")
         version, file = self._metadata.format_version, self._io.new_output(location)
         ids = snapshot.snapshot_id, snapshot.parent_snapshot_id, snapshot.sequence_number

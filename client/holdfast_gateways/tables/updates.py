@@ -133,7 +133,7 @@ def _renumbered(base: TableMetadata, updates: Iterable[Any]) -> Iterator[Any]:
 
 
 def _tolerant(base: TableMetadata, updates: Iterable[Any]) -> Iterator[u.TableUpdate]:
-    """Leaves out the removal of what another writer has removed already."""
+    """Skips the updates that remove something which another writer has already removed."""
     properties = set(base.properties)
     snapshots = {snapshot.snapshot_id for snapshot in base.snapshots}
     statistics = {file.snapshot_id for file in base.statistics}

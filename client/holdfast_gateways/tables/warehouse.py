@@ -60,7 +60,8 @@ from holdfast_gateways.tables.updates import check_requirements, updated
 from holdfast_gateways.tables.yielding import Rebase
 
 _BUSY_SNAPSHOTS = 100
-"""Above this many snapshots, old metadata files are too large to wait for orphan removal."""
+"""A table with more snapshots than this has large metadata files. Its commits delete the old ones,
+instead of leaving them to orphan removal."""
 _NOT_APPLIED = (*ownership.UNREADABLE, ConditionFailed, QuotaExceeded, AlreadyExists)
 _LOG = structlog.get_logger("gateway")
 
@@ -133,7 +134,8 @@ class Warehouse(Namespaces):
     ) -> TableState:
         """Applies all updates or none. Raises CommitFailedException if a requirement fails.
 
-        Background compactions yield to the commit, unless it is an append that its client retries.
+        A background compaction that conflicts with the commit is undone; see `yielding`. That is
+        not needed for an append if `retries_appends` says that the client will retry it.
         """
         if any(isinstance(one, AssertCreate) for one in required):
             check_requirements(None, required)
@@ -365,7 +367,8 @@ class Warehouse(Namespaces):
 
 
 def _logged(metadata: TableMetadata, table: TableState) -> set[str]:
-    """Returns the table's own metadata files in a log, which a client can fill with any path."""
+    """Returns the files in the metadata log that are metadata files in the table's directory. Other
+    entries are ignored, because a client can put any path into the log."""
     paths = set()
     for entry in metadata.metadata_log:
         with suppress(InvalidArgument):

@@ -32,8 +32,8 @@ IN_BACKGROUND = "holdfast.background"
 """The summary key that marks a snapshot as made by background maintenance."""
 _INVERSE_OF = "holdfast.inverse-of"
 _SOURCE = "source-snapshot-id"
-"""The summary key that names a snapshot's source. Java's expiry does not delete the files that a
-snapshot has removed while a later snapshot names it there."""
+"""The summary key that names a snapshot's source. When Java expires a snapshot that a later one
+names under this key, it does not delete the files that the expired snapshot removed."""
 _PAUSE_S = 15
 _PAUSE_FACTOR = 4
 _PAUSE_STEPS_MAX = 7
@@ -55,7 +55,8 @@ class Rebase:
         self._line: list[Snapshot] = []
         """The unseen compactions, the newest first, and then the snapshot that the writer knows."""
         self.required = required
-        """The requirements that remain to be checked, without one on `main` that is rebased."""
+        """The requirements to check. If the commit is rebased, they omit the one on `main`'s
+        head."""
         is_append = self._added and {*map(operation_of, self._added)} == {Operation.APPEND}
         if is_append and retries_appends:
             return
@@ -97,7 +98,6 @@ class Rebase:
         return updates
 
     def discard(self) -> None:
-        """Deletes the files that `updates` has written."""
         for writer in self._writers:
             writer.discard()
 
@@ -154,7 +154,7 @@ class Rebase:
 
 
 def pause_s(metadata: TableMetadata) -> float:
-    """Returns the seconds for which compaction still pauses after it was undone by inverses."""
+    """Returns how many more seconds compaction must pause because earlier ones were undone."""
     inverses: dict[str, Snapshot] = {}
 
     def has_not_lasted(snapshot: Snapshot) -> bool:

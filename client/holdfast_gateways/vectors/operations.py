@@ -23,11 +23,13 @@ _NEW_BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 _TYPES = {str: "a string", int: "an integer", bool: "a boolean", list: "a list", dict: "an object"}
 _UNSUPPORTED = ("tags", "kmsKeyArn")
 _MADE_FOR_VECTORS = {"created-by": "CreateVectorBucket"}
-"""The metadata of a bucket's directory if its volume was created, and is to be deleted, with it."""
+"""Marks the directory of a bucket whose volume was created for it. Deleting such a bucket also
+deletes the volume."""
 _PAGE_NUMBERS_MAX = 1 << 20
 _LARGE_BODY_BYTES = 1 << 20
 _PARSING_LARGE_BODY = Lock()
-"""Serializes the parsing of large bodies, which precedes authorization and grows them 25-fold."""
+"""Lets only one large body be parsed at a time. Parsing can take 25 times a body's size, and
+happens before the request is authorized."""
 
 
 class Fields:
@@ -68,7 +70,6 @@ class Fields:
         return self.by_metadata_key("textSearchConfigurations", "language", None)
 
     def floats(self, name: str) -> list[float]:
-        """Returns a vector."""
         numbers: list[float] = Fields(self.get(name, dict)).get("float32", list)
         if not set(map(type, numbers)) <= {int, float}:
             raise InvalidArgument(f"{name} must contain only numbers, and no NaN or infinity")
@@ -91,11 +92,9 @@ class Call(Fields):
         return f"arn:aws:s3vectors:{self._region}:000000000000:bucket/{path}"
 
     def bucket(self) -> str:
-        """Returns the name of the bucket."""
         return self._names("vectorBucketArn", "vectorBucketName")[0]
 
     def index(self) -> list[str]:
-        """Returns the names of the bucket and the index."""
         return self._names("indexArn", "vectorBucketName", "indexName")
 
     def _names(self, arn_field: str, *fields: str) -> list[str]:
@@ -108,11 +107,9 @@ class Call(Fields):
         return names
 
     def on_index(self, action: Callable[[VectorIndex], Result]) -> Result:
-        """Calls `action` with the index."""
         return self.client.vector_indexes.run("/".join(self.index()), action)
 
     def returned(self) -> Json:
-        """Returns which fields of vectors the caller wants, as arguments."""
         return {
             "with_data": self.get("returnData", bool, False),
             "with_metadata": self.get("returnMetadata", bool, False),
@@ -349,7 +346,7 @@ OPERATIONS: dict[str, Callable[[Call], Json]] = {
 
 
 def handle(client: Client, facts: Json, body: bytes) -> tuple[Json, bytes]:
-    """Runs a request in a worker process. One large body at a time awaits its authorization."""
+    """Runs a request in a worker. Large bodies are parsed and authorized one at a time."""
     if len(body) <= _LARGE_BODY_BYTES:
         call = Call(body, client, facts["region"])
     else:

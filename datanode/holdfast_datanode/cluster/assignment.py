@@ -22,9 +22,9 @@ class Source:
     """A previous owner from which this node backfills some groups."""
 
     peer: int
-    """The node id of the previous owner."""
     place: int = 0
-    """This node's replica index in those groups. It stores blocks with more replicas than that."""
+    """This node's replica index in those groups, from 0. The node stores only the blocks of spaces
+    that have more replicas than this number."""
     owners: int = 0
     """The stripe width (K + M) of the erasure-coded blocks to move, or 0 for mirrored blocks."""
 
@@ -44,7 +44,6 @@ class Assignment:
     moves: dict[Source, frozenset[int]] = field(default_factory=dict)
     """The groups of `pending`, by the previous owner that may still hold their blocks."""
     peers: dict[int, Node] = field(default_factory=dict)
-    """The nodes that `moves` names."""
     entered: bytes = b""
     """The bitmap of the groups in `pending` that this node did not own before."""
     groups_first: int = 0
@@ -87,8 +86,9 @@ def assignment_of(
     pending = np.flatnonzero(moving_in).tolist()
     entered = moving_in & ~was_mine
     if map_.durable:
-        # Durable writes since this node became an owner must survive its restart. Dropping is not
-        # needed, as blocks that were deleted meanwhile have tombstones on other nodes.
+        # In a durable cluster, report no group as newly entered, so that a restart drops none. That
+        # would lose the durable writes since this node became an owner. Old blocks do no harm,
+        # because those that were deleted meanwhile have tombstones on other nodes.
         entered[:] = False
     moves = _moves(map_, slot, pending, mine.argmax(axis=1), cut_owners)
     return Assignment(

@@ -26,11 +26,11 @@ class CacheUpdates:
     def __init__(self, now_s: float) -> None:
         self._started_s = self._measured_s = now_s
         self._counters: dict[Owner, Mapping[str, Any]] = {}
-        """The native node's counters at `_measured_s`."""
         self._recent = RecentCounts()
         self._unsent = RecentCounts()
         self._term = 0
-        """The Raft term of the leader that has all counts but `_unsent` and `_update`, or 0."""
+        """The Raft term of the leader that this node reports to, or 0. That leader has received all
+        counts except those in `_unsent` and `_update`."""
         self._update: pb.CacheUpdate | None = None
 
     def next(self, stats: Mapping[str, Any], nodes: int, now_s: float) -> pb.CacheUpdate | None:

@@ -25,8 +25,9 @@ _PEER_DEADLINE_MS = 250
 class CatchUp:
     """Asks the other owners of this node's groups for the deletes that it has missed.
 
-    Later surveys apply whatever misses the deadline. Until then, a deleted cache block may still be
-    read here. A deleted durable block cannot be, because readers compare stamps.
+    Deletes that miss the deadline are applied later by background repair. Until then, a deleted
+    cache block may still be read here. A deleted durable block cannot be, because readers compare
+    stamps.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Describes a survey of durable spaces to the native node."""
+"""Prepares a survey, which compares this node's durable records with those of other nodes."""
 
 from __future__ import annotations
 

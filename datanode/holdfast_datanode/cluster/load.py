@@ -67,7 +67,7 @@ def _durable_load(stats: Mapping[str, Any]) -> dict[str, int]:
     capacity_bytes = stats.get("flash_durable_capacity_bytes", 0)
     if not capacity_bytes:
         return {}
-    # A block passes through one extent of the arena on its way to and from flash.
+    # A durable block must also fit into one arena extent, as it passes through memory.
     extent_bytes = stats["capacity_bytes"] // stats["extents"]
     return {
         "durable_used_bytes": stats["flash_durable_used_bytes"],

@@ -71,7 +71,6 @@ class Description:
     weight: int
     capacity_bytes: int
     takes_durable: Callable[[], bool] = lambda: False
-    """Returns whether the node's flash currently accepts durable blocks."""
 
 
 def _foreign_flash(own: Identity, found: Identity) -> FailedPrecondition:
@@ -143,7 +142,6 @@ class Membership:
         """The number of upcoming heartbeats that may omit the usage of tenants and spaces."""
         self._accepts_deltas = True
         self.joined = meta_pb2.JoinReply()
-        """The reply to the last join."""
         self._on_heard: OnHeard = lambda *_: None
         self._denials = Denials(list)
 
@@ -266,7 +264,6 @@ class Membership:
             thread.start()
 
     def stop(self, timeout_s: float) -> None:
-        """Ends both threads."""
         self._stopping.set()
         self._beat.set()
         self._end_watch()
@@ -293,7 +290,6 @@ class Membership:
         self._metadata.moves_done(request, self._deadline_ms)
 
     def _sender(self) -> dict[str, Any]:
-        """Returns the fields that identify this node in a request."""
         assert self.identity is not None and self._description is not None
         return {"id": self.identity.node, "incarnation": self._description.incarnation}
 
@@ -338,7 +334,8 @@ class Membership:
                 due_s = self._monotonic_s()
 
     def _tell_epoch(self, view: View) -> None:
-        """Reports a new epoch at once, as a cluster's start waits until every node has it."""
+        """Sends a heartbeat at once for a new epoch. A starting cluster waits until every node has
+        reported the epoch."""
         is_small = view.map is None or len(view.map.nodes) <= _PROMPT_NODES_MAX
         if view.epoch != self._epoch_told and is_small:
             self._beat.set()

@@ -89,19 +89,15 @@ class MembershipClient:
         return self._call("Heartbeat", pb.HeartbeatReply, request, deadline_ms)
 
     def leave(self, request: pb.LeaveRequest, deadline_ms: int) -> pb.LeaveReply:
-        """Notifies the cluster that this node is stopping."""
         return self._call("Leave", pb.LeaveReply, request, deadline_ms)
 
     def moves_done(self, request: pb.MovesDoneRequest, deadline_ms: int) -> pb.MovesDoneReply:
-        """Reports groups whose blocks this node has taken over."""
         return self._call("MovesDone", pb.MovesDoneReply, request, deadline_ms)
 
     def report_knowledge(self, request: NodeKnowledge, deadline_ms: int) -> RecoveryRecord:
-        """Sends a restored cluster the metadata that this node last received."""
         return self._call("ReportKnowledge", RecoveryRecord, request, deadline_ms)
 
     def peer_ticket(self, request: pb.PeerTicketRequest, deadline_ms: int) -> pb.Ticket:
-        """Returns a ticket for reading on other data nodes."""
         return self._call("PeerTicket", pb.Ticket, request, deadline_ms)
 
     def watch(

@@ -9,7 +9,7 @@ from holdfast_proto import meta_pb2
 
 
 class MissedWrites:
-    """Counts the writes that skipped a live node because they ended at their quorum.
+    """Counts the durable writes that a live node has missed because the writer stopped at quorum.
 
     Args:
         take: Returns, by node, the missed writes that writers have reported since the last call.
@@ -24,7 +24,6 @@ class MissedWrites:
         """The value of `counted` at the start of the last survey that repair completed."""
 
     def of_others(self) -> Mapping[int, int]:
-        """Returns the missed writes of other nodes, for the next heartbeat."""
         self._unsent.update(self._take())
         return self._unsent
 

@@ -21,9 +21,10 @@ _RETRY_S = 2.0
 
 
 class OldImage:
-    """Purges an old flash image. The node neither heartbeats nor serves until that is done.
+    """Drops deleted blocks from an old flash image, before the node sends heartbeats or serves.
 
-    The chunks of files and topics all stay. Nobody reads a deleted one, and the scan removes it.
+    Chunks of files and topics are not checked. Nothing refers to a deleted chunk, so it is never
+    read, and the scan for unused chunks removes it later.
     """
 
     def __init__(

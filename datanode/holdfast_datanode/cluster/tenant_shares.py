@@ -28,7 +28,7 @@ class TenantShares:
         self._monotonic_s = monotonic_s
         self._lock = threading.Lock()
         self._settings: dict[int, pb.TenantQos] = {}
-        """The QoS settings of the tenants that have, or once had, other than the defaults."""
+        """The QoS settings of the tenants whose settings differ from the defaults, or once did."""
         self._tenants: set[int] = set()
         self._deleted: set[int] = set()
         self._applied: dict[int, tuple[int, int, int]] = {}

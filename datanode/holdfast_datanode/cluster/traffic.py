@@ -30,7 +30,6 @@ class TrafficMeter:
     def measure(
         self, stats: Mapping[str, Any], now_s: float
     ) -> tuple[pb.Traffic, list[pb.Traffic]]:
-        """Returns the traffic of the node, and that of its busiest tenants."""
         node, tenants = node_counters(stats), stats.get("tenant_traffic", {})
         self._samples.append((now_s, node, tenants))
         while len(self._samples) > 1 and self._samples[1][0] <= now_s - WINDOW_S:
@@ -86,7 +85,6 @@ class Denials:
         self._report: list[audit_pb2.Refusal] = []
 
     def report(self, stats: Mapping[str, Any]) -> list[audit_pb2.Refusal]:
-        """Returns the denials for the next heartbeat."""
         if not self._report and stats.get("access_denied", 0) != self._denied:
             self._denied = stats["access_denied"]
             self._report = [
@@ -104,5 +102,4 @@ class Denials:
         return self._report
 
     def delivered(self) -> None:
-        """Notes that the cluster has taken the last report."""
         self._report = []

@@ -21,7 +21,7 @@ class SyncState(IntEnum):
     """How up to date a node's durable records are. The values are those of the block protocol."""
 
     RECOVERING = 0
-    """The flash is new, and the old one's records have not all been rebuilt."""
+    """The flash was replaced, and not all records of the previous flash have been rebuilt yet."""
     BEHIND = 1
     """The node has everything that it acknowledged, but may have missed writes."""
     CURRENT = 2
@@ -75,7 +75,8 @@ class Trust:
         self.lapses = 0
         """How often the node lease has ended before it was renewed."""
         self.needed_epoch = math.inf
-        """Repair and rebuilding must cover every group under a map of at least this epoch."""
+        """The node has caught up once every group is repaired under a map of at least this
+        epoch."""
         if recovered_file and (is_old_image or (is_incomplete and not recovered_file.exists())):
             write_durably(recovered_file, b"0\n")  # No flash store has this incarnation.
         if not is_new and self._has_new_flash():

@@ -29,7 +29,8 @@ from holdfast_proto.recovery_pb2 import NodeKnowledge, ReportedPool
 
 _parse = lru_cache(maxsize=512)(Redundancy.parse)
 _WRAPS = 2
-"""A drop makes two passes. The first may be partial, as the release worker shares the cursor."""
+"""The passes over the index for dropping groups. The first may start in the middle, because the
+release worker uses the same cursor."""
 _log = structlog.get_logger(__name__)
 _DROPPED_POOLS_MAX = 4096
 _NUMBERS_SKIPPED_MAX = 4_096
@@ -69,7 +70,6 @@ class Spaces:
 
     @cached_property
     def number_max(self) -> int:
-        """The highest number of a space; 0 without spaces."""
         return max(self.redundancies, default=0)
 
     @cached_property
@@ -202,7 +202,6 @@ class View:
         self.knowledge: NodeKnowledge | None = None
         """The state to report to a restored cluster. It is replaced, never modified in place."""
         self.node = node
-        """This node's id."""
         self._serving = serving
         self._left_behind = LeftBehind(serving, restored=restored)
         self._lock = threading.Lock()
@@ -232,7 +231,6 @@ class View:
         self._accepts_tickets = False
 
     def accept_tickets(self) -> None:
-        """Installs the ticket keys that `withhold_ticket_keys` has held back."""
         with self._lock:
             self._accepts_tickets = True
             self._serving.set_ticket_keys(self._ticket_keys)
@@ -254,12 +252,10 @@ class View:
 
     @property
     def cut(self) -> Mapping[int, int]:
-        """The number of data shards of each erasure-coded space, by space number."""
         return self._spaces.cut
 
     @property
     def durable(self) -> Mapping[int, int]:
-        """The write quorum of each durable space, by number."""
         return self._spaces.durable
 
     @property
@@ -323,8 +319,8 @@ class View:
 
     def _next_assignment(self, view: meta_pb2.NodeView, spaces: Spaces) -> Assignment | None:
         owners, cut_owners = spaces.places
-        # Never lower this. The widest space may be recreated, and blocks that arrive before its
-        # view must not be mistaken for stale ones.
+        # Never lower this number. The space with the most owners may be created again, and its
+        # blocks may arrive before the view that announces it. They must not be dropped as stale.
         self._owners_max = max(self._owners_max, owners)
         if (view.map or view.map_delta) and view.epoch > self.epoch:
             data = view.map or patch_map(self._map_bytes, view.map_delta)

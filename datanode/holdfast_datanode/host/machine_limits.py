@@ -45,7 +45,6 @@ class ServingLimits:
     reactors: int
     connections_max: int
     rdma_pairs_max: int
-    """The most RDMA queue pairs of each reactor."""
 
 
 def raise_descriptor_limit() -> int:

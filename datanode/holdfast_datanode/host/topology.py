@@ -43,15 +43,12 @@ class Topology:
         return int(text) if text.isdigit() else None
 
     def online_cores(self) -> frozenset[int]:
-        """Returns the cores of the machine."""
         return parse_cores(_read(self.sysfs / "devices/system/cpu/online"))
 
     def cores(self, numa_node: int) -> frozenset[int]:
-        """Returns the cores of a NUMA node."""
         return parse_cores(_read(self.sysfs / f"devices/system/node/node{numa_node}/cpulist"))
 
     def memory_bytes(self, numa_node: int) -> int | None:
-        """Returns the memory of a NUMA node."""
         words = _read(self.sysfs / f"devices/system/node/node{numa_node}/meminfo").split()
         return int(words[words.index("MemTotal:") + 1]) * 1024 if "MemTotal:" in words else None
 

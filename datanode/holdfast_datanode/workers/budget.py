@@ -24,7 +24,6 @@ class Budget:
         self._lock = threading.Lock()
 
     def spend(self, nbytes: int) -> None:
-        """Charges the budget for bytes that were transferred."""
         with self._lock:
             start_s = max(self._spent_until_s, self._monotonic_s() - self._burst_s)
             self._spent_until_s = start_s + nbytes / self._bytes_per_s

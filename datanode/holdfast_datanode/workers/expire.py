@@ -21,11 +21,9 @@ class ExpireWorker(Job):
         self._expired = 0
 
     def work(self) -> float:
-        """Sweeps a bounded part of the index."""
         dropped = sum(self._blocks.sweep() for _ in range(_SWEEPS))
         self._expired += dropped
         return 0 if dropped else self._interval_s
 
     def status(self) -> dict[str, int]:
-        """Returns the number of blocks dropped since the start."""
         return {"blocks_expired": self._expired}

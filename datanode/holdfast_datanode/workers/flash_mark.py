@@ -14,7 +14,7 @@ _CHANGES = ("flash_durable_used_bytes", "flash_tombstones")
 
 
 class FlashMarkWorker(Job):
-    """Raises the mark after durable data has changed. A node without any writes no mark."""
+    """Raises the mark after durable data has changed. A node without durable data never does."""
 
     name = "mark"
 
@@ -25,7 +25,8 @@ class FlashMarkWorker(Job):
         super().__init__()
         self._node, self._accepts_old_image = node, accepts_old_image
         self.mark = known
-        """The mark that heartbeats report. Only on an old image is it ahead of the stored one."""
+        """The mark that heartbeats report. It exceeds the mark on the flash only for an old
+        image."""
         self._marked: tuple[int, ...] = (0,) * len(_CHANGES)
         self._corruption_file = corruption_file
         self.had_corruption = corruption_file.exists()

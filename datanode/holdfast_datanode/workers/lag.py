@@ -13,9 +13,10 @@ _INTERVAL_S = 0.5
 
 
 class LagFile(Job):
-    """Maintains a file that exists, with the reason, while the node has not caught up.
+    """Maintains a file that exists while the node has not caught up, and that gives the reason.
 
-    The file marks lag instead of readiness, so that one probe also works with earlier releases.
+    Earlier releases never write the file. So a readiness probe that tests for its absence works
+    with them too.
     """
 
     name = "lag"
@@ -30,7 +31,6 @@ class LagFile(Job):
         self._show("the node is starting")
 
     def work(self) -> float:
-        """Brings the file up to date."""
         if (reason := self._reason()) != self._shown:
             self._show(reason)
         return _INTERVAL_S
@@ -45,12 +45,14 @@ class LagFile(Job):
             return "placement groups of the node are moving"
         if self._rebuild.passed_epoch < self._trust.needed_epoch:
             return "the node is rebuilding its cache blocks, for which its peers must be up"
-        # A ready node stays ready, or one failure would hold back the rollout that corrects it.
+        # Lost redundancy does not make a ready node unready. Otherwise one failed node would block
+        # the rollout that is meant to fix it.
         is_ready = not self._shown
         return "" if is_ready else self._missing_redundancy()
 
     def _missing_redundancy(self) -> str:
-        """Describes lost redundancy that no pod's status shows, such as a replaced node's id."""
+        """Describes a loss of redundancy that the pods' statuses do not show, or returns "". An
+        example is a replaced node whose old id still owns groups."""
         cluster_map, spaces = self._view.map, self._view.spaces
         assert cluster_map is not None, "an assignment comes from a map"
         owners = [cluster_map.nodes[slot] for slot in sorted(cluster_map.owning_slots)]

@@ -99,10 +99,10 @@ class RebalanceWorker(Job):
         self._report_at_s: float | None = None
         self._progress = {"blocks_taken": 0, "bytes_taken": 0, "groups_reported": 0, "given_up": 0}
         self._pending_since: dict[int, int] = {}
-        """The epoch in which each pending group was first seen pending."""
         self._lock = threading.Lock()
         self._lasting: Mapping[Source, frozenset[int]] | None = None
-        """The moves that every view since the last adopted one has contained."""
+        """The moves that were in every view since `_adopt` last ran, or None if no view came
+        since."""
 
     def wake(self) -> None:
         """Records which moves a new view has ended, because `work` may skip that view."""
@@ -137,7 +137,6 @@ class RebalanceWorker(Job):
         return progress
 
     def work(self) -> float | None:
-        """Runs one step of one pass, or sends one report."""
         assignment = self._view.assignment
         if assignment is None:
             return None
@@ -170,7 +169,7 @@ class RebalanceWorker(Job):
         self._report_at_s = self._monotonic_s()
         with self._lock:
             lasting = self._lasts(assignment)
-            # If a newer view has already arrived, keep the result for its adoption.
+            # If a newer view has already arrived, the next call of `_adopt` needs this result.
             self._lasting = None if assignment is self._view.assignment else lasting
         for source, pass_ in self._passes.items():
             pass_.groups &= lasting.get(source, frozenset())
@@ -244,7 +243,6 @@ class RebalanceWorker(Job):
             self._finish(assignment, pass_)
 
     def _spaces_of(self, source: Source) -> dict[int, SpaceTerms]:
-        """Returns the cache spaces that this node backfills from a source."""
         cut = self._view.cut
         cached = ((n, terms) for n, terms in self._view.spaces.items() if not terms[5])
         if source.owners:
@@ -284,7 +282,7 @@ class RebalanceWorker(Job):
         self._begin_passes(assignment)
 
     def _durable_epochs(self, assignment: Assignment) -> dict[int, int]:
-        """The pending groups whose durable blocks are complete, each with the epoch that shows it.
+        """Maps each pending group whose durable blocks are complete to the epoch of that finding.
 
         A group is reported with that epoch, so the report does not count for a later move.
         """

@@ -1,4 +1,7 @@
-"""Rebuilds the chunks and copies of cache blocks that this node should hold and has lost."""
+"""Rebuilds the chunks and copies of cache blocks that this node should hold and has lost.
+
+It finds them by a survey, which compares the node's blocks with those of the other owners.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,8 @@ _STEP_DEADLINE_MS = 5_000
 _SETTLE_S = 0.5
 """The delay from a new map to its survey, because maps come in bursts."""
 _REST_SHARE = 9
-"""The pause after a survey, as a multiple of its duration. Moving groups cause many new maps."""
+"""The pause after a survey, as a multiple of its duration. Without it, surveys would run constantly
+while groups move, because each new map starts one."""
 _BURST_S = 0.02
 """The burst of the rebuild budget. Clients would notice a longer one at full speed."""
 _NEVER_MS = 1 << 62
@@ -42,7 +46,7 @@ _STANDSTILL_S = 0.2
 _RETURN_S = 5.0
 """The delay from a stall to its survey. By then, clients use this node again."""
 _EARLY_SHARE = 10
-"""Stalls start surveys at most this many times per interval, as a busy machine stalls often."""
+"""Stalls trigger at most this many surveys per `rebuild_interval_s`. A busy host stalls often."""
 
 
 def rebuild_budget(
@@ -58,9 +62,8 @@ class _Survey:
 
     map: ClusterMap
     groups: bytes
-    """The bitmap of the groups that are surveyed."""
     away: int
-    """The most previous owners of any one group that are not serving."""
+    """The largest number of previous owners that are not serving, over all groups."""
     next_group: int = 0
     unheard: int = 0
 
@@ -79,8 +82,6 @@ class _Survey:
 
 @dataclass
 class _Outcome:
-    """The results of one survey and of the rebuild that it planned."""
-
     begun_s: float = 0.0
     unheard: int = 0
     epoch: int = 0
@@ -126,10 +127,9 @@ class RebuildWorker(Job):
         self._again_s = _AGAIN_S_MIN
         self._next_step_s = math.inf
         self._surveyed: _Survey | None = None
-        """The survey that is in progress."""
         self.passed_epoch = 0
-        """The epoch of the last map under which the node rebuilt what it could. A full or busy
-        cache may always lack some chunks."""
+        """The epoch of the last map under which the node rebuilt all that it could. Chunks may
+        still be missing, because a full or busy cache may never have room for them all."""
         self._planned = 0
         self._outcome = _Outcome()
         self._progress = dict.fromkeys(COUNTERS, 0)
@@ -140,7 +140,6 @@ class RebuildWorker(Job):
         return {name: count + durable.get(name, 0) for name, count in self._progress.items()}
 
     def work(self) -> float | None:
-        """Runs one step of a survey or of a rebuild."""
         now_s = self._monotonic_s()
         if now_s - self._next_step_s > _STANDSTILL_S:
             soonest_s = self._begun_s + self._config.rebuild_interval_s / _EARLY_SHARE

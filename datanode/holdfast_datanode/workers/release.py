@@ -11,7 +11,8 @@ from holdfast_kvstore.runtime.jobs import Job
 from holdfast_proto.recovery_pb2 import NodeKnowledge
 
 _PASSES = 2
-"""Two passes are needed, as a put admitted before the route changed may commit after the first."""
+"""The passes over the index. A put that was admitted under the old map may store its block after
+the first pass, so a second one is needed."""
 _REST_S = 0.001
 """The pause between steps, so that a thread that applies a new view can get the view's lock."""
 
@@ -75,5 +76,4 @@ class ReleaseWorker(Job):
         return self._delay_s if self._passes_left else None
 
     def status(self) -> dict[str, int]:
-        """Returns the number of passes over the index since the start."""
         return {"passes": self._passes}

@@ -43,9 +43,10 @@ _TOMBSTONES_S = 10.0
 _BACKOFF = Backoff(1.0, 30.0)
 """The growing pause after a survey that left groups incomplete."""
 _REST_SHARE = 9
-"""The pause after a survey, as a multiple of its duration. Moving groups cause many new maps."""
+"""The pause after a survey, as a multiple of its duration. Without it, surveys would run constantly
+while groups move, because each new map starts one."""
 _PLAN_S_MIN = 10.0
-"""How long a plan is worked on before a survey that has become due replaces it."""
+"""The least time for fetching what one survey found missing, before a new survey may start."""
 
 
 @dataclass(frozen=True, slots=True)

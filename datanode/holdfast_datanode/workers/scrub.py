@@ -15,7 +15,8 @@ _REST_S_MAX = 60.0
 """The longest pause between two steps, because the amount of data may grow meanwhile."""
 _OVERDUE_PASS_S = 0.001
 _PASSES_WITHIN = 2
-"""The passes per `within_s`. A block written just behind one pass is read by the next."""
+"""The passes within `within_s`. Two are needed to verify every block in that time, because a block
+that is written just behind one pass is read only by the next."""
 
 
 class Scrubbing(Protocol):

@@ -75,13 +75,11 @@ class Call:
 
     @property
     def admin(self) -> AdminClient:
-        """The connection of an operator."""
         assert isinstance(self.client, AdminClient), "the route is for operators"
         return self.client
 
     @property
     def cluster(self) -> Cluster:
-        """The connection of a tenant or an access key."""
         assert isinstance(self.client, Cluster), "the route is for tenants"
         return self.client
 

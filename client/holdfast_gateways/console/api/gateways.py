@@ -141,7 +141,8 @@ _CLIENTS = (
     ("Mount", "", _mount),
     ("vLLM", "", _vllm),
 )
-"""Each client's title, gateway and snippet. One without a gateway calls the metadata nodes."""
+"""For each kind of client: its title, its gateway and its snippet. A client without a gateway
+connects to the metadata nodes."""
 
 
 def list_all(call: Call) -> object:

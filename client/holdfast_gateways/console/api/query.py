@@ -18,7 +18,7 @@ because they take almost no space."""
 _NAME_CHARACTERS_PER_VALUE = 16
 _CELL_MAX = 1000
 _DEADLINE_S = 50.0
-"""This is below the browser page's timeout of one minute."""
+"""The time limit of a statement. It is below the browser page's timeout of one minute."""
 
 
 def run(call: Call) -> object:

@@ -107,7 +107,8 @@ def _check_name(volume: Volume, path: str) -> None:
 
 
 def check_upload(call: Call) -> None:
-    """Checks an upload in advance, as browsers read an error only after sending the whole file."""
+    """Checks in advance whether an upload is allowed. Browsers would show the upload's own error
+    only after sending the whole file."""
     open_upload(call).discard()
     path, size = call.arguments.text("path"), call.arguments.number("size")
     with _volume(call).objects.writer(path, size=size) as writer:

@@ -40,7 +40,6 @@ class Channel:
         self._socket = connection
 
     def is_own_user(self) -> bool:
-        """Returns whether the peer has this process's user and group."""
         raw = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
         return _CREDENTIALS.unpack(raw)[1:] == (os.geteuid(), os.getegid())
 

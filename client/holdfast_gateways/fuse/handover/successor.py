@@ -26,7 +26,8 @@ from holdfast_native import FuseSession
 from holdfast_proto import handover_pb2 as pb
 
 _OFFER_S = 660.0
-"""The wait for the predecessor's offer. It commits first, which may take its whole `--timeout`."""
+"""How long to wait for the predecessor's offer. The predecessor commits its changes first, which
+may take its whole `--timeout`."""
 _REPLAY_S, _EXIT_S, _POLL_S = 10.0, 5.0, 0.001
 # From <linux/fuse.h>: fuse_in_header, fuse_init_in, fuse_lk_in and fuse_forget_in.
 _HEADER = struct.Struct("IIQQIII4x")

@@ -22,7 +22,7 @@ def with_topic_ids(
 ) -> Callable[[Call, Request], Awaitable[Result]]:
     """Wraps a handler that expects topic names, so that it also serves requests with topic ids.
 
-    An unknown id becomes an invalid name, which the client refuses without calling the cluster.
+    For an unknown id, `handler` gets an invalid name, which is refused before any cluster call.
     """
 
     async def handle(call: Call, request: Request) -> Result:

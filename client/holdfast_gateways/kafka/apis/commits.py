@@ -43,7 +43,6 @@ async def commit(call: Call, request: Request) -> Response:
 def _store(
     cluster: Cluster, group: str, offsets: dict[tuple[str, int], tuple[int, str]]
 ) -> dict[tuple[str, int], HoldfastError]:
-    """Commits the offsets, and returns the errors by topic and partition."""
     failed = cluster.streams.commit_offsets(group, offsets, with_negative=True)
     for (topic, partition), error in list(failed.items()):
         is_refused = isinstance(error, InvalidArgument) and error.reason is None
@@ -56,10 +55,11 @@ def _store(
 
 
 async def _check_member(call: Call, request: Request) -> None:
-    """Raises KafkaError unless the sender may commit. Any gateway accepts a stored member.
+    """Raises KafkaError unless the sender may commit offsets.
 
-    A commit is not redirected to the coordinator, because librdkafka then closes its connection and
-    can reconnect in a loop. Heartbeats tell members that the coordinator has moved.
+    Any gateway accepts a commit from a member that is in the group's stored membership. It does not
+    redirect the commit to the coordinator, because librdkafka would close its connection, and can
+    then reconnect in a loop. Heartbeats tell members that the coordinator has moved.
     """
     name, generation = request.group_id, request.generation_id_or_member_epoch
     coordinator = call.broker.coordinator
@@ -85,7 +85,6 @@ class MergedCommits:
         self._topics: dict[object, tuple[Request, dict[int, Request]]] = {}
         self._places: list[_Places] = []
         self.is_open = self.add(first)
-        """Whether further commits can be added."""
 
     def add(self, request: Request) -> bool:
         """Adds a commit. Returns False, and changes nothing, if it has to be handled on its own."""

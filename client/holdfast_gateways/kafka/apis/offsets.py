@@ -51,7 +51,7 @@ async def _fetch_group(call: Call, request: Request) -> Response:
     names = None if topics is None else {it.name for it in topics if is_valid_name(it.name)}
     try:
         committed = []
-        if request.group_id:  # Clients before Kafka 2.2 use the empty name if they have no group.
+        if request.group_id:  # Clients before Kafka 2.2 send an empty name if they have no group.
             committed = await call.run(
                 lambda it: it.streams.committed(request.group_id, names, with_negative=True)
             )

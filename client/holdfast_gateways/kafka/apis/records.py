@@ -41,7 +41,7 @@ async def produce(call: Call, request: Request) -> Response | None:
         for partition in topic.partition_data
     ]
     order = call.session.batch_order
-    # Identify each topic by its id if it has one. Its name is only a placeholder whenever the
+    # Identify each topic by its id if it has one. The topic gets a made-up name whenever the
     # lookup of the id has failed.
     arrivals = [
         order.arrive(getattr(topic, "topic_id", None) or topic.name, it.index, it.records or 0)
@@ -122,7 +122,8 @@ def _appended(call: Call, outcome: Appended | Exception) -> Response:
 
 
 async def _finished(future: asyncio.Future[Any]) -> Any:
-    """Awaits a flush even if cancelled, so that the request's memory stays reserved meanwhile."""
+    """Awaits a flush, even if the task is cancelled. The request's memory thus stays reserved for
+    as long as the flush uses it."""
     try:
         return await asyncio.shield(future)
     except asyncio.CancelledError:

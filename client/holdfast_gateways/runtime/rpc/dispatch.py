@@ -47,7 +47,6 @@ _LOG = structlog.get_logger("gateway")
 
 @dataclass(slots=True)
 class _Tally:
-
     code: str = "cancelled"
     is_fault: bool = False
     tenant: str = ""

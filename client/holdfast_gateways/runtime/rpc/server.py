@@ -94,7 +94,7 @@ class RpcGateway(Gateway):
         return bool(wait([self._threads.submit(bool)], timeout_s).done)
 
     def sweep(self) -> None:
-        """Also cancels the calls whose callers have stalled."""
+        """Cancels the calls whose callers have stalled, and then runs the gateway's own sweep."""
         self._stalls.cancel_overdue()
         super().sweep()
 

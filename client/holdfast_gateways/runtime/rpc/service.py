@@ -46,7 +46,6 @@ class Service:
     """A gRPC service with its methods and limits."""
 
     name: str
-    """The service's name on the wire."""
     contract: ServiceDescriptor
     methods: Methods
     message_bytes_max: int

@@ -80,11 +80,9 @@ class ChunkChain:
         self._previous = seed
 
     def verify_chunk(self, sha256_hex: str, signature: str) -> None:
-        """Verifies the next chunk, given the hash of its data."""
         self._verify("PAYLOAD", f"{_EMPTY_SHA256}\n{sha256_hex}", signature)
 
     def verify_trailer(self, sha256_hex: str, signature: str) -> None:
-        """Verifies the trailer, given the hash of its headers."""
         self._verify("TRAILER", sha256_hex, signature)
 
     def _verify(self, kind: str, hashes: str, signature: str) -> None:

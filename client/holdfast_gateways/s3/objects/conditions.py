@@ -29,7 +29,7 @@ def failed(header: str) -> S3Error:
 
 
 def unquoted(etag: str) -> str:
-    """Strips an ETag's quotes. An empty ETag keeps them, so that it still is a condition."""
+    """Strips an ETag's quotes. `""` keeps them, because an empty string would mean no condition."""
     return etag.strip().strip('"') or '""'
 
 

@@ -65,7 +65,6 @@ class Source:
         return CopySource(self.volume.objects, info.key, info.version, info.etag)
 
     async def digest(self, checksum: Hash, start: int, end: int) -> bytes:
-        """Reads a range, and returns its checksum."""
         for at in range(start, end, _PIECE_BYTES):
             piece = await on_loop(partial(self.file.read, at, min(_PIECE_BYTES, end - at)))
             await asyncio.to_thread(checksum.update, piece)

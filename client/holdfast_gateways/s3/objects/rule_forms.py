@@ -15,7 +15,7 @@ from holdfast_gateways.s3.protocol.xml_reader import Node
 
 _FORMS = "s3.lifecycle-forms"
 _WITHOUT_FILTERS = "s3.lifecycle-without-filters"
-"""Earlier releases set this property instead, if no rule had a `Filter`."""
+"""The bucket property that earlier releases set if no lifecycle rule had a `Filter`."""
 _FORM = re.compile(r"[0-9a-f][0-9]*")
 
 

@@ -12,7 +12,6 @@ from holdfast_gateways.s3.protocol.xml_writer import element, fields
 OBJECT_TAGS_MAX = 10
 BUCKET_TAGS_MAX = 50
 BUCKET_PROPERTY = "s3.tags"
-"""The bucket property that holds the bucket's `TagSet`."""
 _KEY_CHARACTERS_MAX = 128
 _VALUE_CHARACTERS_MAX = 256
 

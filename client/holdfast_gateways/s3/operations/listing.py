@@ -20,7 +20,6 @@ _SHARED = ("prefix", "delimiter", "encoding-type")
 
 
 class _Listing:
-
     def __init__(self, call: Call, limit_name: str = "max-keys") -> None:
         self._call = call
         self.prefix = call.query.get("prefix", "")

@@ -45,7 +45,6 @@ class ChunkDecoder:
         """The bytes after the last chunk, or None until that chunk has been read."""
 
     def feed(self, piece: bytes) -> list[memoryview]:
-        """Returns the data within the next piece of the body."""
         view, at, data = memoryview(piece), 0, []
         while at < len(piece):
             if self._left_bytes:
@@ -67,7 +66,6 @@ class ChunkDecoder:
         return data
 
     def finish(self) -> dict[str, str]:
-        """Returns the trailing headers, at the end of the body."""
         if self._trailer is None:
             raise _malformed("it ends before its last chunk")
         lines = (self._trailer + self._line).decode("latin-1").split("\n")

@@ -87,7 +87,6 @@ class Body:
         return ()
 
     async def read_all(self, bytes_max: int) -> bytes:
-        """Returns the verified content."""
         pieces: list[Piece] = []
         while max(self.size, self.declared_size or 0) <= bytes_max:
             if not (more := await self.read()):

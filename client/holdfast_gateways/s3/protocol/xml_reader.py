@@ -63,7 +63,6 @@ class Node:
         return int(text)
 
     def is_true(self, name: str) -> bool:
-        """Returns the boolean in a child, or False."""
         text = (self.text_of(name) or "false").strip().lower()
         if text not in ("true", "false"):
             raise malformed(f"{name} is neither true nor false")

@@ -152,7 +152,8 @@ class Call:
         return self._built(arguments)
 
     def _null_if(self, arguments: Operands) -> Expression:
-        """Returns NULLIF as a CASE, because DataFusion's compares floats and intervals by bits."""
+        """Rewrites NULLIF as a CASE. DataFusion's own NULLIF compares floats and intervals by
+        bits."""
         left, right = self._conversions.compared(arguments)
         unified = self._conversions.unified(arguments)
         # The last two branches make the result type depend on both arguments.
@@ -218,7 +219,7 @@ class Call:
 
 
 def _whole_window(window: Node, named: Mapping[str, Node]) -> Node:
-    """Returns a window merged with the named one that it extends, which DataFusion would ignore."""
+    """Merges a window with the named window that it extends. DataFusion would ignore the latter."""
     kind, content = variant(window)
     name = content if kind == "NamedWindow" else content["window_name"]
     if not name:

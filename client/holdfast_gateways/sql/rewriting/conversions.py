@@ -42,14 +42,12 @@ class Conversions:
     def __init__(self, has_distant: bool, spills: bool) -> None:
         self.has_distant, self._spills = has_distant, spills
         self.now_ns = time.time_ns()
-        """The time of the statement."""
 
     def unified(self, operands: Operands) -> Operands:
         """Prepares values that get one type, as the branches of CASE do."""
         return numbers.unified(self._typed(operands))
 
     def compared(self, operands: Operands) -> Operands:
-        """Prepares values that are compared with one another."""
         return times.compared(numbers.compared(self._typed(operands)))
 
     def equated(self, operands: Operands) -> Operands:
@@ -85,7 +83,6 @@ class Conversions:
         return operand.exact if operand.exact and holds(kind, types.is_decimal) else operand
 
     def cast(self, operand: Expression, data_type: Node, is_try: bool) -> Expression:
-        """Returns a cast that the user wrote."""
         name, details = variant(data_type)
         if name == "Uuid" and not is_try:
             return _as_uuid(operand).marked(Trait.UUID)

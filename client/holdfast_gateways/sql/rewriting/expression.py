@@ -68,7 +68,6 @@ class Expression:
     """The columns and literals in the expression. Rewriting does not change them, so they serve to
     recognize the same expression in different forms."""
     value: Any = None
-    """The value of a literal or parameter."""
     name: tuple[str, ...] = ()
     """For a column: its table's name, and then its own."""
     exact: Expression | None = None
@@ -96,7 +95,6 @@ class Expression:
 
     @property
     def is_constant(self) -> bool:
-        """Whether the expression has the same value for all rows."""
         return Trait.VARIABLE not in self.traits
 
     def has(self, is_kind: Callable[[pa.DataType], bool]) -> bool:
@@ -126,7 +124,7 @@ def corrected(template: str, *operands: Expression, kind: pa.DataType | None = N
 
 def type_of(template: str, operands: Sequence[Expression]) -> pa.DataType | None:
     """Asks DataFusion for the result type of a template. It first tries columns of the operands'
-    types as placeholders, and then the operands' literal values."""
+    types in their places, and then the operands' literal values."""
     if any(it.type is None for it in operands):
         return None
     kinds = tuple(dict.fromkeys(it.type for it in operands))

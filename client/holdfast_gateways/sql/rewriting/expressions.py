@@ -78,7 +78,6 @@ class ExpressionBinder:
         self._conversions, self._values = context.conversions, context.values
 
     def rewritten(self, node: Node, scope: Scope, place: Place = Place.VALUE) -> Node:
-        """Returns a part of a query with all its expressions corrected."""
         return replaced(node, lambda each: verbatim(self.bind(each, scope, place).text))
 
     def bind(self, node: Node, scope: Scope, place: Place = Place.VALUE) -> Expression:

@@ -126,7 +126,6 @@ class Merge:
         return sides.get(kind, self._join.columns)
 
     def _values(self, clause: Node, kind: str) -> dict[str, Expression]:
-        """Returns what a clause stores, by column."""
         action, details = variant(clause["action"])
         names: list[str] = []
         nodes: list[Node] = []
@@ -183,8 +182,7 @@ class Merge:
         if expression.type is None or (kind != _BOTH and not expression.name):
             try:
                 self._plan_as_written(node, kind)
-            # Other errors may not occur once the statement is rewritten.
-            except Exception as error:
+            except Exception as error:  # Rewriting may fix any other error.
                 if "No field named" in str(error):
                     raise
         return expression

@@ -158,7 +158,8 @@ def _is_long_factor(number: Expression) -> bool:
 
 
 def negative(number: Expression) -> Expression:
-    """Returns `-number`. An integer gets `0 - number`, as the optimizer mistakes `-` for NOT."""
+    """Returns `-number`. For an integer it writes `0 - number`, because the optimizer mistakes a
+    unary minus for NOT."""
     if not number.has(pa.types.is_signed_integer):
         result = passed_on(lambda each: composed("(- {})", each), [number])
         return result if result.exact else ordered(result)

@@ -49,7 +49,6 @@ class SelectList:
         self._qualified: list[tuple[int, int]] = []
 
     def bind(self, items: Sequence[Node]) -> SelectList:
-        """Binds the items, appends them to the list, and returns the list."""
         for kind, content in map(variant, items):
             if kind == "UnnamedExpr":
                 self._add(self._expressions.bind(content, self._scope), None, content)

@@ -60,7 +60,6 @@ class From:
         return replace(left, tree={"relation": first, "joins": joins})
 
     def join(self, left: Relation, join: Node, before: Sequence[Column] = ()) -> Relation:
-        """Returns one join, with the columns of both sides."""
         right = self._table(join["relation"], [*before, *left.columns])
         operator, constraint = variant(join["join_operator"])
         columns = [*left.columns, *right.columns]

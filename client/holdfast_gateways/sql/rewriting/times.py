@@ -104,7 +104,7 @@ def length(span: Expression) -> Expression:
 
 
 def compared(operands: Operands) -> Operands:
-    """Normalizes intervals for a comparison, or 25 hours would count as less than a day."""
+    """Normalizes intervals for a comparison. Otherwise 25 hours would count as less than a day."""
     kinds = {it.type for it in operands if it.type != pa.null()}
     if None in kinds or not any(map(_is_span, operands)):
         return operands

@@ -56,7 +56,6 @@ class Name(NamedTuple):
 
     @property
     def kind(self) -> str:
-        """The table's type, as clients list it."""
         return "TABLE" if self.volume else "SYSTEM TABLE"
 
 

@@ -139,7 +139,6 @@ class Evidence:
 
     @property
     def kind(self) -> Kind:
-        """The narrowest kind that fits all the cells."""
         kind = self.kinds[0] if self.is_typed else _TEXT
         if not kind.decimal:
             return kind

@@ -28,7 +28,6 @@ class Footer:
     content: bytes
     """The encoded footer, with the known mistakes of some writers repaired."""
     offset: int
-    """The position in the file at which the footer starts."""
     for_pyarrow: bytes
     """The footer for pyarrow, which unlike DataFusion refuses map keys that are not required."""
     schema: pa.Schema

@@ -111,7 +111,6 @@ class TableReader:
         self.arrow = arrow_schema(schema)
 
     def tasks(self, bounds: Sequence[Bound]) -> list[FileScanTask]:
-        """Returns the files that can have rows within the bounds."""
         scan, current = self._scan, self._scan.table_metadata.schema()
         # pyiceberg binds a filter to the current schema, where a name may mean another column.
         for column, operator, value in bounds if current == self._schema else ():
@@ -145,7 +144,6 @@ class TableReader:
             )
 
     def frame(self, bounds: Sequence[Bound]) -> DataFrame:
-        """Returns at least the rows within the bounds."""
         tasks, scope = self.tasks(bounds), self._scope
         groups: dict[Names, list[OpenFile]] = defaultdict(list)
         others = []

@@ -159,7 +159,6 @@ def _infer(file: OpenFile, options: Mapping[str, str]) -> Shape:
 
 
 def _shape_of(values: Iterable[Any]) -> Shape:
-    """Returns the shape that holds all the values."""
     filled = [value for value in values if value is not None]
     kinds = set(map(type, filled))
     if kinds == {dict}:

@@ -19,7 +19,6 @@ _ENTRY_BYTES = 512
 
 
 class _Scope(Protocol):
-
     engine: Engine
     held: ExitStack
 
@@ -71,7 +70,6 @@ class OpenFile:
         return chunks
 
     def stream(self, buffer_bytes: int = 1 << 20) -> io.BufferedReader:
-        """Returns a file object with a position of its own."""
         return io.BufferedReader(_Cursor(self), buffer_bytes)
 
 

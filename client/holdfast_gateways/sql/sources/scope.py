@@ -106,7 +106,6 @@ class Scope:
             self.scanned_bytes += scanned_bytes
 
     def volume(self, name: str) -> Volume:
-        """Opens a volume or snapshot with the caller's key."""
         if name not in self._volumes:
             self._volumes[name] = self.cluster.volume(name)
         return self._volumes[name]
@@ -123,7 +122,6 @@ class Scope:
 
     @cached_property
     def context(self) -> SessionContext:
-        """The session in which sources make their frames."""
         return self.engine.session()
 
     def table(self, volume: str, name: tuple[str, ...]) -> Table:

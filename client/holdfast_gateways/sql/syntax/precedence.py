@@ -57,7 +57,6 @@ class Operation(NamedTuple):
     """The parser's node, which has the operator's other parts, such as the list of IN."""
 
     def tree(self, left: Node, right: Node) -> Node:
-        """Returns a binary operator as a tree, with these operands."""
         kind, content = variant(self.original)
         return {kind: content | dict(zip(_ENDS[kind], (left, right), strict=True))}
 

@@ -80,7 +80,6 @@ class Statement:
     clauses: frozenset[str] = frozenset()
     """The statement's flags: "optional" (IF EXISTS or IF NOT EXISTS), "replace" and "purge"."""
     partitioning: tuple[str, ...] | None = None
-    """The items of PARTITIONED BY."""
     options: Mapping[str, str] = field(default_factory=dict)
     """A table's properties, or the "url" and "format" of COPY."""
     versions: tuple[Version, ...] = ()

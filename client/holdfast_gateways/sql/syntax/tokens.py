@@ -81,7 +81,6 @@ class Tokens:
             start = max(start, self.partner.get(start, start)) + 1
 
     def items(self, start: int, end: int) -> list[range]:
-        """Divides a range at its commas."""
         commas = [at for at in self.outermost(start, end) if self.words[at] == ","]
         return [range(a + 1, b) for a, b in zip([start - 1, *commas], [*commas, end], strict=True)]
 

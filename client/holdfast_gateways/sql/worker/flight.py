@@ -48,7 +48,6 @@ _WITH_TEXT = (
 _WITH_HANDLE = ("CommandPreparedStatementQuery", "CommandPreparedStatementUpdate")
 _INGEST = "CommandStatementIngest"
 COMMANDS = (*_WITH_TEXT, *_WITH_HANDLE, _INGEST, *BROWSING)
-"""The names of all the commands that the gateway supports."""
 _COUNT = pa.schema([("count", pa.int64())])
 _HANDLE = "prepared statement"
 _SPREAD_FILES_MAX = 10_000

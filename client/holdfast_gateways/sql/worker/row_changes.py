@@ -137,7 +137,6 @@ class Target:
         return [self._tasks[number].file for number in self._marked]
 
     def unmarked_rows(self) -> Iterator[pa.RecordBatch]:
-        """Yields the rows that remain in the files that have marked rows."""
         for number, marked in sorted(self._marked.items()):
             tasks, start = [] if marked.all() else [self._tasks[number]], 0
             for batch in self._reader.batches(tasks, ()):

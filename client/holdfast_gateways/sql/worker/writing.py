@@ -75,7 +75,6 @@ class FileWriter:
         return self._files
 
     def discard(self) -> None:
-        """Deletes the files that have been written or copied."""
         delete_files(self._io, [it.file_path for it in self._files])
         self._files = []
 

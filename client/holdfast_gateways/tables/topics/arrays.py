@@ -48,7 +48,8 @@ def array_of(column: Column, kind: pa.DataType) -> pa.Array:
 
 
 def _field(column: Column, field: pa.Field) -> pa.Array:
-    """Returns a child array. A required one is all valid, as Arrow demands even under a null."""
+    """Returns a child array. A required field is marked valid in every row, because Arrow demands
+    that even where the parent is null."""
     if not field.nullable:
         column = column._replace(valid=b"\1" * len(column.valid))
     return array_of(column, field.type)

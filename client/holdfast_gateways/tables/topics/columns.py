@@ -17,7 +17,7 @@ from holdfast.errors import FailedPrecondition
 from holdfast_gateways.tables.topics.arrays import Column, array_of
 
 _TIMESTAMP_MS_END = 253_402_300_800_000
-"""The year 10000, which Python's readers cannot represent."""
+"""The start of the year 10000, which Python's readers cannot represent."""
 _PREFIX = "_record_"
 _HEADER = t.StructType(
     t.NestedField(1, "key", t.StringType()), t.NestedField(2, "value", t.BinaryType())

@@ -18,7 +18,8 @@ from holdfast_gateways.tables.snapshots import delete_files
 from holdfast_gateways.tables.warehouse import without_code
 
 _PARTITIONS_MAX = 256
-"""The most table partitions that one pass writes. Each needs a file, while other tables wait."""
+"""The most table partitions that one pass writes. Each takes its own file, and other tables wait
+until the pass ends."""
 
 
 class UnwritableError(Exception):

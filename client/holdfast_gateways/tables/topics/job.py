@@ -42,7 +42,7 @@ class TopicTables(Job):
         write = partial(write_table, limits.memory_bytes)
         self._runner = PassRunner(write, gateway.upstream, limits.memory_bytes, _PASS_S_MAX)
         self._keys: LruCache[str, tuple[str, str]] = LruCache(_KEYS_MAX)
-        """Tenants and secrets by key id. Each lookup is audited, so there is one per key."""
+        """The tenant and secret of each key id. They are cached because each lookup is audited."""
 
     def work(self) -> float:
         """Runs one pass if a table is due. Returns the seconds to wait before the next call."""

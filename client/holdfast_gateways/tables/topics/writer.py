@@ -146,7 +146,6 @@ class _Table:
         return warehouse.state_of(name)
 
     def offsets_in(self, metadata: TableMetadata) -> list[int]:
-        """Returns the next offset to append from each partition."""
         try:
             stored = json.loads(metadata.properties.get(self._property, "{}"))
             is_own = stored and stored["id"] == self._identity
@@ -187,7 +186,8 @@ class _Table:
         files: list[DataFile],
         failed: ExitStack,
     ) -> bool:
-        """Tries one commit. `failed` keeps its cleanup only if the commit surely did not apply."""
+        """Tries one commit. `failed` holds the callbacks that delete the pass's files. They stay in
+        it only if the commit has certainly not been applied."""
         metadata = state.metadata
         if len(updates) > 1:  # The updates add columns to the table.
             metadata = updated(metadata, state.metadata_location, updates)
