@@ -25,7 +25,6 @@ class Backend:
         self._sessions = sessions
 
     def log_in(self, arguments: Arguments) -> Session:
-        """Starts a session if the cluster accepts the key."""
         key = arguments.text("key").strip()
         if not key.startswith("hf") or not is_well_formed(key):
             # The input may be the cluster secret, which must not be forwarded.
@@ -59,7 +58,8 @@ class Backend:
     def _tenant_session(self, tenant: str, key: str) -> Session:
         with self._clients.lease(tenant, key) as client:
             cluster = client.cluster
-            # A cached client may not know yet that its key was revoked, so both cases make a call.
+            # Both branches call the cluster, because a cached client may not know yet that its key
+            # was revoked.
             if split_token(key) is None:
                 return Session(Role.TENANT, cluster.describe_tenant().name, key)
             (own,) = cluster.keys.list()

@@ -39,7 +39,7 @@ _PIECE_BYTES = 1 << 20
 _UPLOAD_HOURS_MAX = 4
 _CALLS_PER_OWNER_MAX = 32
 _LOGINS = "(logins)"
-"""The owner of requests that have no session yet."""
+"""Requests that have no session yet share the call slots of this owner name."""
 _SIGN_ONS = "(sign-ons)"
 """Sign-ons have their own call slots, so that a slow issuer cannot block logins with a key."""
 _WITHOUT_SESSION = ("POST login", "GET sign-on", "POST sign-on", "POST sign-on/finish")
@@ -84,17 +84,14 @@ class Console(HttpGateway):
         super().sweep()
 
     def common_headers(self) -> dict[str, str]:
-        """Returns the headers that restrict what browsers do with a response."""
         return browser.SECURITY_HEADERS
 
     def error_response(self, record: Record, error: Exception) -> tuple[str, Response]:
-        """See `HttpGateway.error_response`."""
         assert isinstance(error, HoldfastError)
         status = 503 if error.retryable else _STATUSES.get(error.grpc_status, 500)
         return error.code, _json(status, {"code": error.code, "message": error.message})
 
     async def handle(self, record: Record) -> Response:
-        """See `HttpGateway.handle`."""
         exchange = record.exchange
         if exchange.method in ("GET", "HEAD") and exchange.path in self._static:
             record.operation, (kind, body) = "static", self._static[exchange.path]

@@ -1,4 +1,8 @@
-"""The access keys of mounts. A key's description is its only record, so no crash can leak it."""
+"""The access keys of mounts.
+
+The driver finds its keys by their descriptions in the cluster, and stores no list of them. So it
+can still find and revoke every key after a crash.
+"""
 
 from __future__ import annotations
 
@@ -33,11 +37,9 @@ class MountKeys:
         self._prefix = f"{_MARK}{digest(id_file.read_text().strip() + node, 16)}:"
 
     def description(self, path: str) -> str:
-        """Returns the description of the keys for a mount point."""
         return f"{self._prefix}{digest(path, 16)} on {self._node}"
 
     def create(self, volume_id: str, path: str, *, read_only: bool) -> AccessKey:
-        """Creates a key for the files of one volume."""
         return self._cluster.keys.create(
             volumes=[volume_id.partition("@")[0]],
             actions=["read", "list"] if read_only else ["read", "list", "write", "delete"],
@@ -45,7 +47,6 @@ class MountKeys:
         )
 
     def list(self) -> list[AccessKey]:
-        """Returns this node's keys."""
         return [it for it in self._cluster.keys.list() if it.description.startswith(self._prefix)]
 
 

@@ -37,7 +37,8 @@ class Record:
         self.handover_socket = self._file.with_suffix(".sock")
         self._renewable = self._file.with_suffix(".renewable")
         self.loss_mark = Path(f"{socket}.lost-{digest(path, 32)}")
-        """Exists until a failure is reported to the kubelet. It holds the reason, if known."""
+        """This file exists from a mount's failure until the kubelet has been told about it. It
+        holds the reason, if that is known."""
 
     def lock(self) -> int:
         """Returns a locked descriptor for the mount's process. `is_served` tests this lock."""
@@ -49,12 +50,11 @@ class Record:
         return is_held(self._file)
 
     def write(self, info: pb.MountInfo) -> None:
-        """Overwrites the file in place, because a new one would lack the lock."""
+        """Overwrites the record's file in place, because a new file would not carry the lock."""
         with self._file.open("r+b") as file:
             file.truncate(file.write(info.SerializeToString()))
 
     def renewable(self) -> set[int]:
-        """Returns the mount namespaces that `set_renewable` has stored."""
         with suppress(FileNotFoundError, ValueError):
             return set(map(int, self._renewable.read_text().split()))
         return set()

@@ -17,7 +17,7 @@ from holdfast_proto import csi_pb2 as pb
 _LOG = structlog.get_logger("csi")
 _BACKOFF = Backoff(1.0, 30.0)
 _FORGET_S = 120.0
-"""A mount that has needed no renewal for this long starts with the shortest pause again."""
+"""A mount's backoff is reset once it has needed no renewal for this long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +34,6 @@ class Renewals:
         self._renew = renew
         self._threads = ThreadPoolExecutor(threads, "holdfast-renewal")
         self._attempts: dict[str, _Attempt] = {}
-        """The latest attempt for each mount path."""
 
     def start(self, due: Iterable[pb.MountInfo]) -> None:
         """Starts the renewals whose backoff has passed. Only one thread may call this method."""
@@ -52,7 +51,6 @@ class Renewals:
                 self._attempts[mount.path] = _Attempt(outcome, retries, now_s)
 
     def close(self) -> None:
-        """Cancels the renewals that have not begun."""
         self._threads.shutdown(wait=False, cancel_futures=True)
 
     def _run(self, mount: pb.MountInfo) -> None:

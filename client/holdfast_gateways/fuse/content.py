@@ -21,11 +21,9 @@ class StoredContent:
         self.stored_bytes = self.size - pinned.info.hole_bytes
 
     def read(self, start: int, end: int) -> memoryview | bytes:
-        """Returns the bytes of a range, up to the end of the file."""
         return self._cache.read(self.pinned, start, end)
 
     def ranges(self) -> list[tuple[int, int]]:
-        """Returns the ranges that are not holes."""
         return self.pinned.stored_ranges()
 
     def close(self) -> None:
@@ -43,7 +41,6 @@ class LocalContent:
 
     @classmethod
     def copy_of(cls, source: StoredContent) -> LocalContent:
-        """Returns a new temporary file with the same bytes."""
         file = tempfile.TemporaryFile()  # noqa: SIM115
         file.truncate(source.size)
         content = cls(file)
@@ -53,11 +50,9 @@ class LocalContent:
         return content
 
     def fileno(self) -> int:
-        """Returns the descriptor of the temporary file."""
         return self._file.fileno()
 
     def read(self, start: int, end: int) -> bytes:
-        """Returns the bytes of a range, up to the end of the file."""
         return os.pread(self._file.fileno(), end - start, start)
 
     def ranges(self) -> list[tuple[int, int]]:
@@ -65,7 +60,6 @@ class LocalContent:
         return [(0, self.size)]
 
     def apply(self, overlay: Overlay) -> None:
-        """Writes an overlay's changes to the temporary file."""
         size = overlay.size(self.size)
         if overlay.cut is not None:
             self._file.truncate(min(self.size, overlay.cut))
@@ -79,7 +73,6 @@ class LocalContent:
         self.size = self.stored_bytes = size
 
     def close(self) -> None:
-        """Closes the temporary file, which frees its space."""
         self._file.close()
 
     def _write(self, offset: int, data: memoryview | bytes | bytearray) -> None:

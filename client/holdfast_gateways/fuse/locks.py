@@ -80,7 +80,6 @@ class Locks:
         self._session: LockSession | None = None
         self._held: dict[Node, _Holdings] = {}
         self._waiters: dict[int, _Waiter] = {}
-        """The lock requests that are in progress, by request id."""
         self._is_paused = False
         mount.resets.on_retired = self._retire
 
@@ -109,7 +108,6 @@ class Locks:
         pid: int,
         wait: bool,
     ) -> object:
-        """Changes the locks of a process on a range."""
         wanted = FileLock(_mode(kind), owner, first, last + 1, False, pid)
         return self._change(_Waiter(request, node, handle, wanted, wait), kind == fcntl.F_UNLCK)
 
@@ -123,7 +121,6 @@ class Locks:
         pid: int,
         wait: bool,
     ) -> object:
-        """Changes the lock of an open file description."""
         wanted = FileLock(_mode(kind), owner, 0, _END, True, pid)
         return self._change(_Waiter(request, node, handle, wanted, wait), kind == fcntl.F_UNLCK)
 
@@ -146,7 +143,6 @@ class Locks:
                     self._unlock(node, FileLock("shared", owner, 0, _END, is_flock), handle)
 
     def close(self) -> None:
-        """Releases all locks."""
         if self._session is not None:
             self._session.close()
 
@@ -158,16 +154,13 @@ class Locks:
         self._wake_all()
 
     def resume(self) -> None:
-        """Lets the paused lock requests continue."""
         self._is_paused = False
         self._wake_all()
 
     def is_paused(self) -> bool:
-        """Returns whether all lock requests have paused."""
         return all(it.is_paused and not it.is_interrupted for it in list(self._waiters.values()))
 
     def save(self, state: pb.MountState) -> None:
-        """Adds the locks, and the paused requests, to the state for a successor."""
         if self._session and (session := self._mount.posix.save_locks(self._session)) is not None:
             state.lock_session = session
         for node, held in self._held.items():
@@ -229,7 +222,8 @@ class Locks:
             waiter.wake.clear()
             if waiter.is_interrupted:
                 raise failure(errno.EINTR)
-            waiter.is_paused = False  # Clear it before the check, so it never looks paused wrongly.
+            # Clear the flag before the check, so that a waiter that goes on never looks paused.
+            waiter.is_paused = False
             if self._is_paused:
                 waiter.is_paused = True
                 waiter.wake.wait(_PAUSED_S)
@@ -241,7 +235,9 @@ class Locks:
                     break
             if not waiter.waits:
                 raise failure(errno.EAGAIN)
-            if wanted.is_flock:  # As Linux does, to keep two upgrades from deadlocking.
+            # Like Linux, release the old `flock` before waiting. Otherwise two owners that both
+            # upgrade a shared lock would deadlock.
+            if wanted.is_flock:
                 self._unlock(node, wanted)
             waiter.wake.wait(next(pauses))
         try:
@@ -273,7 +269,7 @@ class Locks:
 
     def _revalidate(self, file: OpenFile, entry: FileStat | None, is_first: bool) -> None:
         node = file.node
-        if is_first:  # The lock may guard other files too.
+        if is_first:  # Programs may use this lock to guard other files too.
             self._mount.doubt_attributes(self._files.open_nodes())
         if entry is not None and entry.etag != node.etag:
             file.refresh()
@@ -358,7 +354,8 @@ class Locks:
             self._note_lost(holdings.session)
 
     def _retire(self, node: Node) -> None:
-        """Releases a retired node's locks, so that a restored file with its inode is unlocked."""
+        """Releases the locks of a node that `Tree.retire` has cut off from its inode. A restored
+        file can have the same inode number, and must not inherit the locks."""
         if (holdings := self._held.get(node)) is not None:
             holdings.is_returned = True
             for owner, is_flock in list(holdings.ranges):

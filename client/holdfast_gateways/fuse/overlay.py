@@ -11,7 +11,8 @@ from holdfast import FileStat
 
 _START, _END = attrgetter("start"), attrgetter("end")
 _RANGE_COST_BYTES = 8192
-"""The cost added for each range, so that a limit on a commit's bytes also limits its ranges."""
+"""Each range counts as this many extra bytes, so that a commit's size limit also limits the number
+of its ranges."""
 
 
 @dataclass(slots=True)
@@ -24,7 +25,7 @@ class Range:
 
 
 class Overlay:
-    """Disjoint ranges over an earlier content, which may have been truncated first."""
+    """Non-overlapping writes and holes on top of a file's earlier content, and any truncation."""
 
     def __init__(self) -> None:
         self.ranges: list[Range] = []
@@ -40,7 +41,6 @@ class Overlay:
 
     @property
     def nbytes(self) -> int:
-        """The cost of keeping and committing the changes."""
         return self.data_bytes + len(self.ranges) * _RANGE_COST_BYTES
 
     def size(self, below: int) -> int:
@@ -48,7 +48,6 @@ class Overlay:
         return max(self.end, below if self.cut is None else min(below, self.cut))
 
     def write(self, offset: int, data: bytes) -> None:
-        """Adds data. It joins the range that it overlaps or continues."""
         end = offset + len(data)
         self.end = max(self.end, end)
         if self.ranges and (last := self.ranges[-1]).end == offset and last.data is not None:
@@ -135,15 +134,13 @@ class Changes:
     overlay: Overlay = field(default_factory=Overlay)
     attributes: dict[str, Any] = field(default_factory=dict)
     is_append: bool = False
-    """Whether the overlay is one range, which goes wherever the file ends at the commit."""
+    """Whether the overlay is a single range, which the commit appends at the file's end."""
     ctime_ns: int = 0
     """The time of the latest change, or 0 while there are no changes."""
     began_at_s: float = 0.0
     writers: set[int] = field(default_factory=set)
-    """The ids of the threads that made the changes."""
 
     def applied_to(self, entry: FileStat) -> FileStat:
-        """Returns a file's attributes with the changed mode, owner and times."""
         attributes = {**self.attributes, "ctime_ns": self.ctime_ns}
         if "mode" in attributes:
             attributes["mode"] |= entry.mode & ~0o7777

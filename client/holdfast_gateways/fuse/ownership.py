@@ -14,15 +14,15 @@ _GROUP_DIRECTORY = stat.S_IRWXG | stat.S_ISGID
 
 @dataclass(frozen=True, slots=True)
 class IdMap:
-    """Exchanges the stored id 0, which objects have, with that of the user who mounts.
+    """Swaps the stored id 0 with the id of the user who mounts, in both directions.
 
-    Every user therefore owns what was put as an object, or written through anyone's own mount.
+    Objects are stored with id 0, and so are the files that users write through their own mounts.
+    Whoever mounts the volume therefore appears as the owner of all those files.
     """
 
     own: int
 
     def __call__(self, number: int) -> int:
-        """Translates in either direction."""
         return 0 if number == self.own else number or self.own
 
 
@@ -44,7 +44,6 @@ class Ownership:
     groups: IdMap = field(default_factory=lambda: IdMap(os.getegid()))
 
     def shown(self, entry: FileStat, *, is_root: bool = False) -> tuple[int, int, int]:
-        """Returns the mode, the owner and the group."""
         uid = self.users(entry.uid) if self.uid is None else self.uid
         gid = self.groups(entry.gid)
         if self.shared_gid is None:
@@ -55,7 +54,6 @@ class Ownership:
         return mode, uid, self.shared_gid
 
     def of_new(self, uid: int, gid: int, directory: FileStat) -> dict[str, int]:
-        """Returns the stored ids of an inode that a user creates in a directory."""
         if self.shared_gid is not None:
             gid = self.groups(self.shared_gid)
         else:

@@ -33,7 +33,8 @@ _IDLE_S = 600.0
 _POLL_S = 0.05
 _PIPELINED_MAX = 256
 _PRODUCE_BYTES_MAX = 100 << 20
-"""Kafka's limit on a request. One above `Api.bytes_max` is read, but some batches are dropped."""
+"""Kafka's size limit for a request. A Produce request between `Api.bytes_max` and this size is
+still read, but the batches that do not fit are dropped."""
 _ITEMS_MAX = 16_384
 _MERGED_ITEMS_MAX = 1024
 _ITEM_BYTES = 512
@@ -72,16 +73,13 @@ class Connection(Stream):
         self._peer = peer
         self._session = Session(broker, peer.rpartition(":")[0])
         self._responses: list[asyncio.Task[None]] = []
-        """The requests in progress, in order."""
         self._reading: asyncio.Task[None] | None = None
 
     @property
     def is_idle(self) -> bool:
-        """Whether no request is being handled."""
         return not self._responses
 
     async def serve(self) -> None:
-        """Handles requests until the connection ends."""
         reading = self._reading = asyncio.create_task(self._read_requests())
         try:
             await self.closed.wait()
@@ -95,7 +93,6 @@ class Connection(Stream):
             await asyncio.wait(tasks)
 
     def check_deadline(self, now_s: float) -> None:
-        """Closes the connection if the client has kept it waiting for too long."""
         if not self.is_idle and self.deadline_s < now_s + self._stall_s:
             self._allow(self._stall_s)
         if now_s > min(self._write_deadline_s, self.deadline_s):
@@ -111,7 +108,6 @@ class Connection(Stream):
             self.abort()
 
     def abort(self) -> None:
-        """Closes the connection at once."""
         if self._reading is not None:
             self._reading.cancel()
         if not self.closed.is_set():
@@ -168,7 +164,6 @@ class Connection(Stream):
             self.deadline_s = monotonic() + seconds
 
     def _admit(self, size: int, key: int, version: int) -> Api:
-        """Checks a frame before any memory is allocated for it."""
         if (api := APIS.get(key)) is None:
             raise MalformedError(f"API {key} is not supported, or the client does not speak Kafka")
         caller = self._session.caller
@@ -184,7 +179,6 @@ class Connection(Stream):
         return api
 
     async def _dispatch(self, exchange: _Exchange) -> None:
-        """Reads the rest of a frame, and starts its handler."""
         api, unread = exchange.api, exchange.size - _HEAD.size + 4
         size = min(exchange.size, api.bytes_max)
         items_max = min(_ITEMS_MAX, size // 2)
@@ -279,7 +273,6 @@ class Connection(Stream):
 
 
 def _frames(exchange: _Exchange, call: Call, response: Response | None) -> list[list[Buffer]]:
-    """Returns the pieces of the frame for each request of an exchange."""
 
     def encode(response: Response) -> list[Buffer]:
         response = {**response, "throttle_time": call.throttle_ms}

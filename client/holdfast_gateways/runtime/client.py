@@ -12,8 +12,8 @@ from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_kvstore.runtime.waiting import on_loop
 
 REOPEN_AFTER_S = 30.0
-"""How often a handle is reopened, which checks the key. Calls on blocks do not check it, so this
-limits how long they work after a revocation, whatever the lifetime of tickets."""
+"""How often a handle is reopened, which checks the key. Calls on blocks do not check the key. So
+they can continue for this long after a revocation, however long their tickets are valid."""
 _HANDLES_MAX = 256
 Handle = TypeVar("Handle", Volume, Space, VectorIndex)
 Result = TypeVar("Result")
@@ -36,7 +36,6 @@ class Handles(Generic[Handle]):
         self._is_stale = is_stale
         self._monotonic_s = monotonic_s
         self._handles: LruCache[str, tuple[Handle, float]] = LruCache(_HANDLES_MAX)
-        """Each handle, and the time at which it is due to be reopened."""
 
     def run(self, name: str, action: Callable[[Handle], Result]) -> Result:
         """Calls `action` with the handle of `name`, and with a fresh one if that was stale."""
@@ -50,7 +49,6 @@ class Handles(Generic[Handle]):
         return action(self.open(name))
 
     async def run_async(self, name: str, action: Callable[[Handle], Awaitable[Result]]) -> Result:
-        """As `run`, for an asynchronous action."""
         handle, due_s = self._handles.get(name) or (None, 0.0)
         if handle is not None and self._monotonic_s() >= due_s:
             handle = await on_loop(lambda: self._cached(name))
@@ -68,7 +66,6 @@ class Handles(Generic[Handle]):
         return self.keep(name, self._open_by_name(name))
 
     def keep(self, name: str, handle: Handle) -> Handle:
-        """Caches a handle that was just opened, and returns it."""
         self._handles.put(name, (handle, self._monotonic_s() + REOPEN_AFTER_S))
         return handle
 
@@ -106,6 +103,10 @@ def _is_volume_stale(error: HoldfastError) -> bool:
 
 
 def _is_space_stale(error: HoldfastError) -> bool:
-    """A missing block is a status, so NotFound means that the space was deleted. Blocks of the
-    wrong size are refused before anything is sent, and may suit a new space of the same name."""
+    """Returns whether an error may mean that the handle's space was deleted or replaced.
+
+    A missing block does not raise, so NotFound refers to the space. InvalidArgument is raised for
+    blocks of the wrong size before anything is sent, and a new space of the same name may take
+    them.
+    """
     return isinstance(error, NotFound | InvalidArgument)

@@ -25,7 +25,6 @@ SWEEP_S = 5.0
 @dataclass(eq=False, slots=True)
 class _Entry:
     name: tuple[str, str] = field(repr=False)
-    """The tenant and the key."""
     client: Client
     users: int = 0
     used_at_s: float = 0.0
@@ -116,7 +115,7 @@ class ClientCache:
 
     def _authenticate(self, entry: _Entry) -> None:
         try:
-            # Reading the tenant connects, or raises what has ended the connection.
+            # Reading `cluster.tenant` connects, or raises the error that has ended the connection.
             if self._entries.get(entry.name) is entry:
                 _ = entry.client.cluster.tenant
                 return

@@ -85,7 +85,6 @@ class HttpGateway(Gateway):
 
     @cached_property
     def token_exchange(self) -> TokenExchange:
-        """Gets the keys of roles, for callers that bring an OIDC token."""
         upstream = self.upstream
         exchange = TokenExchange(
             upstream.address,
@@ -97,7 +96,6 @@ class HttpGateway(Gateway):
         return self.running.enter_context(closing(exchange))
 
     def listen(self) -> str:
-        """See `Gateway.listen`."""
         return self.run_server(self._server)
 
     async def admit(self, held: AsyncExitStack, owner: str) -> None:

@@ -62,7 +62,8 @@ _LOG = structlog.get_logger("gateway")
 def is_fault(error: BaseException) -> bool:
     """Returns whether the gateway or the cluster, and not the caller, is to blame for an error.
 
-    A worker that dies in a call is no fault: the tenant's own limit or file is the likely cause.
+    A worker's death during a call does not count, because the likely cause is the tenant's own file
+    or memory limit.
     """
     kinds = Corrupt | DeadlineExceeded | Internal | OutcomeUnknown | Unavailable
     if not isinstance(error, kinds) or isinstance(error, Busy):
@@ -150,7 +151,6 @@ class GatewayMetrics(Collector):
             counts[2] += sent_bytes
 
     def values(self) -> Values:
-        """Returns what this process has counted."""
         values = self._requests.values()
         with self._lock:
             values["faults"] = {(self._name,): self._faults}
@@ -161,7 +161,6 @@ class GatewayMetrics(Collector):
         return values
 
     def collect(self) -> Iterable[Family]:
-        """Returns the samples of one scrape."""
         values = self.values()
         for other in self.other_workers():
             for name, series in other.items():
@@ -176,7 +175,6 @@ class GatewayMetrics(Collector):
             _LOG.info("serving metrics", gateway=self._name, listen=self._server.address)
 
     def stop(self) -> None:
-        """Stops serving the metrics."""
         if self._server is not None:
             self._server.close()
 

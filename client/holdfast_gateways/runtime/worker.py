@@ -52,9 +52,7 @@ class Worker:
         theirs.close()
         their_scrapes.close()
         self.name = ""
-        """The gateway's name, once the worker serves."""
         self.values: Values = {}
-        """The worker's metrics, as of its last reply."""
         self.silent_checks = 0
         self._is_asked = True
 
@@ -81,17 +79,14 @@ class Worker:
             self.scrapes.send(values)
 
     def ask_to_stop(self) -> None:
-        """Asks the worker to stop, which starts its grace period."""
         self._send(_STOP)
 
     def kill(self) -> None:
-        """Kills the process, which also closes its listening socket."""
         self.process.kill()
         self.process.join(_KILL_S)
         self.close()
 
     def close(self) -> None:
-        """Closes the supervisor's ends of the channels."""
         self._channel.close()
         self.scrapes.close()
 

@@ -18,7 +18,7 @@ from holdfast.errors import InvalidArgument
 from holdfast_gateways.tables.corrections import write_files
 
 _BOUND_BYTES_MAX = 4096
-"""Arrow writes no bounds for a row group with a longer value."""
+"""The longest value with which Arrow still writes the bounds of a row group."""
 _TEXTS = (pa.string(), pa.large_string(), pa.binary(), pa.large_binary())
 _PATH_VALUE_BYTES_MAX = 64
 """The longest partition value in a path. Escaping can triple it, and a path has 1,024 bytes."""
@@ -73,7 +73,8 @@ def gathered(batches: Iterable[pa.RecordBatch], size: int) -> Iterator[list[pa.R
 
 
 def _check_truncation(rows: pa.Table, column: str | None, width: int) -> None:
-    """Refuses a value whose truncation would wrap around, into a partition that filters miss."""
+    """Raises if the truncate transform would underflow for a value. Its row would land in the wrong
+    partition, where filters would miss it."""
     if column in rows.column_names and pa.types.is_signed_integer(kind := rows[column].type):
         least = pc.min(rows[column]).as_py() or 0
         if least - least % width < -(2 ** (kind.bit_width - 1)):

@@ -25,7 +25,10 @@ def is_blind(snapshot: Snapshot) -> bool:
 
 
 class FileChange:
-    """Adds and removes given files in one snapshot. pyiceberg would use filters, and two steps."""
+    """Adds and removes given files in one snapshot.
+
+    pyiceberg selects the files to remove by a filter, and needs two steps.
+    """
 
     def __init__(
         self,
@@ -68,7 +71,6 @@ class FileChange:
         return small if is_enabled and len(small) >= least else set()
 
     def write(self, is_append: bool, is_blind: bool) -> Snapshot:
-        """Writes the manifests and their list."""
         metadata, spec_id = self._metadata, self._metadata.default_spec_id
         manifests = self.writer.manifests(
             spec_id, self._rewritten.pop(spec_id, ()), self._added, self.gone

@@ -43,7 +43,6 @@ class MaintenanceLimits:
     """The time from a commit to the pass that it causes, and the least time between two passes."""
     memory_bytes: int = 2 << 30
     time_s: float = 900.0
-    """The time limit for one pass."""
 
 
 @dataclass(slots=True)
@@ -75,7 +74,6 @@ class Maintainer(Job):
         """The pending tasks by tenant and table. The tenant that has waited longest comes first."""
 
     def note(self, tenant: str, key: str, table: TablePath) -> None:
-        """Schedules a pass over a table to which `key` has committed."""
         due_s = time.monotonic() + self.limits.delay_s
         with self._lock:
             tasks = self._tasks.setdefault(tenant, {})
@@ -108,7 +106,6 @@ class Maintainer(Job):
         return 0
 
     def finish(self) -> None:
-        """Ends the process that runs the passes."""
         self._runner.close()
 
     def _reschedule(

@@ -26,7 +26,6 @@ class Arguments:
         self._values = values
 
     def text(self, name: str) -> str:
-        """Returns a field as it was sent."""
         value = self._values.get(name, "")
         if not isinstance(value, str):
             raise InvalidArgument(f"{name} must be text")
@@ -76,13 +75,11 @@ class Call:
 
     @property
     def admin(self) -> AdminClient:
-        """The connection of an operator."""
         assert isinstance(self.client, AdminClient), "the route is for operators"
         return self.client
 
     @property
     def cluster(self) -> Cluster:
-        """The connection of a tenant or an access key."""
         assert isinstance(self.client, Cluster), "the route is for tenants"
         return self.client
 

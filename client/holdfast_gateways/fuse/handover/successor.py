@@ -26,7 +26,8 @@ from holdfast_native import FuseSession
 from holdfast_proto import handover_pb2 as pb
 
 _OFFER_S = 660.0
-"""The wait for the predecessor's offer. It commits first, which may take its whole `--timeout`."""
+"""How long to wait for the predecessor's offer. The predecessor commits its changes first, which
+may take its whole `--timeout`."""
 _REPLAY_S, _EXIT_S, _POLL_S = 10.0, 5.0, 0.001
 # From <linux/fuse.h>: fuse_in_header, fuse_init_in, fuse_lk_in and fuse_forget_in.
 _HEADER = struct.Struct("IIQQIII4x")
@@ -86,7 +87,7 @@ def take_over(
 
 @contextlib.contextmanager
 def probing(mount_point: Path) -> Iterator[None]:
-    """Keeps sending requests to the mount, because its readers can pause only after a request.
+    """Keeps sending requests to the mount, because its serving threads can pause only after one.
 
     A child process sends them, because a process that waits for its own reply cannot be killed.
     """

@@ -19,7 +19,8 @@ from holdfast_gateways.kafka.topic_ids import is_valid_name, uuid_of
 from holdfast_kvstore.reasons import Reason
 
 _LISTED_MAX = 65_536
-"""Once a response has this many offsets, the client has to ask again for the other groups."""
+"""The limit on offsets in one response. Once it is reached, the remaining groups get a retriable
+error."""
 _NONE = {"committed_offset": -1, "metadata": ""}
 _DENIED = ErrorCode.topic_authorization_failed
 _UNKNOWN = _NONE | {"error_code": ErrorCode.unknown_topic_or_partition}
@@ -50,7 +51,7 @@ async def _fetch_group(call: Call, request: Request) -> Response:
     names = None if topics is None else {it.name for it in topics if is_valid_name(it.name)}
     try:
         committed = []
-        if request.group_id:  # Clients before Kafka 2.2 use the empty name if they have no group.
+        if request.group_id:  # Clients before Kafka 2.2 send an empty name if they have no group.
             committed = await call.run(
                 lambda it: it.streams.committed(request.group_id, names, with_negative=True)
             )

@@ -46,7 +46,6 @@ class Service:
     """A gRPC service with its methods and limits."""
 
     name: str
-    """The service's name on the wire."""
     contract: ServiceDescriptor
     methods: Methods
     message_bytes_max: int
@@ -55,4 +54,5 @@ class Service:
     key_of: Callable[[object], str | None] = bearer_token
     """Returns the key in an `authorization` header."""
     is_raw: bool = False
-    """Whether methods take an iterator of serialized requests, to read once they have memory."""
+    """Whether methods take an iterator of serialized requests. A method can then put off reading a
+    request until it has memory for it."""

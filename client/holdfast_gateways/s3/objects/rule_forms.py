@@ -15,7 +15,7 @@ from holdfast_gateways.s3.protocol.xml_reader import Node
 
 _FORMS = "s3.lifecycle-forms"
 _WITHOUT_FILTERS = "s3.lifecycle-without-filters"
-"""Earlier releases set this property instead, if no rule had a `Filter`."""
+"""The bucket property that earlier releases set if no lifecycle rule had a `Filter`."""
 _FORM = re.compile(r"[0-9a-f][0-9]*")
 
 
@@ -36,7 +36,6 @@ class Form(NamedTuple):
     """One digit for each tag in the order sent: the tag's index among the sorted keys."""
 
     def ordered(self, tags: Mapping[str, str]) -> list[tuple[str, str]]:
-        """Returns the tags of the rule in the order in which they came."""
         pairs, order = sorted(tags.items()), list(map(int, self.tag_order))
         return [pairs[it] for it in order] if sorted(order) == [*range(len(pairs))] else pairs
 

@@ -42,7 +42,6 @@ class Body:
         self._source = request.form or request.exchange
         self._headers = headers = request.headers
         self.size = 0
-        """The bytes of content that have been read."""
         self.md5 = checksums.new_md5()
         self.hashes: list[Hash] = [self.md5]
         self.algorithm: Algorithm | None = None
@@ -88,7 +87,6 @@ class Body:
         return ()
 
     async def read_all(self, bytes_max: int) -> bytes:
-        """Returns the verified content."""
         pieces: list[Piece] = []
         while max(self.size, self.declared_size or 0) <= bytes_max:
             if not (more := await self.read()):

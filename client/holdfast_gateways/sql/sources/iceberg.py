@@ -111,7 +111,6 @@ class TableReader:
         self.arrow = arrow_schema(schema)
 
     def tasks(self, bounds: Sequence[Bound]) -> list[FileScanTask]:
-        """Returns the files that can have rows within the bounds."""
         scan, current = self._scan, self._scan.table_metadata.schema()
         # pyiceberg binds a filter to the current schema, where a name may mean another column.
         for column, operator, value in bounds if current == self._schema else ():
@@ -130,7 +129,8 @@ class TableReader:
         return [task for task in tasks if task.file.file_path in wanted]
 
     def _refuse_equality_deletes(self) -> None:
-        """Refuses equality deletes before planning, which could wrongly prune their files."""
+        """Raises if the table has equality deletes. This check precedes the planning of the scan,
+        because the planner could wrongly prune the delete files, and they would go unnoticed."""
         snapshot, io = self._scan.snapshot(), self._scan.io
         if snapshot is not None and any(
             entry.data_file.content == DataFileContent.EQUALITY_DELETES
@@ -144,7 +144,6 @@ class TableReader:
             )
 
     def frame(self, bounds: Sequence[Bound]) -> DataFrame:
-        """Returns at least the rows within the bounds."""
         tasks, scope = self.tasks(bounds), self._scope
         groups: dict[Names, list[OpenFile]] = defaultdict(list)
         others = []
@@ -159,7 +158,8 @@ class TableReader:
         return reduce(DataFrame.union, frames)
 
     def _open(self, task: FileScanTask) -> tuple[OpenFile, Names | None]:
-        """Returns a file and its names for the columns, which are None if it needs pyiceberg."""
+        """Opens a data file. Also returns the names that the table's columns have in it, or None if
+        only pyiceberg can read the file."""
         io = self._scan.io
         assert isinstance(io, VolumeFileIO)
         file = OpenFile(self._scope, io.volume, io.path_of(task.file.file_path))

@@ -48,7 +48,6 @@ class Scope:
         self._allow_retry, self._has_changed = allow_retry, False
         self.cluster, self.job, self.engine, self.limits = cluster, job, engine, engine.limits
         self.tables: dict[tuple[str, tuple[str, ...]], Table] = {}
-        """The Iceberg tables that were loaded, by volume and name."""
         self.scanned_bytes = 0
         self._last_read: deque[str] = deque(maxlen=8)
         """The URLs of the files read last. DataFusion's error for a damaged page names no file."""
@@ -74,7 +73,6 @@ class Scope:
 
     @property
     def has_failed(self) -> bool:
-        """Whether a callback has raised."""
         return self._failure is not None
 
     def _url_of(self, name: re.Match[str]) -> str:
@@ -102,14 +100,12 @@ class Scope:
         self._allow_retry(False)
 
     def count(self, scanned_bytes: int, url: str = "") -> None:
-        """Adds to the bytes scanned."""
         with self._lock:
             if url and url not in self._last_read:
                 self._last_read.append(url)
             self.scanned_bytes += scanned_bytes
 
     def volume(self, name: str) -> Volume:
-        """Opens a volume or snapshot with the caller's key."""
         if name not in self._volumes:
             self._volumes[name] = self.cluster.volume(name)
         return self._volumes[name]
@@ -126,7 +122,6 @@ class Scope:
 
     @cached_property
     def context(self) -> SessionContext:
-        """The session in which sources make their frames."""
         return self.engine.session()
 
     def table(self, volume: str, name: tuple[str, ...]) -> Table:

@@ -57,7 +57,6 @@ class Operation(NamedTuple):
     """The parser's node, which has the operator's other parts, such as the list of IN."""
 
     def tree(self, left: Node, right: Node) -> Node:
-        """Returns a binary operator as a tree, with these operands."""
         kind, content = variant(self.original)
         return {kind: content | dict(zip(_ENDS[kind], (left, right), strict=True))}
 
@@ -83,7 +82,7 @@ def regrouped(node: Node) -> Node:
 
 
 def _rotated(operation: Operation) -> Operation:
-    """Moves an operator below those of its operands that bind less tightly."""
+    """Rotates the tree at an operator, so that operators with lower precedence end up above it."""
     level, left, right = _LEVELS[operation.name], operation.left, operation.right
     if isinstance(right, Operation) and right.left and _LEVELS[right.name] <= level:
         return _rotated(right._replace(left=_rotated(operation._replace(right=right.left))))

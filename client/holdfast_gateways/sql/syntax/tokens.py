@@ -61,7 +61,6 @@ class Tokens:
         return self.words[at] if 0 <= at < len(self.words) else ""
 
     def name(self, at: int) -> str:
-        """Returns the name that a token stands for."""
         text = self.texts[at]
         return text[1:-1].replace('""', '"') if self.words[at] == QUOTED else text.lower()
 
@@ -82,7 +81,6 @@ class Tokens:
             start = max(start, self.partner.get(start, start)) + 1
 
     def items(self, start: int, end: int) -> list[range]:
-        """Divides a range at its commas."""
         commas = [at for at in self.outermost(start, end) if self.words[at] == ","]
         return [range(a + 1, b) for a, b in zip([start - 1, *commas], [*commas, end], strict=True)]
 
@@ -96,7 +94,6 @@ class Tokens:
         return "".join(pieces)
 
     def edited(self, edits: Mapping[int, str]) -> str:
-        """Returns the whole text with the edits."""
         return self.text(0, len(self), edits) if edits else self.sql
 
 

@@ -44,7 +44,6 @@ class FileWriter:
             self.discard()
 
     def write(self, batches: Iterable[pa.RecordBatch]) -> None:
-        """Adds rows."""
         for batch in batches:
             if unknown := set(batch.schema.names) - set(self._schema.names):
                 raise InvalidArgument(f"the table has no column {min(unknown)!r}")
@@ -76,7 +75,6 @@ class FileWriter:
         return self._files
 
     def discard(self) -> None:
-        """Deletes the files that have been written or copied."""
         delete_files(self._io, [it.file_path for it in self._files])
         self._files = []
 
