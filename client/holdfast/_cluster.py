@@ -418,7 +418,8 @@ def _close_all() -> None:
 
 
 def _free_locks_in_child() -> None:
-    # A parent's thread may have held a lock at the fork, and the child would never release it.
+    # A thread of the parent may have held a lock at the fork. That thread does not exist in the
+    # child, so the lock would never be released there.
     for cluster in list(_clusters):
         cluster._lock, cluster._attempt = Lock(), None
         VectorIndexes.__init__(cluster)

@@ -82,8 +82,9 @@ class Completions:
             run_callback(callback)
 
         try:
-            # In a forked child, `done` raises, so the child never waits for a parent's thread. The
-            # parent does not read `done`, which would run pending transfers on this thread.
+            # In a forked child, reading `done` raises an error before the lock is taken, so the
+            # child never waits for a thread of its parent. The parent skips `done`, because reading
+            # it would run pending transfers on this thread.
             if os.getpid() != self._process and operation.done:
                 run_callback(callback)
                 return
@@ -100,7 +101,8 @@ class Completions:
             run_callback(callback)
 
     def give_way(self, operation: Operation, timeout_s: float) -> None:
-        """Suspends a call that runs on an event loop until `operation` has ended."""
+        """Lets the event loop run other tasks until `operation` has ended or `timeout_s` has
+        passed. Returns at once if the caller does not run on an event loop."""
         if (loop := current_loop()) is None:
             return
         ended = Signal()

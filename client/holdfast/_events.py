@@ -51,9 +51,10 @@ class FunctionContext:
     name: str
     """The name of the function."""
     attempt: int = 1
-    """This worker's number of calls for the event. For a batch, it is the highest of them."""
+    """How many times this worker has called the function for the event, including this call. For a
+    batch, it is the highest count among its events."""
     hops: int = 1
-    """The `Event.hops` of what this call writes and publishes."""
+    """The `Event.hops` of the events that this call causes by writing or publishing."""
 
     def publish(self, topic: str, value: bytes | str, *, key: bytes | str | None = None) -> None:
         """Appends a record to a topic. Unlike other producers, it passes on the hop count."""
@@ -62,7 +63,7 @@ class FunctionContext:
 
 
 def parsed_event(record: Event) -> Event:
-    """Returns the event with the fields from its headers and value, which may be malformed."""
+    """Fills in an event's fields from its record's headers and value. Ignores malformed ones."""
     headers = dict(record.headers)
     event = _unless_malformed(lambda: replace(record, hops=int(headers[HOPS_HEADER] or 0)), record)
     if headers.get(CONTENT_TYPE[0]) == CONTENT_TYPE[1]:

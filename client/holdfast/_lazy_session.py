@@ -57,7 +57,9 @@ class LazySession:
                 failure = others.exception(_CALLS_TO_CONNECT * self._target.timeouts.metadata_s)
             except TimeoutError:
                 with self._lock:
-                    if self._attempt is others:  # An interrupt may have abandoned the attempt.
+                    # The connecting thread may have been interrupted, so let the next call try
+                    # again.
+                    if self._attempt is others:
                         self._attempt = None
                 raise DeadlineExceeded(
                     "timed out waiting for another thread to connect: check that a metadata node "

@@ -44,13 +44,14 @@ SPREAD = 0.8
 """Watch and renewal intervals are scaled by a random factor between this and 1, so that clients
 which started together drift apart."""
 RETRY = Backoff(1.0, 2.0, jitter=0.9)
-"""The pause after a failed watch. It has jitter, as a failed member's clients all retry at once."""
+"""The pause after a failed watch. Its jitter keeps clients from all retrying at once."""
 _MAP_REFRESHES = Backoff(2.0, 16.0, jitter=0.5)
-"""The pause before restarting a watch that has not delivered a map that a data node already has."""
+"""The pause before the watch is restarted when a data node has a newer map than this client."""
 _TICKET_REFRESHES = Backoff(1.0, 60.0, jitter=0.5)
-"""The pause between renewals after refusals. Every client of a full tenant gets such refusals."""
+"""The pause between ticket renewals that a data node's refusals trigger. It grows, because a tenant
+at its quota gets refusals on every client, and no renewal cures those."""
 _SETTLE_S = 3.0
-"""How long after a late renewal a refusal may still be caused by the expired ticket."""
+"""For this long after an expired ticket is renewed, a refusal may still be due to its expiry."""
 _running: set[MapWatch] = set()
 """The watches whose threads are still running. The interpreter joins them at exit."""
 
@@ -164,7 +165,7 @@ class MapWatch:
             self._interrupt()
 
     def has_lapsed(self) -> bool:
-        """Returns whether a ticket has expired, or was renewed only just after it had."""
+        """Returns whether a ticket is expired now, or was within the last `_SETTLE_S` seconds."""
         now_s = _now_s()
         with self._changed:
             is_recent = now_s < self._lapse_ended_s + _SETTLE_S
@@ -225,7 +226,9 @@ class MapWatch:
         pauses = RETRY.pauses()
         while self._is_running():
             try:
-                self._limit_warning.check()  # Failover to a replica can hide a refusal from calls.
+                # Check here too, because a call that fails over to a replica does not notice that a
+                # node has refused the connection.
+                self._limit_warning.check()
                 self._renew_due()
                 self._follow()
                 pauses = RETRY.pauses()
@@ -263,7 +266,7 @@ class MapWatch:
                 if _is_final(error):
                     self._live().fail(error)
                     raise
-                # The ticket outlasts this pause, so the thread keeps following the map.
+                # The old ticket is still valid, so retry later and keep following the map.
                 _LOG.info("failed to renew a ticket, will retry: %s", error)
                 renewal.due_s = _now_s() + RETRY.longest_s
             else:

@@ -51,7 +51,7 @@ _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _RDMA = ("auto", "rdma")
 """Transports with which payload may move by RDMA."""
 _DENIED_S = 60.0
-"""The lifetime assumed for a denied ticket, so that the watch requests it again."""
+"""The lifetime reported for a denied ticket, so that the map watch later requests it again."""
 _REFUSED = "refused"
 """The failure reason which suggests that this client's ticket or space is out of date."""
 _NODE_DOWN = "node_down"
@@ -75,7 +75,6 @@ class Target:
     """The role to assume. If it is set, `credential` has no key."""
 
     def metadata_client(self) -> MetadataClient:
-        """Returns a new client that calls as this tenant."""
         if self.identity is None:
             return MetadataClient(self.addresses, self.credential, pems_of(self.tls))
         return RoleClient(self.addresses, self.credential, pems_of(self.tls), self.identity)
@@ -125,7 +124,8 @@ class Session:
         except BaseException:
             self.metadata.close()
             raise
-        # RDMA must retransmit a lost first packet before the connection attempt times out.
+        # The driver derives RDMA's retransmission timeout from `call_s`. The timeout must be short
+        # enough to resend a lost first packet before the connection attempt times out.
         call_s = min(self.timeouts.get_s, self.timeouts.put_s, 8 * self.timeouts.connect_s)
         self.rdma = RdmaDriver(self.native, verbs, call_s, ports) if verbs and ports else None
         self.completions = Completions(self.native)
@@ -165,8 +165,8 @@ class Session:
 
     @property
     def usable(self) -> bool:
-        """Whether calls can be made; if not, `check_usable` raises the cause. It ignores forks,
-        which the native client detects without a system call."""
+        """Whether calls can be made. If not, `check_usable` raises the cause. This does not check
+        for a fork, because the native client does that without a system call."""
         return not self._closed and self._failure is None
 
     def check_usable(self) -> None:
@@ -247,7 +247,9 @@ class Session:
         self.metadata.members.learn(who.member_addresses)
         is_narrowed = is_restricted(who.ticket.bytes) and not self._is_restricted
         self._is_restricted = is_restricted(who.ticket.bytes)
-        if is_narrowed:  # A restricted ticket cannot renew a connection with shared-memory views.
+        # The new ticket is restricted, but the old one was not. A connection that reads through
+        # shared memory cannot be renewed with a restricted ticket.
+        if is_narrowed:
             self.fail(Unavailable("the cluster no longer accepts the gateway token: connect again"))
         install_node_ca(self.native, who.node_ca)
         self.native.set_tenant_ticket(who.ticket.bytes)
@@ -285,7 +287,6 @@ class Session:
             raise translated(error) from error
 
     def install_map(self, reply: pb.MapReply) -> None:
-        """Gives the native client the map in `reply`, if the reply has one."""
         if not reply.map:
             return
         value = decode_map(reply.map)

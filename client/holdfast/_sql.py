@@ -180,7 +180,8 @@ class _Call:
         self._channels: list[grpc.Channel] = []
 
     def add_headers(self, headers: Headers) -> None:
-        """Adds headers that may hold a gateway token, so only listed gateways may get them."""
+        """Adds headers. They may hold a gateway token, so call this only for gateways that the
+        cluster itself lists."""
         self._headers += headers
 
     def run(self, gateways: list[str], sql: str, parameters: Sequence[Any]) -> pa.Table:
@@ -223,7 +224,8 @@ class _Call:
         return channel
 
     def _connect(self, urls: list[str]) -> grpc.Channel:
-        """Finds a gateway before the statement is sent, because a change cannot be sent twice."""
+        """Picks a gateway that responds. This comes before the statement is sent, because a
+        statement that changes data cannot be retried on another gateway."""
         failure = Unavailable("no SQL gateway is running: start one with `holdfast up --serve sql`")
         for url in RANDOM.sample(urls, len(urls)):
             channel = self._open(url)
@@ -255,7 +257,8 @@ class _Call:
     def _start_bound(
         self, channel: grpc.Channel, sql: str, row: pa.RecordBatch
     ) -> pb.FlightInfo | None:
-        """Sends small parameters with the statement. Returns None if it must be prepared."""
+        """Sends the statement and its parameters in one request. Returns None if they are too large
+        or the gateway is too old, and the caller must then use a prepared statement."""
         if row.nbytes > _BOUND_BYTES_MAX:
             return None
         stream = b"".join([row.schema.serialize(), row.serialize()])

@@ -36,7 +36,7 @@ class AccessKey:
     topics: tuple[str, ...] = ()
     groups: tuple[str, ...] = ()
     rules: tuple[AccessRule, ...] = ()
-    """The key's rules. If it has more than one, its own lists of names and actions are empty."""
+    """The key's rules. With several rules, the fields such as `volumes` and `actions` are empty."""
     last_used_at_ms: int = field(default=0, compare=False)
     """When the key was last used, to within a minute, or 0 if no use is known."""
     role: str = ""

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from obstore.store import S3Credential
 
 _CREDENTIALS_LIFE = timedelta(minutes=10)
-"""botocore renews credentials that have less than this left."""
+"""botocore renews credentials when less than this time is left before they expire."""
 
 
 class Aws:
@@ -89,19 +89,21 @@ class Aws:
     def volume_id(self, bucket: str) -> str:
         """Returns the id of the volume behind a bucket, or "" if the store is not Holdfast."""
         if not (self.is_anonymous or KEY_ID.search(self.credentials()["access_key_id"])):
-            return ""  # This is no Holdfast key, so the store is no Holdfast gateway.
+            # The access key id does not have Holdfast's format, so this is another store.
+            return ""
         try:
             found = self.client().head_bucket(Bucket=bucket)
         except ClientError as error:
             if error.response["ResponseMetadata"]["HTTPStatusCode"] in (400, 403, 404):
-                return ""  # The requests that follow report the cause.
+                return ""  # The caller's next request fails too, and reports the cause.
             raise
         return str(found["ResponseMetadata"]["HTTPHeaders"].get(VOLUME_HEADER, ""))
 
     def part_bytes(self, bucket: str, key: str, part: int) -> int | None:
         """Returns the size of one part of an object, or of the whole object if `part` is 0.
 
-        Returns None if the store does not report it, or if the ETag is no digest because of KMS.
+        Returns None if the store does not report the size. It also returns None for an object that
+        is encrypted with KMS, because the ETag of such an object is not an MD5 digest.
         """
         try:
             which = {"PartNumber": part} if part else {}

@@ -99,7 +99,7 @@ def open_bucket(url: str) -> Bucket:
 
 
 def matches_etag(etag: str, chunks: Iterable[bytes]) -> bool:
-    """Returns whether an ETag proves that `Bucket.put` has stored this content."""
+    """Returns whether `etag` is the ETag that `chunks` get when `Bucket.put` uploads them."""
     if parts_of(etag) is None:
         return False
     digest = EtagDigest(PART_BYTES)
@@ -128,9 +128,11 @@ class Bucket:
             return self._aws.volume_id(self._name) if self._aws else ""
 
     def list(self, directory: str = "") -> Iterator[BucketObject]:
-        """Yields all objects below a directory, in any order. Raises rather than omit one.
+        """Yields all objects below a directory, in any order. It raises an error if it cannot list
+        one of them.
 
-        Use this for keys that `put` wrote: another program's "a/" appears as "a".
+        obstore drops a final "/" from a key, so "a/" appears as "a". Use this method only for keys
+        that `put` wrote, which never end with "/".
         """
         with _translating(f"list {self.url}{directory}"):
             for page in self._store.list(self._directory(directory), chunk_size=_KEYS_PER_REQUEST):
@@ -145,7 +147,8 @@ class Bucket:
         except InvalidArgument as error:
             if KEY_RULE not in error.message:
                 raise
-            return BucketObject(f"{directory}/", 0, 0, "")  # It represents the unreadable key.
+            # obstore cannot address the key that it found, so return a placeholder for it.
+            return BucketObject(f"{directory}/", 0, 0, "")
         return self._object(page[0]) if page else None
 
     def list_directory(self, directory: str) -> Listing:
@@ -188,7 +191,7 @@ class Bucket:
             return self._store.get(self._path(key), options={"head": True}).attributes
 
     def head(self, key: str) -> BucketObject:
-        """Describes an object. Raises NotFound."""
+        """Returns an object's key, size, time and ETag. Raises NotFound."""
         with _translating(f"read {self.url}{key}"):
             return self._object(self._store.head(self._path(key)))
 
@@ -204,7 +207,8 @@ class Bucket:
         if start or end is not None:
             options["range"] = (start, min(start + PART_BYTES, end or start + PART_BYTES))
         with _translating(f"read {self.url}{key}"):
-            # A ranged GET fails on an empty object, so a plain GET is read only for its first part.
+            # A ranged GET fails on an empty object. So a download of a whole object starts with a
+            # GET without a range, and reads only the first part of the response.
             result = self._store.get(self._path(key), options=options)
             found, attributes = self._object(result.meta), result.attributes
             first = bytes(next(iter(result.stream(PART_BYTES)), b""))
@@ -246,7 +250,8 @@ class Bucket:
             yield chunk
         if digest.matches(found.etag):
             return
-        # The ETag of an encrypted object, or of one with unequal parts, cannot be computed here.
+        # A mismatch does not prove corruption if the object is encrypted or has parts of unequal
+        # size, because `EtagDigest` cannot compute such an ETag. So check the part sizes first.
         sizes = (self._part_bytes(found, part) for part in range(1, parts) or [0])
         if self._aws is None or all(size in (part_bytes, 0) for size in sizes):
             raise Corrupt(
@@ -311,7 +316,8 @@ class Bucket:
         failures: list[BaseException] = []
 
         def pulled(pool: ThreadPoolExecutor) -> Iterator[bytes]:
-            # obstore cannot be called from its own callback, and `chunks` may read a bucket.
+            # Read `chunks` on another thread. Reading it may call obstore, which does not allow
+            # calls from inside one of its own callbacks, such as this generator.
             try:
                 while (chunk := pool.submit(next, chunks, None).result()) is not None:
                     yield chunk
@@ -349,7 +355,8 @@ class Bucket:
             try:
                 self._delete(batch)
             except Unavailable:
-                # obstore does not repeat this POST if the store had closed the connection.
+                # Retry once, because obstore does not retry a bulk delete (a POST) that failed on a
+                # connection which the store had closed.
                 self._delete(batch)
 
     def _delete(self, paths: _Keys) -> None:

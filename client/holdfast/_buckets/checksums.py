@@ -33,7 +33,6 @@ class EtagDigest:
             self._left -= len(piece)
 
     def matches(self, etag: str) -> bool:
-        """Returns whether the bytes so far have this ETag."""
         if "-" not in etag:
             return etag.strip('"') == self._part.hexdigest()
         digests = [*self._digests, self._part.digest()]

@@ -72,7 +72,8 @@ class Functions:
 
     def list(self) -> list[FunctionInfo]:
         """Returns the functions whose topics this client's key may read, sorted by name."""
-        # Read the triggers before the topics, so that the lag includes events moving between them.
+        # Read the triggers before the topics. Otherwise an event that a trigger publishes between
+        # the two reads would be missing from the lag.
         triggers = {trigger.name: trigger for trigger in self._triggers.list()}
         found = []
         for topic in self._streams.describe_all():
@@ -142,7 +143,8 @@ class Functions:
         else:
             source, problem = trigger.source, trigger.problem
             lag = trigger.backlog + trigger.is_scanning
-        # Read the offsets last: an event that is handled and then dropped must not count as lost.
+        # Read the committed offsets after the topics. Otherwise an event that is handled and then
+        # dropped between the two reads would count as lost.
         offsets = self._streams.committed(inbox.name)
         progress = {(it.topic, it.partition): Progress.of(it.offset, it.metadata) for it in offsets}
         lost = unpassed = 0
@@ -163,8 +165,8 @@ class Functions:
         return FunctionInfo(name, source, lag, *self._failures(name), problem, lost)
 
     def _failures(self, name: str) -> tuple[int, str]:
-        """Returns the number of dead letters, and the error of the newest one. The console calls
-        this on tenants' data, so only one record of limited size is decoded."""
+        """Returns the number of dead letters, and the error of the newest one. It decodes only one
+        record of limited size, because the console calls it on data that tenants control."""
         held = self._streams.describe(dead := dead_letter_topic(name)).ranges[0]
         if not (count := used_offsets(held.start_offset, held.end_offset, held.restore_gaps)):
             return 0, ""

@@ -19,7 +19,8 @@ def steps() -> npt.NDArray[np.uint32]:
 
 
 def factors(tiles: Tiles) -> npt.NDArray[np.uint32]:
-    """Returns for each tile x^n mod the CRC polynomial, where n bits of the block follow it."""
+    """Returns x^n mod the CRC polynomial for each tile, where n is the number of bits that follow
+    the tile in its block."""
     found = [_ONE]
     for nbytes in tiles["nbytes"][:0:-1].tolist():
         found.append(_shifted(found[-1], nbytes))
@@ -27,7 +28,6 @@ def factors(tiles: Tiles) -> npt.NDArray[np.uint32]:
 
 
 def _shifted(register: int, nbytes: int) -> int:
-    """Returns the CRC register after `nbytes` zero bytes. That is the remainder of the register's
-    own bytes, combined with those that were not shifted out."""
+    """Returns the value of the CRC register after it has processed `nbytes` zero bytes."""
     data = register.to_bytes(4, "little").ljust(nbytes, b"\0")[:nbytes]
     return crc32c(data) ^ crc32c(bytes(nbytes)) ^ (register >> 8 * nbytes)

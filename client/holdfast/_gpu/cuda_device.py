@@ -37,7 +37,8 @@ UNREGISTERED_MEMORY, DEVICE_MEMORY = 0, 2
 _SOURCE = Path(__file__).with_name("paged_copy.cu")
 _THREADS = 256
 _THREAD_BLOCKS = 16
-"""With 2 KiB tiles, this keeps 256 KiB in flight, which fills the bus and leaves most SMs free."""
+"""The number of thread blocks per kernel launch. With 2 KiB tiles, 256 KiB are then in flight,
+which saturates the bus and leaves most of the GPU's multiprocessors free."""
 _MOVES = np.dtype([("block", np.int32, (BLOCKS_MAX,)), ("slot", np.int32, (BLOCKS_MAX,))])
 """The layout of the struct `Moves` in paged_copy.cu."""
 _PORTABLE_AND_MAPPED = 3
@@ -102,7 +103,8 @@ class CudaDevice:
                 module = cupy.RawModule(code=_SOURCE.read_text(), options=("--std=c++14",))
                 self.copy_kernel = module.get_function("paged_copy")
                 self.checksum_kernel = module.get_function("paged_sum")
-                # The program's streams may still use the free memory of CuPy's default pool.
+                # Use a private pool, because memory that is free in CuPy's default pool may still
+                # be in use by the application's streams.
                 self.pool = cupy.cuda.MemoryPool()
                 self.control = CudaStream(self)
                 """The stream for work that a caller's thread waits for."""
@@ -163,7 +165,6 @@ class CudaDevice:
                 ) from error
 
     def unpin(self, address: int) -> None:
-        """Makes pinned memory pageable again."""
         with self.current():
             self.cupy.cuda.runtime.hostUnregister(address)
 
@@ -225,7 +226,6 @@ class CudaStream:
             self._copy_bytes(address, source.ctypes.data, len(source))
 
     def close(self) -> None:
-        """Releases the stream and its tables."""
         self._tiles.cache_clear()
         self._factors.cache_clear()
         with self.device.current():
@@ -301,8 +301,11 @@ def on_gpu(cupy: Any, index: int | None) -> Iterator[None]:
 
 
 def off_thread(call: Callable[[], T]) -> T:
-    """Runs `call` on a new thread. A thread's first load or launch of a kernel makes CuPy call
-    `cudaSetDevice`, which `on_gpu` cannot undo on a caller's thread that has no context."""
+    """Runs `call` on a new thread, so that the caller's thread keeps its CUDA state.
+
+    CuPy calls `cudaSetDevice` when a thread first loads or launches a kernel. `on_gpu` cannot undo
+    that on a thread that had no CUDA context before.
+    """
     with ThreadPoolExecutor(1, "holdfast-cuda") as thread:
         return thread.submit(call).result()
 
@@ -349,7 +352,8 @@ def _opened(cupy: Any, index: int, _process: int) -> CudaDevice:
 
 
 def _load_compiler() -> None:
-    """Preloads NVRTC, without which CuPy 13 cannot find it in a wheel. CuPy reports any failure."""
+    """Preloads NVRTC, because CuPy 13 cannot find it when it is installed as a wheel. A failure is
+    ignored here, because CuPy reports it later."""
     with contextlib.suppress(ImportError, RuntimeError):
         from cuda.pathfinder import load_nvidia_dynamic_lib
 

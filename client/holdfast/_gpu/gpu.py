@@ -242,7 +242,8 @@ def register_array(
     cupy = gpu._device.cupy if gpu else load_cupy()
     named = cuda_index(array)
     if named is None:
-        tensor = device_tensor(array, LEGACY_STREAM)  # Not a DLPack export: no stream is used.
+        # This array is read without DLPack, so the stream argument is not used.
+        tensor = device_tensor(array, LEGACY_STREAM)
     else:
         with on_gpu(cupy, named), temporary_stream(cupy) as unused:
             tensor = device_tensor(array, unused)
@@ -262,7 +263,7 @@ def register_array(
 
 
 def array_regions(segments: DeviceSegments) -> list[ArrayRegion]:
-    """Returns the regions of `segments`, or none if they come from `Region.on_device`."""
+    """Returns the regions of `segments`, or an empty list if they are from `Region.on_device`."""
     regions = [region for region in segments.regions if isinstance(region, ArrayRegion)]
     if regions and (len(regions) < len(segments.regions) or len({it.gpu for it in regions}) > 1):
         raise InvalidArgument(

@@ -32,11 +32,9 @@ class DirectPath:
 
     @property
     def is_paused(self) -> bool:
-        """Whether blocks skip GPUDirect and go straight to staging."""
         return time.monotonic() < self._retry_at_s
 
     def pause(self) -> None:
-        """Pauses GPUDirect after a failure."""
         self._retry_at_s = time.monotonic() + _PAUSE_S
 
 
@@ -68,8 +66,9 @@ Step = WaitForStream | CallCluster
 class Piece:
     """A run of consecutive blocks of a transfer, with its range of the staging memory.
 
-    The generator `steps` yields each thing that the piece waits for, except its own kernels. Only a
-    staged get starts before the caller's earlier GPU work ends, as it fills staging memory first.
+    The generator `steps` yields whenever the piece must wait for the network or for the caller's
+    stream. It blocks while its own kernels run. A piece starts after the caller's earlier GPU work
+    has ended. A staged get is the exception, because at first it writes only to staging memory.
     """
 
     def __init__(self, transfer: Transfer, count: int, route: Route, offset: int) -> None:
@@ -80,7 +79,6 @@ class Piece:
         self.reasons: Counter[str] = Counter()
         self.direct_blocks = 0
         self.call: NetworkCall | None = None
-        """The piece's most recent get or put."""
         self.is_running = False
         """Whether the queue's thread is inside `steps`, where the GPU may use the memory."""
         self.is_parked = False
@@ -103,13 +101,13 @@ class Piece:
         return None
 
     def discard(self) -> None:
-        """Resets the statuses of all blocks to unsettled."""
+        """Discards the results so far, so that no block has a status."""
         self.statuses[:] = _UNSETTLED
         self.reasons.clear()
         self.direct_blocks = 0
 
     def give_up(self, failure: Failure) -> None:
-        """Settles the blocks that have no status yet."""
+        """Gives `failure` to the blocks without a status, or UNKNOWN if a put may have begun."""
         unsettled = self.statuses == _UNSETTLED
         if unsettled.any():
             may_be_stored = self._request.is_put and self.call is not None
@@ -124,7 +122,7 @@ class Piece:
             yield from self._stage(rest)
 
     def _move_in_place(self) -> Generator[Step, None, None]:
-        """Moves the blocks by GPUDirect. Blocks that a staged retry may fix are left unsettled."""
+        """Moves the blocks by GPUDirect. A block gets no status if a staged retry may succeed."""
         stream, layout = self._route.stream, self.transfer.layout
         pages = Segments(NativeSegments(self._request.segments.parts, self._blocks.data))
         if self._request.is_put:

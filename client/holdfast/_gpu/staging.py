@@ -59,8 +59,9 @@ class Staging:
     def take(self, nbytes: int, *, is_early: bool) -> int | None:
         """Reserves a range and returns its offset, or None if there is no room at present.
 
-        An `is_early` range stays reserved for as long as its caller's stream is busy. Such ranges
-        are confined to the first half, so that the second half keeps serving other calls.
+        `is_early` means that the caller's stream is still busy, so the range may stay reserved for
+        long. Such ranges must lie in the first half of the memory, which leaves the second half for
+        other calls.
         """
         offset = 0
         for start, end in self._taken:
@@ -73,7 +74,6 @@ class Staging:
         return offset
 
     def give_back(self, offset: int) -> None:
-        """Frees the range at `offset`, which nothing uses any more."""
         del self._taken[bisect.bisect_left(self._taken, (offset, 0))]
 
     def close(self) -> None:

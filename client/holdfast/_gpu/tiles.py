@@ -9,7 +9,8 @@ import numpy as np
 import numpy.typing as npt
 
 TILE_BYTES_MAX = 2_048
-"""Small enough to spread a block over all GPU threads, but large enough to keep each one busy."""
+"""The size limit of a tile. It is small enough to spread a block over all GPU threads, and large
+enough to keep each thread busy."""
 TILE = np.dtype(
     [("address", np.int64), ("stride", np.int64), ("place", np.int64), ("nbytes", np.int64)]
 )
@@ -21,7 +22,7 @@ Tiles = npt.NDArray[Any]
 
 
 class Runs(NamedTuple):
-    """A `Plane` with the address of block 0 in place of a region and an offset."""
+    """A `Plane` whose start is the absolute address of block 0, not an offset in a region."""
 
     address: int
     block_stride: int

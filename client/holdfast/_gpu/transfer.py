@@ -87,7 +87,7 @@ class Transfer:
     """A get or put that proceeds in pieces. Its queue's lock guards it until it has ended."""
 
     def __init__(self, request: Request, mark: Mark, piece_blocks: int) -> None:
-        """`mark` follows the GPU work that the caller had queued before this call."""
+        """`mark` is done once the GPU work that the caller queued before this call has ended."""
         self.request = request
         self.layout = layout_of(request.segments)
         self.piece_blocks = piece_blocks
@@ -114,7 +114,8 @@ class Transfer:
 
     @property
     def is_early(self) -> bool:
-        """Whether `is_ready` has not returned True yet. This property does not call CUDA."""
+        """Whether the caller's earlier GPU work may still be running, as of the last `is_ready`
+        call. This property does not call CUDA."""
         return self._mark is not None
 
     def is_ready(self) -> bool:
@@ -138,7 +139,6 @@ class Transfer:
         return self._stalled_s + (0.0 if since_s is None else time.monotonic() - since_s)
 
     def remaining_s(self) -> float:
-        """Returns the time until the deadline."""
         return self._began_s + self.request.deadline_s + self.stalled_s() - time.monotonic()
 
     def give_up_rest(self, failure: Failure) -> None:

@@ -104,7 +104,6 @@ class TransferQueue:
             raise self.stuck()
 
     def stuck(self) -> DeadlineExceeded:
-        """Returns the error for a kernel that does not end."""
         return DeadlineExceeded(
             f"a GPU kernel of a {self._name} has not ended after {KERNEL_S_MAX:g} s, and may still "
             "use the call's memory: check that the GPU works"
@@ -246,7 +245,7 @@ class TransferQueue:
                 self._runnable.put(piece)
 
     def _stop(self, transfer: Transfer, failure: Failure) -> None:
-        """Gives up every block that is not settled. The worker ends a piece that is running."""
+        """Fails every block that has no status yet. The worker thread ends a running piece."""
         transfer.stopped = transfer.stopped or failure
         transfer.give_up_rest(failure)
         for piece in [it for it in self._transfers.get(transfer, ()) if not it.is_running]:

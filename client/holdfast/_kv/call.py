@@ -24,7 +24,6 @@ class Call(Generic[R]):
     native: Client
     arguments: Arguments
     result_of: Callable[..., R]
-    """Converts the native outcome to the public result."""
     observe: Callable[[Mapping[str, int]], None]
     """Called with the counts of the reasons why keys were not served."""
 

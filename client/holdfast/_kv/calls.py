@@ -47,7 +47,6 @@ class SpaceCalls:
         self._block_bytes = binding.block_bytes
         self._observe = session.observe
         self.get_ms = _milliseconds("get_s", session.timeouts.get_s)
-        """The default deadline of reads, in milliseconds."""
         self._put_ms = _milliseconds("put_s", session.timeouts.put_s)
 
     def match(self, keys: Keys, prefetch: bool, deadline: float | None) -> Call[int]:

@@ -155,7 +155,7 @@ class GetResult(KeyResults):
 
 @lru_cache(maxsize=256)
 def all_hits(keys: int) -> GetResult:
-    """Returns the result of a get without misses, cached because creating one slows small gets."""
+    """Returns the result of a get in which all keys hit. It is cached to speed up small gets."""
     return GetResult(_HIT * keys, {})
 
 

@@ -195,8 +195,8 @@ class Space:
     def touch(self, keys: Keys, *, deadline: float | None = None) -> ExistsResult:
         """Records a use of blocks without reading them, and returns which are stored.
 
-        Touch the start of a prompt that you still have yourself when you store its continuation.
-        Otherwise the start is evicted first, and the rest is of no use without it.
+        When you store only the later blocks of a prompt, touch its earlier blocks too. Otherwise
+        the earlier blocks are evicted first, and the later ones are useless without them.
         """
         return self._calls.touch(keys, deadline).run()
 
@@ -266,8 +266,9 @@ class Space:
     def pin(self, keys: Keys, seconds: float, *, deadline: float | None = None) -> PinResult:
         """Protects stored blocks from eviction for a while, within the tenant's quota.
 
-        A pin ends early only if a node needs the memory and has no other slot for the block: when
-        the tenant's pins exceed its share, or when a few would keep a block size out altogether.
+        A pin ends early only if a node needs memory for a new block and has no other slot. That
+        happens when the tenant's pins exceed its share, or when a few pins would keep the node from
+        storing any block of some size.
 
         Args:
             keys: The keys to pin.

@@ -116,10 +116,10 @@ def exported_dma_buf(address: int, nbytes: int) -> Iterator[tuple[int, int]]:
 
 @contextlib.contextmanager
 def primary_context(index: int) -> Iterator[None]:
-    """Makes a GPU current for this thread, and restores what the thread had, even no context.
+    """Makes a GPU's context current for this thread, and restores the previous state on exit.
 
-    Switching back with `cudaSetDevice` would instead create a context on the thread's earlier GPU,
-    which is GPU 0 on a new thread. A context takes some hundred megabytes.
+    It does not switch back with `cudaSetDevice`. On a new thread, which has no context, that call
+    would create one on GPU 0, and a context takes some hundred megabytes.
     """
     context, device = c_void_p(), _device(index)
     with contextlib.ExitStack() as stack:

@@ -1,9 +1,10 @@
 """Finds the memory and the stream of an array on a GPU.
 
 The protocols are DLPack and https://numba.readthedocs.io/en/stable/cuda/cuda_array_interface.html
-The arrays of PyTorch and CuPy are read without DLPack. PyTorch exports a tensor only while its GPU
-is current, CuPy's export calls CUDA on the current GPU, and both draw the consumer's stream into a
-graph capture.
+
+The arrays of PyTorch and CuPy are read without DLPack, for three reasons. PyTorch exports a tensor
+only while its GPU is current. CuPy's export calls CUDA on the current GPU. And during the capture
+of a CUDA graph, both libraries make the importer's stream part of the capture.
 """
 
 from __future__ import annotations
@@ -68,10 +69,10 @@ def device_tensor(source: Any, stream: int) -> Tensor:
 
 
 def order_behind(source: Any, stream: int) -> int | None:
-    """Asks the library of a device array to make `stream` wait for its work on the array.
+    """Asks the library that owns `source` to make `stream` wait for pending work on the array.
 
-    If DLPack is not used, this returns the array's own stream (if any) for the caller to wait on.
-    The array's GPU must be the current one.
+    Only DLPack supports that. Without it, this returns the array's own stream (if any), and the
+    caller must wait for that stream. The array's GPU must be the current one.
     """
     if _is_of_torch(source):
         return stream_handle(sys.modules["torch"].cuda.current_stream(source.device))

@@ -51,15 +51,14 @@ class _Get(Protocol):
 
 
 class PendingGets:
-    """The outstanding gets into a region of `Region.on_device`. A get is verified against the
-    memory when its result is read, so the region reads all results before it closes."""
+    """The outstanding gets into a region of `Region.on_device`. Reading a get's result verifies the
+    checksums of the memory, so the region must read all results before it closes."""
 
     def __init__(self) -> None:
         self._lock = Lock()
         self._gets: WeakSet[_Get] = WeakSet()
 
     def add(self, get: _Get) -> None:
-        """Tracks `get` through a weak reference."""
         with self._lock:
             self._gets.add(get)
 
@@ -69,7 +68,8 @@ class PendingGets:
         with self._lock:
             gets = list(self._gets)
         for get in gets:
-            with contextlib.suppress(HoldfastError):  # Its caller will get the error, too.
+            # The get's own caller receives this error too.
+            with contextlib.suppress(HoldfastError):
                 get.result(max(0.0, until - time.monotonic()))
         return max(0.0, until - time.monotonic())
 
@@ -254,7 +254,8 @@ class Region:
     @staticmethod
     def close_all(regions: Collection[Region]) -> None:
         """Closes several regions, without waiting for an RDMA device to pin each in turn."""
-        # Devices pin the oldest region first, so the newest are withdrawn first.
+        # Devices pin the oldest region first. Closing the newest first cancels the pinning that has
+        # not started yet.
         for region in reversed(list(regions)):
             region._native.close(0)
         for region in regions:

@@ -146,7 +146,8 @@ class AdminClient:
         return self._call(methods.CACHE_REPORT, cache_pb2.CacheReportRequest(tenant=tenant))
 
     def _from_leader_or_not(self) -> tuple[pb.StatusReply, bool]:
-        """Returns a member's status, and False if later calls go to a different leader."""
+        """Returns one member's status, and False if another member is known to be the leader. Later
+        calls then go to that leader."""
         found = self._call(methods.STATUS, pb.StatusRequest())
         members = self._metadata.members
         asked = members.current()
@@ -155,7 +156,7 @@ class AdminClient:
         return found, leader in ("", asked)
 
     def _ask_others_for_leader(self, asked: str) -> str:
-        """Returns the leader that other members name, as `asked` may be isolated or removed."""
+        """Asks the other members who leads, because `asked` may be isolated or removed."""
         members, end_s = self._metadata.members, time.monotonic() + _OTHERS_S
         for address in (it for it in members.all() if it != asked):
             members.prefer(address)
@@ -366,7 +367,7 @@ class AdminClient:
         return list(self._call(methods.ADD_MEMBER, request).members)
 
     def remove_member(self, member: int) -> list[pb.MemberStatus]:
-        """Removes a metadata member. Raises FailedPrecondition for the leader and the only one."""
+        """Removes a metadata member. Raises FailedPrecondition if it is the leader or the last."""
         request = _member(member)
         try:
             return list(self._call(methods.REMOVE_MEMBER, request).members)
@@ -465,7 +466,7 @@ def _member(member: int) -> pb.MemberRequest:
 
 
 def _check_weight(weight: float) -> None:
-    # The cluster checks that the weight is a whole number.
+    # Only the range is checked here. The cluster checks that the weight is a whole number.
     try:
         possible = 0 <= weight <= _UINT32_MAX
     except (TypeError, ValueError):

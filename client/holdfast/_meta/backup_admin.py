@@ -54,7 +54,7 @@ class BackupAdmin:
         return self._call(methods.RELEASE_BACKUP, pb.ReleaseBackupRequest(id=backup_id))
 
     def finish_recovery(self) -> pb.RecoveryRecord:
-        """Ends recovery mode, or only the wait for data nodes if the cluster is still waiting."""
+        """Ends recovery mode. If the cluster still waits for data nodes, ends only that wait."""
         return self._call(methods.FINISH_RECOVERY, pb.FinishRecoveryRequest())
 
     def revoke_restored_keys(self) -> pb.RecoveryRecord:
@@ -62,7 +62,8 @@ class BackupAdmin:
         return self._call(methods.REVOKE_RESTORED_KEYS, pb.RevokeRestoredKeysRequest())
 
     def _download(self, backup_id: int, file: BinaryIO) -> pb.BackupManifest:
-        """Downloads a backup in pieces, each with its own deadline. Its expiry bounds the loop."""
+        """Downloads a backup in pieces, each with its own deadline. The loop needs no overall
+        deadline, because it fails once the backup expires."""
         request = pb.ReadBackupRequest(id=backup_id)
         while True:
             piece = self._call(methods.READ_BACKUP, request)

@@ -94,12 +94,10 @@ class TenantCredential:
         self.use_key("" if key is None else checked_key(key))
 
     def use_key(self, key: str) -> None:
-        """Makes later calls carry `key`."""
         self._headers = (("holdfast-tenant", self.tenant), ("holdfast-key", key), *self._protocol)
         self.key = key
 
     def headers(self, method: str, body: bytes) -> Headers:
-        """Returns the tenant and key headers, followed by `client_headers`."""
         return self._headers + _client_address(self._gateway_token)
 
     def client_headers(self) -> Headers:

@@ -58,7 +58,7 @@ class PolicyAdmin:
         return next(iter(self._call(methods.SET_POLICY, request).policies), pb.PolicyStatus())
 
     def clear(self, tenant: str, volume: str | None = None) -> None:
-        """Removes the policy of a tenant, or all rules that a volume has or has inherited."""
+        """Removes a tenant's policy, or with `volume` that volume's own and inherited rules."""
         self._call(methods.SET_POLICY, _request(tenant, volume))
 
     def list(self, tenant: str = "", volume: str | None = None) -> Sequence[pb.PolicyStatus]:

@@ -59,7 +59,7 @@ class SiteAdmin:
         return self._call(methods.REMOVE_SITE, _request(name, force=force))
 
     def forget(self, name: str) -> pb.SiteList:
-        """Completes the purges that wait for a removed site, asserting that its copies are gone."""
+        """Declares that a removed site has no copies left, so that purges stop waiting for it."""
         return self._call(methods.FORGET_SITE, _request(name))
 
     def link(self, tenant: str, site: str) -> pb.SiteList:

@@ -92,7 +92,7 @@ class WebIdentity:
     def of_aws_variables(cls) -> WebIdentity | None:
         """Returns the identity in AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE, if any.
 
-        A role in a numbered account is ignored, because its token is a credential for AWS.
+        An ARN with a numeric account id is ignored, because that role and its token are for AWS.
         """
         role, path = os.environ.get("AWS_ROLE_ARN"), os.environ.get("AWS_WEB_IDENTITY_TOKEN_FILE")
         if not role or not path or _AWS_ACCOUNT.match(role.strip()):
@@ -129,7 +129,7 @@ class RoleClient(MetadataClient):
         if not self.credential.key:
             self._wait_for_key(end_s, (Reason.ISSUER_DOWN,))
         elif method.path == AUTHENTICATE.path and monotonic() >= self._renew_at_s:
-            # The background thread renews the ticket with this call, so no user waits here.
+            # Renew the key now. The background thread makes this call, so no user waits for it.
             try:
                 self._renew(deadline_s)
             except Closed:
@@ -141,14 +141,14 @@ class RoleClient(MetadataClient):
                 return super().call(method, request, deadline_s, cancelled)
             except Unauthenticated as error:
                 if error.reason is Reason.NOT_APPLIED and hasattr(request, "sequence"):
-                    # The cluster has recorded the refusal as the result of this sequence number.
+                    # The cluster would answer the same sequence number with the same refusal.
                     request.sequence += 1
             self._wait_for_key(end_s, _CURABLE)
         raise Unavailable(f"the keys of role {self._identity.role} keep ending before their use")
 
     def _wait_for_key(self, end_s: float, curable: tuple[Reason, ...]) -> None:
-        """Retries the renewal until `end_s`. A `curable` refusal is reported as Unavailable, so
-        that a mount keeps the writes that it has accepted."""
+        """Retries the renewal until `end_s` while the refusal's reason is in `curable`. It then
+        raises Unavailable, not the refusal, so that a mount keeps its unsent writes."""
         for pause_s in _BACKOFF.pauses():
             try:
                 self._renew(max(ATTEMPT_S, end_s - monotonic()))

@@ -66,7 +66,6 @@ class Device:
         return True
 
     def give_back(self, completions: int) -> None:
-        """Releases completion queue entries that `reserve` has reserved."""
         self._reserved -= completions
 
     def register(self, address: int, nbytes: int, *, readonly: bool) -> RdmaRegistration:

@@ -37,16 +37,17 @@ _ADVICE: dict[int | None, str] = {
 }
 """The advice for a failed memory registration, by errno."""
 _NUMBERS = itertools.count(1)
-"""Process-wide device numbers. A region looks up its RDMA keys by device number, and may be used
-with several cluster objects, each of which opens its own devices."""
+"""Numbers the open devices of the whole process. Each cluster object opens its own devices, and a
+region that several of them use looks up its RDMA keys by this number."""
 
 
 class Watchdog:
     """Resets closing queue pairs if the driver's thread is stalled (docs/decisions/0024).
 
-    A get that ends early waits for its queue pair to close. The driver's thread may be running an
-    application's finalizer or log handler that waits for that same get, which would deadlock. The
-    garbage collector runs on one thread at a time, so it cannot stall both threads.
+    This prevents a deadlock. A get that ends early waits for the driver's thread to close its queue
+    pair, but that thread may be running an application's finalizer or log handler that waits for
+    the same get. Finalizers cannot stall the watchdog's thread too, because the garbage collector
+    runs on only one thread at a time.
     """
 
     def __init__(self, link: RdmaLink, pairs: Mapping[int, QueuePair]) -> None:
@@ -63,7 +64,7 @@ class Watchdog:
 
     def _run(self) -> None:
         before: set[int] = set()
-        with contextlib.suppress(NativeError):  # Raised in a forked child, which owns nothing here.
+        with contextlib.suppress(NativeError):  # The native client raises this in a forked child.
             while not self._stop.wait(_LOOK_S):
                 closing = set(self._link.closing())
                 for pair in closing & before:
@@ -74,7 +75,8 @@ class Watchdog:
 
     def _reset(self, pair: int) -> None:
         if queue_pair := self._pairs.get(pair):
-            with contextlib.suppress(Exception):  # A removed device cannot write any more.
+            # This fails if the device was removed. Then it cannot write to memory either.
+            with contextlib.suppress(Exception):
                 queue_pair.reset()
         self._link.closed(pair)
 
@@ -84,7 +86,7 @@ class CompletionBatch:
     """The completions that all devices reported in one iteration of the loop."""
 
     wakes: list[int] = field(default_factory=list)
-    """The number of completions of each device that woke the driver."""
+    """For each device that woke the driver, the number of completions that it had."""
     messages: list[tuple[int, bytes]] = field(default_factory=list)
     failures: dict[int, str] = field(default_factory=dict)
     """The error of each failed queue pair. Failures are reported after the batch's messages."""
@@ -103,11 +105,10 @@ class RdmaDriver:
         self._turns = itertools.count()
         self._ports = ports
         self._routes: dict[int, Route] = {}
-        """The route of each queue pair."""
         self._unproven: set[int] = set()
         """Queue pairs that have received nothing yet."""
         self._kept_from: frozenset[tuple[str, int]] = frozenset()
-        """Pairs of a device name and a GPU whose memory that device must not register."""
+        """Each (device name, GPU number) for which the device must not register GPU memory."""
         self._searches = Searches()
         self._poller = select.epoll()
         self._poller.register(self._link.event_fd(), select.EPOLLIN)
@@ -149,7 +150,8 @@ class RdmaDriver:
         return numbers
 
     def keep_from_gpu(self, index: int, devices: Collection[str]) -> None:
-        """Bars `devices` from a GPU's memory, and moves their queue pairs if another port fits."""
+        """Stops `devices` from accessing a GPU's memory. Their queue pairs are failed if another
+        port can serve the route, so that they reconnect through that port."""
         new = {(name, index) for name in devices} - self._kept_from
         if not new:
             return
@@ -173,7 +175,7 @@ class RdmaDriver:
             while self._pairs or not self._link.over:
                 self._turn()
         except NativeError:
-            return  # Raised in a forked child, which owns nothing here.
+            return  # The native client raises this in a forked child.
         self._watchdog.stop()
         with self._devices_lock:
             for device in self._devices.values():
@@ -190,7 +192,8 @@ class RdmaDriver:
                 self._take_searches()
             elif device := self._by_descriptor.get(descriptor):
                 self._take_or_lose(device, events, batch)
-        # Make one native call only: each releases the GIL, which a busy thread keeps for 5 ms.
+        # Report and fetch everything in one native call. Each call releases the GIL, and getting it
+        # back from a busy thread takes 5 ms.
         for command in self._link.exchange(batch.wakes, batch.messages):
             self._do(*command)
         for pair, why in batch.failures.items():
@@ -286,7 +289,8 @@ class RdmaDriver:
             return known
 
     def _connect(self, pair: int, peer: Endpoint, *, is_found: bool) -> None:
-        """`is_found` says that the kernel has resolved the peer's address, as for the TCP route."""
+        """Connects a queue pair. Unless `is_found` says that the kernel has already resolved the
+        peer's address, the address is first resolved in the background."""
         queue_pair = self._pairs.get(pair)
         if queue_pair is None or pair in self._draining:
             return
@@ -383,7 +387,7 @@ class RdmaDriver:
                 queue_pair.posted -= is_receive
             elif entry.status == STATUS_FLUSHED:
                 queue_pair.posted -= is_receive
-                # If a data node's request broke the queue pair, the flush is the only sign.
+                # If a data node's request broke the queue pair, no other error reports that.
                 batch.failures.setdefault(pair, "the queue pair has failed")
             elif entry.status != 0:
                 queue_pair.posted -= is_receive

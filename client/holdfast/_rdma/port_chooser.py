@@ -101,7 +101,7 @@ class PortChooser:
         return [[it for port in tier for it in self._subnets[port]] for tier in self._tiers]
 
     def ports_for(self, route: Route) -> list[Port]:
-        """Returns the ports that connections on `route` take in turn. Raises OSError if none."""
+        """Returns the ports that connections on `route` use round-robin. Raises OSError if none."""
         for ports in self._candidates(route):
             if fit := [port for port in ports if port[0] not in self.unfit]:
                 return fit

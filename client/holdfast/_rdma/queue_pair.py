@@ -20,16 +20,16 @@ MESSAGE_BYTES = 16 << 10
 _SENDS = 2 * MESSAGES
 """The number of send buffers, used round-robin. At most half of them await a response."""
 SIGNAL_EVERY = 256
-"""One send in this many is signaled. A response also proves that a send has completed, but only a
-signaled completion frees the entries of the send queue."""
+"""One send in this many generates a completion. Responses already show that sends have completed,
+but only a completion frees their entries in the send queue."""
 SEND_ID = 1 << 32
 """The first work request id of sends. Receives have lower ids."""
 COMPLETIONS = MESSAGES + _SENDS
 """The most completions that one queue pair can have waiting in the completion queue."""
 _ACK_UNIT_S = 4.096e-6
 _ACK_TIMEOUT_MIN, _ACK_TIMEOUT_MAX = 14, 18
-"""The range of `ack_timeout_for`: from 67 ms, which a busy network needs, to 1.1 s, because a lost
-packet stalls its transfer for the whole timeout."""
+"""The range of `ack_timeout_for`, from 67 ms to 1.1 s. A busy network needs at least 67 ms. The
+upper limit exists because a lost packet stalls its transfer for the whole timeout."""
 _RETRIES = 6
 _RNR_TIMER = 12
 
@@ -91,7 +91,6 @@ class QueuePair:
 
     @property
     def number(self) -> int:
-        """The queue pair number (QPN) on its device."""
         return int(self._pair.qp_num)
 
     def _piece(self, place: int) -> Any:
@@ -115,7 +114,8 @@ class QueuePair:
         return request, piece
 
     def open(self, deadline_s: float) -> Endpoint:
-        """Posts the receives, and returns this side's endpoint. `deadline_s` is that of calls."""
+        """Posts the receives, and returns this side's endpoint. `deadline_s` is the typical
+        deadline of a call, from which the retransmission timeout is derived."""
         self._ack_timeout = ack_timeout_for(deadline_s)
         attributes = self._attributes_for(v.STATE_INIT)
         attributes.qp_access_flags = v.ACCESS_REMOTE_READ | v.ACCESS_REMOTE_WRITE
@@ -183,7 +183,6 @@ class QueuePair:
         self._pair.post_send(request)
 
     def received(self, slot: int, nbytes: int) -> bytes:
-        """Returns the message that has arrived in a receive buffer."""
         place = slot * MESSAGE_BYTES
         return self._memory[place : place + nbytes]
 

@@ -1,4 +1,4 @@
-"""Resolves the RDMA addresses of data nodes that no TCP connection has shown to be reachable."""
+"""Resolves a data node's RDMA address when no TCP connection has proved it reachable."""
 
 from __future__ import annotations
 

@@ -14,14 +14,14 @@ from holdfast.errors import Unsupported
 SYSFS = Path("/sys")
 _NVIDIA = "0x10de"
 _DISPLAY_CONTROLLER = "0x03"
-"""The PCI base class of GPUs, which excludes NVSwitches and audio functions."""
+"""The PCI base class of GPUs. NVIDIA's NVSwitches and audio functions have other classes."""
 
 
 class Distance(NamedTuple):
     """How far an RDMA device is from a GPU. Lower is nearer."""
 
     minus_shared: int
-    """The negated number of PCI bridges that both share, counting their root complex as one."""
+    """Minus the number of PCI bridges above both devices. A shared root complex counts as one."""
     crosses_numa_nodes: bool
 
     def __str__(self) -> str:

@@ -118,8 +118,11 @@ def borrow_domain(verbs: Verbs, context: Any, domain: Any) -> RdmaDomain:
 
 
 def domain_address(context: Any, domain: Any) -> int | None:
-    """Returns the `ibv_pd` pointer, the first field of `PD` in pyverbs' `pd.pxd`, or None unless
-    the struct (`infiniband/verbs.h`) has the domain's handle and the context's descriptor."""
+    """Returns the `ibv_pd` pointer behind a pyverbs protection domain, or None.
+
+    The pointer is the first field of `PD` in pyverbs' `pd.pxd`. It is trusted only if the struct
+    that it points to (`infiniband/verbs.h`) has the domain's handle and the context's descriptor.
+    """
     try:
         (address,) = _peek(id(domain) + type(domain).__mro__[1].__basicsize__, "P")
         context_address, handle = _peek(address, "PI")
@@ -152,7 +155,8 @@ def open_channel(verbs: Verbs, context: Any) -> tuple[Any, int]:
         if len(found) == 1:
             os.set_blocking(min(found), False)
             return channel, min(found)
-        # Another library opened or closed a device meanwhile; our own threads take a lock.
+        # Another library opened or closed a device meanwhile, so try again. Holdfast's own threads
+        # cannot cause this, because they hold a lock.
         channel.close()
     raise Busy(
         "failed to identify the RDMA device's descriptor, because other libraries in this "

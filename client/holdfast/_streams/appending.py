@@ -41,7 +41,7 @@ _Kind = ns.WriteOperation
 _TOPIC_CACHED_S = 5.0
 _CHUNKS_WANTED_MAX = 64
 _ON_LOOP_BYTES_MAX = 16 << 10
-"""A caller on an event loop validates more compressed bytes than this in a thread."""
+"""Above this many compressed bytes, validation moves from the event loop to a thread."""
 
 
 class _Batch(NamedTuple):
@@ -97,7 +97,6 @@ class Appender:
         self._topics.pop(name, None)
 
     def stage(self, items: Sequence[Item]) -> StagedBatches:
-        """Validates and stores batches."""
         staged, pipelined = StagedBatches(len(items)), set(_pipelined(items))
         check = partial(_checked, items, staged._failed)
         compressed = sum(len(it) for *_, it in items if is_compressed(it))
@@ -236,7 +235,7 @@ def check_partition(name: str, partition: int) -> None:
 
 
 def _pipelined(items: Sequence[Item]) -> Iterator[int]:
-    """Yields the indexes of items sent while an earlier batch of their producer may still fail."""
+    """Yields the indexes of the items that follow an unacknowledged batch of the same producer."""
     seen = set()
     for index, item in enumerate(items):
         with suppress(TypeError, BufferError, struct.error):  # `_checked` refuses such items.
@@ -289,9 +288,12 @@ def _parts(name: str, batches: list[_Batch]) -> Iterator[_Part]:
 
 
 def _shape(topic: pb.TopicRecord, classes: int, part: _Part) -> Shape:
-    """Chooses the chunk size and count of a part's slice. Chunks are read whole, so they are no
-    larger than one partition's share, unless that makes too many. The count is rounded up to a
-    power of two, so that preallocated slices fit."""
+    """Chooses the chunk size and chunk count of a part's slice.
+
+    Readers fetch whole chunks, so a chunk is no larger than the average data of one partition,
+    unless that gives too many chunks. The count is rounded up to a power of two, so that a
+    preallocated slice is likely to fit.
+    """
     shares = min(_CHUNKS_WANTED_MAX, len({it.summary.partition for it in part.batches}))
     size_class = slices.size_class_for(part.nbytes, classes, topic.redundancy, shares)
     return Shape(

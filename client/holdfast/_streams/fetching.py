@@ -38,7 +38,8 @@ _EARLY_S = 0.01
 """A long poll is not repeated if less than this time is left."""
 _NO_FILE = ns.NamedInode()
 _SEARCHES_MAX = 64
-"""The most timestamp searches per call, which share one limit on the topic segments scanned."""
+"""The most timestamp searches per call. It is low because all searches of a call share one limit on
+the number of topic segments that are scanned."""
 
 
 class FetchByTime(NamedTuple):
@@ -57,7 +58,8 @@ class FetchByTime(NamedTuple):
     """The inclusive end of the range. Later batches are skipped only if they have LogAppendTime."""
 
     def _may_match(self, timestamp_max: int, is_append_time: bool) -> bool:
-        """A negative `timestamp_max` is unset, as in batches of an earlier release, and matches."""
+        """Returns whether a batch may have records in the time range. Batches of an earlier release
+        have a negative `timestamp_max`, which means unknown, and always match."""
         is_late = is_append_time and timestamp_max > self.until_ms
         return not (is_late or 0 <= timestamp_max < self.since_ms)
 
@@ -94,7 +96,7 @@ def fetch(
         part = indices[first : first + limits.FETCH_ITEMS_MAX]
         has_data = left < _bounded(max_bytes)
         request = pb.FetchRequest(items=[items[index] for index in part], max_bytes=max(0, left))
-        # With more partitions than one call takes, only the last call waits.
+        # If the partitions need several calls, only the last call waits for new records.
         is_waiting = part[-1] == indices[-1] and not has_data and len(results) == first
         reply, lease = _ask(namespace, request, wait_s * len(part) / len(indices) * is_waiting)
         for index, item in zip(part, reply.items, strict=True):
@@ -185,7 +187,8 @@ def offset_of_max_timestamp(
     ranges = namespace.call(methods.DESCRIBE_TOPIC, pb.TopicRequest(topic=name)).ranges
     most = probe = ranges[partition].timestamp_max if partition < len(ranges) else 0
     least, newest = 0, None
-    # The first probe finds the newest record, unless it was deleted. Then a binary search follows.
+    # Probe the partition's largest timestamp first. If the record with that timestamp was deleted,
+    # a binary search finds the largest one that remains.
     while least <= most:
         if found := offset_for_time(namespace, name, partition, probe):
             least, newest = found[1] + 1, found
@@ -232,7 +235,8 @@ def _ask(
         is_over = monotonic() > end_s - _EARLY_S
         if is_over or any(it.segments or it.HasField("error") for it in reply.items):
             namespace.slice_leases.grace_s = reply.grace_ms / 1000
-            # Topic segments that are dropped or merged now stay readable for the grace period.
+            # The lease can be empty, because topic segments that are dropped or merged from now on
+            # stay readable for the grace period.
             return reply, SliceLease(namespace.slice_leases, (), began_s)
 
 
@@ -328,7 +332,7 @@ def _cut(
     limit: int,
     has_data: bool,
 ) -> Fetched | HoldfastError:
-    """Sets the offsets of the batches, and returns those from the offset on that fit the limit."""
+    """Writes the offsets into the batches, and returns those from `asked.offset` up to `limit`."""
     if isinstance(data, HoldfastError):
         return data
     first = last = at = 0

@@ -82,13 +82,13 @@ class Streams:
         table_interval_ms: int | None = None,
         table_hold_ms: int | None = None,
     ) -> TopicInfo:
-        """Creates a topic. Raises AlreadyExists. `TopicInfo` describes the settings after `audit`.
+        """Creates a topic. Raises AlreadyExists. `TopicInfo` explains the other settings.
 
         Args:
             name: 1 to 249 letters, digits, ".", "_" and "-".
             exist_ok: Whether to return a topic that exists, which keeps its settings.
             partitions: From 1, the default, to 1024.
-            retention_ms: How long a record is kept after its append: 7 days by default, or -1.
+            retention_ms: How long a record is kept: 7 days by default, or -1 for no limit.
             retention_bytes: How much each partition keeps; by default -1, which means no limit.
             max_batch_bytes: The largest record batch: 1 MiB by default, and at most 8 MiB.
             properties: Up to 4 KiB of text, for the topic's users.
@@ -386,5 +386,6 @@ def _commit(
         group=group,
         partition=partition,
         offset=offset % (2 * OFFSET_END),
-        offset_metadata=metadata[: METADATA_BYTES_MAX + 1],  # Overlong text is still refused.
+        # Truncate to one character above the limit, so that the cluster refuses overlong text.
+        offset_metadata=metadata[: METADATA_BYTES_MAX + 1],
     )

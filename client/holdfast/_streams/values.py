@@ -142,7 +142,8 @@ class Appended(NamedTuple):
 
 
 class AppendedWithTime(Appended):
-    """`Appended` for a topic with LogAppendTime. A fifth field would break tuple unpacking."""
+    """The `Appended` of a topic with LogAppendTime. It is a subclass, because a fifth field in
+    `Appended` would break callers that unpack the tuple."""
 
     __slots__ = ()
 

@@ -57,7 +57,8 @@ def storage_options(channel: Channel) -> dict[str, str]:
         "aws_unsigned_payload": "true",
         "aws_s3_express": "false",
         "allow_http": "true",
-        "proxy_url": endpoint,  # Overrides the environment's proxy. Only other hosts use it.
+        # Override the environment's proxy. The next line exempts the bridge from this one.
+        "proxy_url": endpoint,
         "proxy_excludes": "127.0.0.1",
         "client_max_retries": "0",  # The cluster's client has retried already.
         "timeout": "300s",
@@ -66,7 +67,6 @@ def storage_options(channel: Channel) -> dict[str, str]:
 
 
 def uri_of(channel: Channel) -> str:
-    """Returns the URI of a channel's dataset."""
     return f"s3://holdfast/{channel.mount.id}"
 
 
@@ -89,7 +89,8 @@ async def _handle(exchange: Exchange) -> None:
     served: Awaitable[Response]
     try:
         served = asyncio.get_running_loop().run_in_executor(_THREADS, serve)
-    except RuntimeError:  # Executors stop with the main thread, but other threads may still run.
+    # Executors shut down when the main thread exits, but other threads may still use an index.
+    except RuntimeError:
         served = on_loop(partial(in_thread, serve))
     await exchange.respond(await served)
 
@@ -126,7 +127,8 @@ def _xml(content: str) -> Response:
 
 
 def _etag(etag: str) -> str:
-    return etag.encode().hex()  # An S3 client can influence the text, so it may be unsafe here.
+    # An S3 client can influence an ETag, so encode it to make it safe in headers and XML.
+    return etag.encode().hex()
 
 
 def _stored(etag: str) -> Response:

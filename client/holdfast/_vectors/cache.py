@@ -1,4 +1,5 @@
-"""The process-wide caches. Each entry belongs to one mount, so access keys never share one."""
+"""The process-wide caches. Each entry belongs to one `Mount` (one access key's view of an index),
+so access keys never share entries."""
 
 from __future__ import annotations
 

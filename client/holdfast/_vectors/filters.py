@@ -18,7 +18,8 @@ from holdfast_kvstore.checks import check_text
 ATTRIBUTE = pa.struct(
     {"name": pa.string(), "text": pa.string(), "number": pa.float64(), "flag": pa.bool_()}
 )
-"""The type of one filterable value. A list takes one per item, or one without a value if empty."""
+"""The Arrow type of one filterable metadata value. A list is stored as one such struct per item,
+and an empty list as one struct that has only `name`."""
 _CONDITIONS_MAX = 100
 _DEPTH_MAX = 32
 _VALUES_MAX = 10_000
@@ -66,7 +67,6 @@ class FilterParser:
         self._conditions = 0
 
     def parse(self, document: Any, depth: int = 0) -> Filter:
-        """Returns the function that finds the matching rows."""
         if not isinstance(document, Mapping) or not document or depth > _DEPTH_MAX:
             raise InvalidArgument(
                 f"a filter must be an object with at least one key, at most {_DEPTH_MAX} deep"

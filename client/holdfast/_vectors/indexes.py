@@ -129,7 +129,7 @@ class VectorIndexes(ABC):
         except NotFound:
             volume = self.volume(volume_name, create=True)
         path = values.directory_of(name) + SETTINGS_FILE
-        with suppress(NotFound):  # Check the right to read first: the key must be able to open it.
+        with suppress(NotFound):  # Refuse a key that could create the index but not read it.
             volume.get(path, length=1)
         try:
             volume.put(path, values.encode_settings(info), if_absent=True)

@@ -36,8 +36,8 @@ _QUANTIZED_DIMENSION_MIN = 32
 
 
 def _index_type(version: Version, *, fully: bool) -> str:
-    """Returns the index type to build. Only `fully` may change an existing type, because earlier
-    releases do not re-rank the results of a quantized index."""
+    """Returns the index type to build. An existing index keeps its type unless `fully` is set,
+    because clients of earlier releases do not re-rank the results of a quantized index."""
     if version.indexes and not fully:
         return "IVF_RQ" if version.indexes[0].index_type == "IVF_RQ" else "IVF_FLAT"
     dimension = version.mount.info.dimension
@@ -93,7 +93,8 @@ def index(dataset: Dataset, version: Version, *, fully: bool) -> None:
 def configure_text(dataset: Dataset, version: Version) -> None:
     """Adds and drops text columns until they match the settings. Raises Conflict."""
     while version.is_text_pending:
-        # Rebase only if no column is added: a new column would lack the rows of other writers.
+        # A commit that adds a column must not be rebased onto a newer version, because the column
+        # would have no values for the rows that other writers have added.
         is_filled = set(columns_of(version.mount.info).values()) <= set(version.text_columns)
         with dataset.change(version.number, may_rebase=is_filled):
             dataset.configure_text(version)
@@ -120,7 +121,8 @@ def _extend(
 def _rebuild(dataset: Dataset, version: Version, kind: str) -> None:
     """Trains a new index, and commits it on whichever version is the newest by then.
 
-    Rows never change in place, so the index stays right for those of its fragments that remain.
+    That is safe because rows never change in place, so the index stays correct for the fragments
+    that still exist.
     """
     mount = dataset.mount
     options: dict[str, Any] = {"num_bits": _QUANTIZED_BITS} if kind == "IVF_RQ" else {}
@@ -182,7 +184,8 @@ def remove_old_versions(dataset: Dataset) -> bool:
     cutoff_ns = time.time_ns() - RETENTION_S * 1e9
     expired = [old for (_, new), (old, _) in pairwise(versions) if new.ctime_ns < cutoff_ns]
     if expired:
-        # Delete old staged manifests first, or a stalled writer could reuse a freed version number.
+        # Delete old staged manifests first. Otherwise a stalled writer could commit one under the
+        # number of a version that this cleanup removes.
         freed_ns = dict(versions)[expired[0]].ctime_ns
         for entry in volume.list(directory + STAGED):
             if entry.ctime_ns <= freed_ns:

@@ -55,7 +55,8 @@ class Mount:
         self.volume, self.directory, self.info = volume, directory, info
         self.settings_etag = etag
         self.is_removing_text = False
-        """Whether the settings have the format for text search, but no searchable key."""
+        """Whether the last searchable key was removed, but the settings file still has the format
+        for text search."""
         self.is_retired = False
         self.may_delete = True
         """False once the cluster has denied a delete. Further attempts would fill the audit log."""
@@ -101,7 +102,6 @@ class Mount:
         return self.note(load() if version_of(path) else CACHE.load((self.id, path), load))
 
     def read(self, path: str, entry: Entry, start: int, end: int) -> bytes:
-        """Returns a range of a file."""
         is_manifest = bool(version_of(path))
         if (entry.size if is_manifest else end - start) > _READ_BYTES_MAX:
             raise Corrupt(f"{entry.path} is too large for a file of a vector index")
@@ -172,7 +172,7 @@ class Channel:
 
     @contextmanager
     def change(self, base: int, *, may_rebase: bool) -> Iterator[None]:
-        """Lets Lance write, and afterwards deletes the files that it has not committed."""
+        """A context in which Lance may write. On exit, the uncommitted files are deleted."""
         self.rebase(base)
         self._may_rebase = may_rebase
         try:
@@ -187,7 +187,6 @@ class Channel:
             self._base = None
 
     def rebase(self, base: int) -> None:
-        """Sets the version on which the next commit is based."""
         self._base = base
 
     def discard(self, keep: tuple[str, ...] = ()) -> None:
@@ -211,7 +210,8 @@ class Channel:
         return self.mount.directory + path
 
     def record(self, addresses: set[str]) -> None:
-        """Writes an empty file for each client of a shared commit, so the audit log names it."""
+        """Writes an empty file on behalf of each client whose write is part of a group commit, so
+        that the audit log has a record of each client."""
 
         def put(address: str) -> None:
             with on_behalf_of(address):
@@ -221,9 +221,11 @@ class Channel:
             list(threads.map(put, addresses))
 
     def delete(self, paths: list[str]) -> None:
-        """Moves files to the trash directory. The move fails after a rollback, which may need them.
+        """Moves files to the trash directory instead of deleting them. After a rollback of the
+        volume, which may need the files again, that directory is gone and the move fails.
 
-        It does nothing outside a cleanup: Lance may wrongly believe that a commit has failed.
+        Outside a cleanup this does nothing, because Lance may then be deleting the files of a
+        commit that it wrongly believes to have failed.
         """
         if (trash := self.trash) is None:
             return
@@ -252,9 +254,10 @@ class Channel:
     def commit(self, path: str, content: bytes) -> Entry:
         """Commits a manifest. Raises AlreadyExists or Conflict if another writer was first.
 
-        The manifest is staged and renamed. A conditional put is not enough, because a rollback, a
-        cleanup or the deletion of the index frees the name again. Each of these also removes the
-        staged file, so the checks after staging still hold if the rename succeeds.
+        The manifest is written to a staged file, checked, and then renamed. A conditional put is
+        not enough, because a rollback, a cleanup or the deletion of the index makes a used name
+        free again. Each of those also removes the staged file, so a successful rename proves that
+        none happened after the checks.
         """
         check_manifest(path, content)
         volume, directory = self.mount.volume, self.mount.directory
@@ -276,7 +279,8 @@ class Channel:
                 self.mount.retire()
                 raise
             self.committed = version_of(path)
-            # Keep tracking data files that the manifest lacks: a compaction commits twice.
+            # Data files that this manifest does not name stay uncommitted, because a compaction
+            # names them only in its second commit.
             self._uncommitted = {
                 each
                 for each in self._uncommitted - {staged}
@@ -292,7 +296,7 @@ class Channel:
         found = [version_of(entry.path) for entry in self.versions()]
         if max(found, default=0) >= version or not (self._may_rebase or version == self._base + 1):
             raise AlreadyExists(f"version {version} exists")
-        # Lance finds conflicts in the manifests since the base, so none may be missing.
+        # Lance detects conflicts by reading every manifest since the base, so all must exist.
         if found != list(range(version - 1, max(self._base - 1, 0), -1)):
             raise self.mount.retire()
 

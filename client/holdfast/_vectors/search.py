@@ -1,7 +1,8 @@
 """Finds the nearest vectors: Lance's index proposes candidates, and the stored vectors rank them.
 
-No fixed width suits all data, so a search checks its own results. If one of them comes from near
-the end of what was examined, more are likely to lie beyond, and the search is repeated wider.
+No fixed number of candidates and probed partitions suits all data, so a search checks its results.
+If a result was among the last candidates or in one of the last partitions, better ones may have
+been missed, and the search is repeated with higher numbers.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from holdfast._vectors.version import METRICS, Addresses, Version
 _PROBES_PER_ROOT = 3
 """A search first probes this factor times the square root of the number of partitions."""
 _PROBES_MARGIN = 3
-"""A search ends once it has probed this many times the partitions that its results needed."""
+"""A search ends once it has probed this many times as many partitions as its results span."""
 _CANDIDATES_PER_RESULT = 4
 _CANDIDATES_MAX = 1 << 14
 _SAMPLE = 10
@@ -29,7 +30,8 @@ _SAMPLE = 10
 _SPARSE = 2000
 """If a filter keeps less than one row in this many, a scan is faster than the index."""
 _RANKED_ROWS_MAX = 4096
-"""The most rows that are scanned through the cache. Lance scans more, so the cache is spared."""
+"""The most rows that a scan reads through the cache. Lance itself runs larger scans, so that they
+do not evict the cached data."""
 _ROWS_PER_STEP = 512
 _ESTIMATED_NUMBERS = (1e-3, 1e10)
 """Lance's Euclidean estimates miss neighbors below this range of values, and overflow above it."""
@@ -75,8 +77,7 @@ class Search:
             return None
         if self._metric == "euclidean" and not self._can_estimate():
             return None
-        # A filter thins out every partition, so the search starts with as many vectors as it
-        # would see without one.
+        # A filter removes rows from every partition, so probe proportionally more partitions.
         probes = _PROBES_PER_ROOT * math.sqrt(partitions) * version.count / kept
         while candidates <= _CANDIDATES_MAX:
             # To probe all partitions, ask for more than were counted: Lance may have split some.
@@ -110,7 +111,8 @@ class Search:
         points = np.vstack([self._vector, self._version.matrix(addresses)])
         if self._metric == "cosine":
             points /= np.linalg.norm(points, axis=1, keepdims=True)
-        # Centered on the query, float32 is precise enough. Unlike `@`, `einsum` starts no threads.
+        # Subtracting the query first keeps float32 precise enough. `einsum` is used instead of `@`
+        # because it starts no threads.
         centroids, rows = self._version.centroids - points[0], points[1:] - points[0]
         squares = np.einsum("cd,cd->c", centroids, centroids)
         homes = (squares - 2 * np.einsum("rd,cd->rc", rows, centroids)).argmin(axis=1)

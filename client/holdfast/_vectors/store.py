@@ -87,18 +87,18 @@ class _Pause:
 
 
 class Store:
-    """An open index. Thread-safe. Each call looks up the newest version, which checks access."""
+    """An open index. Thread-safe. Each call looks up the newest version in the cluster, which also
+    checks that the key still has access."""
 
     def __init__(self, open_volume: Callable[[], Volume], directory: str) -> None:
         self._open_volume, self._directory = open_volume, directory
         self._state: _State | None = None
         self._settings_etag = ""
-        """The ETag of the settings file when it was last read."""
         self._may_write, self._has_deleted = True, False
         self._refreshing, self._writing, self._maintaining = Lock(), Lock(), Lock()
         self._queue = WriteQueue(_WAIT_S)
         self._maintained_id_max = -1
-        """The fragments up to this id belong to the step of maintenance that is running."""
+        """The highest fragment id that the running maintenance step works on, or -1."""
         self._changed = Condition()
         self._worker: Thread | None = None
         self._last_client = ""
@@ -115,7 +115,7 @@ class Store:
         return self._retry(partial(self._read, action))
 
     def _retry(self, call: Callable[[], Result]) -> Result:
-        """Makes three attempts, and starts counting again whenever the settings have changed."""
+        """Tries `call` up to three times. A change of the index's settings resets that count."""
         etag, failures = self._settings_etag, 0
         for _ in range(_ATTEMPTS_MAX):
             try:
@@ -216,7 +216,8 @@ class Store:
             except InvalidArgument:  # The index may have been replaced by one with other settings.
                 rows = rows_of(info := self._current().version.mount.info)
         elif not self._has_deleted:
-            # Deleting vectors only writes files, so check the right to delete with a dummy delete.
+            # Deleting vectors only writes files, so the cluster would not check the key's right to
+            # delete. Deleting a file that does not exist makes it check.
             volume = self._current().version.mount.volume
             volume.delete(f"{self._directory}_absent", missing_ok=True)
             self._has_deleted = True
@@ -243,7 +244,8 @@ class Store:
                 with suppress(HoldfastError, Conflict):
                     maintenance.merge(state.writer, state.version, backlog)
                 state = self._current()
-            checked = batch[0].info  # The checks of a write do not depend on text search.
+            # The writes were validated against these settings. Only `text_search` may differ now.
+            checked = batch[0].info
             if replace(state.version.mount.info, text_search=checked.text_search) != checked:
                 raise Expired(f"{self._directory} was replaced during the call")
             self._write(state, batch, deadline_s)
@@ -292,8 +294,8 @@ class Store:
             self._schedule()
 
     def _change_settings(self, change: Callable[[_Languages], _Languages]) -> set[str]:
-        """Rewrites the settings file, and returns the added keys. While text columns remain, the
-        file keeps the format that earlier releases refuse."""
+        """Rewrites the settings file, and returns the added keys. While the dataset has text
+        columns, the file keeps the newer format, so that earlier releases refuse the index."""
         for _ in range(_FAILURES_MAX):
             with suppress(Expired, ConditionFailed):
                 version = self._current().version
@@ -339,7 +341,7 @@ class Store:
         raise Busy("other writers keep changing the index: retry")
 
     def _maintain(self, step: Callable[[Dataset, Version], None], *, is_exclusive: bool) -> None:
-        """Runs one step. Writes pause during its commit, which would otherwise always lose."""
+        """Runs one step. Writes pause during its commit, or they would always commit first."""
         pause = _Pause(self._writing)
         try:
             pause.set(True)

@@ -87,15 +87,12 @@ class Fragment:
         return self._cached(("live", deletions.num_deleted_rows), load)
 
     def block_key(self, start: int, rows: int) -> Hashable:
-        """Returns the cache key of a range of vectors.
-
-        Lance reads no deleted rows, so a block suits only versions with the same deletions in it.
-        """
+        """Returns the cache key of a range of vectors. The key includes the number of deleted rows
+        in the range, because Lance leaves those rows out of the block that is cached."""
         deleted = self.size > self.count and np.count_nonzero(~self.live()[start : start + rows])
         return self._key, ("vectors", start, int(deleted))
 
     def attribute(self, name: str) -> pa.RecordBatch:
-        """Returns the values of one metadata key, and their rows."""
 
         def load() -> pa.RecordBatch:
             lists = self.column("attributes")
@@ -192,7 +189,6 @@ class Version:
 
     @property
     def searchable_keys(self) -> list[str]:
-        """The metadata keys whose text search is ready."""
         columns = columns_of(self.mount.info)
         return [key for key in columns if not self.count or columns[key] in self.text_segments]
 
@@ -246,7 +242,6 @@ class Version:
         return [address for _, address in sorted(candidates)[:limit]]
 
     def matrix(self, addresses: Addresses) -> NDArray[np.float32]:
-        """Returns the vectors at `addresses`."""
         matrix = np.empty((len(addresses), self.mount.info.dimension), np.float32)
         rows = _BLOCK_BYTES // (4 * self.mount.info.dimension)
         missing: dict[tuple[int, int], list[int]] = {}
@@ -288,7 +283,6 @@ class Version:
         with_metadata: bool,
         distances: list[float] | None = None,
     ) -> list[Vector]:
-        """Returns the rows at `addresses`."""
         rows = [(self.fragments[address >> 32], address & 0xFFFF_FFFF) for address in addresses]
         if self.dataset is None or not rows:
             return []

@@ -19,7 +19,7 @@ _WAITING_MAX = 1024
 _BATCH_BYTES_MAX = 32 << 20
 _GATHER_S_MAX = 0.05
 _COMMIT_WAITS = 4
-"""A running commit is awaited for this many times `wait_s`, as it may wait for other writers."""
+"""A write waits this many times `wait_s` for its commit, which other writers may delay."""
 
 
 @dataclass(eq=False)
@@ -104,7 +104,8 @@ class WriteQueue:
                 self._waiting.remove(write)
                 raise Busy(f"other writes have occupied the index for {self._wait_s:g} s: retry")
             # Wait briefly for the callers of the last commit, which tend to write again at once.
-            # They would otherwise form two alternating groups. A single caller never waits.
+            # Without the wait, callers split into two groups that commit in turn. A single caller
+            # never waits.
             gather_s = 0 if write.is_alone else self._gather_until_s - time.monotonic()
             self._changed.wait_for(lambda: len(self._waiting) >= self._expected, gather_s)
             return self._take(write)

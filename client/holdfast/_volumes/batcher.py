@@ -21,7 +21,7 @@ Outcome = ns.OperationResult | HoldfastError
 _Value = TypeVar("_Value")
 _BATCH_BYTES_MAX = 512 << 10
 _IN_FLIGHT_MAX = 2
-"""A low limit makes operations queue up, so that each batch carries many of them."""
+"""The most batches in flight. It is low so that operations queue up and form large batches."""
 
 
 @dataclass(slots=True, eq=False)
@@ -116,7 +116,8 @@ class Batcher(Generic[Operation]):
                 if call.is_done:
                     return []
                 if not call.is_queued:
-                    wait_s = self._wait_s  # Another caller is sending it, with a deadline.
+                    # Another caller is sending this call, and that send has its own deadline.
+                    wait_s = self._wait_s
                 elif queue.in_flight < _IN_FLIGHT_MAX and queue.calls[0] is call:
                     return _take(queue)
                 elif (wait_s := deadline_s - monotonic()) <= 0:

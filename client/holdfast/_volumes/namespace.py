@@ -50,12 +50,13 @@ class Namespace(LocalSite):
         super().__init__(session)
         self._spaces: dict[int, Space] = {}
         self._fitted_numbers: dict[tuple[int, int], int] = {}
-        """Numbers of fitted spaces, by (number of the space of size class 0, size class)."""
+        """The numbers of the spaces for the non-standard size classes, by (number of the space of
+        size class 0, size class)."""
         self.spares = Spares()
         self.router = Router(self)
         self._waiting_reads = BoundedSemaphore(_WAITING_READS_MAX)
         self.running_calls = Slots(1024)
-        """Limits the asyncio calls running on one loop. It suffices to fill the batches."""
+        """Limits the asyncio calls running on one loop. The limit is enough for full batches."""
         self.large_transfers = Slots(64)
         """Limits the asyncio calls that move much data, to stay within the default `Limits`."""
         self._opening = Slots(4)
@@ -71,7 +72,6 @@ class Namespace(LocalSite):
         return self.router.write_all(_with_caller(operations))
 
     def read_all(self, operations: Sequence[ns.ReadOperation]) -> list[Outcome]:
-        """Returns the result or error of each read."""
         self.session.check_usable()
         return self.router.read_all(_with_caller(operations))
 
@@ -92,11 +92,9 @@ class Namespace(LocalSite):
         return self.slice_leases if home is None else home.slice_leases
 
     def write(self, operation: ns.WriteOperation) -> ns.OperationResult:
-        """Applies one change, or raises its error."""
         return checked(self.write_all([operation])[0])
 
     def read(self, operation: ns.ReadOperation) -> ns.OperationResult:
-        """Returns the result of one read, or raises its error."""
         return checked(self.read_all([operation])[0])
 
     def pages(self, query: ns.ReadOperation) -> Iterator[ns.OperationResult]:

@@ -109,9 +109,9 @@ class AuditLog:
         follow: bool = False,
         **filters: Unpack[Filters],
     ) -> Iterator[AuditRecord]:
-        """Yields all records that match. The arguments are those of `page`, and one more.
+        """Yields all records that match. The arguments are those of `page`, and `follow`.
 
-        follow: Whether to wait for new records. It outlasts an outage of up to a minute.
+        follow: Whether to wait for new records. Errors of an outage are retried for up to a minute.
         """
         if follow and newest_first:
             raise InvalidArgument("follow goes forward in time, so it excludes newest_first")
@@ -138,8 +138,8 @@ class AuditLog:
         """Recomputes the hash chain of every log, as one metadata node stores it.
 
         Args:
-            checkpoint: The `checkpoint` of an earlier report. With it, a log that was rewritten
-                or cut off together with its head is found too.
+            checkpoint: The `checkpoint` of an earlier report. With it, the check also detects a
+                rewritten or truncated log whose stored head (last hash) was changed to match.
         """
         saved = {} if checkpoint is None else parse_checkpoint(checkpoint)
         read = partial(self._call, "ReadLog", pb.AuditReadReply)
@@ -214,19 +214,21 @@ class AuditLog:
     def record_statement(
         self, action: str, text: str, *, volume: str = "", namespace: str = ""
     ) -> None:
-        """For SQL engines: records a statement as this key's, if the tenant audits statements.
+        """Records an SQL statement under this client's key, if the tenant audits statements.
 
         Args:
-            action: "Query", "Update" or "Ingest" before it runs, or "Plan" if it failed earlier.
+            action: "Query", "Update" or "Ingest" before the statement runs. "Plan" if it failed
+                before it could run.
             text: The statement. The record has its first 8 KiB, with secrets masked.
-            volume, namespace: Where its tables with short names are.
+            volume, namespace: The defaults for table names that are not fully qualified.
         """
         self._require_tenant()
         values = {"action": action, "text": text, "volume": volume, "namespace": namespace}
         for name, value in values.items():
             check_text(name, value)
         request = pb.AuditStatement(**{k: v[:STATEMENT_CHARACTERS_SENT] for k, v in values.items()})
-        with suppress(VersionSkew):  # No tenant can have opted in while a member lacks this call.
+        # If a metadata node is too old for this call, no tenant can have enabled the auditing.
+        with suppress(VersionSkew):
             self._call("RecordStatement", pb.AuditAck, request)
 
     def _settings(self, name: str, request: pb.AuditSettingsRequest) -> AuditSettings:

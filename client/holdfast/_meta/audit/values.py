@@ -74,7 +74,8 @@ class AuditRetention:
     max_log_bytes: int
     """The size limit of one log (one tenant and category) in the metadata store."""
     max_total_bytes: int
-    """When all logs in the store exceed this size, those above an equal share stop growing."""
+    """Once all logs in the store together exceed this size, each log that takes more than an equal
+    share of it stops growing."""
     max_archive_bytes: int = 0
     """The size limit of one log on the data nodes. 0 stands for a share of the cluster's flash."""
 

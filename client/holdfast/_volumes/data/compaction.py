@@ -26,14 +26,14 @@ _RUN = 32
 """The number of file extents that are merged at a time."""
 _SPAN_BYTES = 2 << 20
 _SPAN_DOUBLES_EVERY = 3000
-"""The longest span that a merge rewrites doubles for every this many extents in the file."""
+"""The byte range that one merge may rewrite doubles each time the file gains this many extents."""
 _DEAD_BYTES_TOLERATED = 256 << 10
 _FREED_BYTES_MAX = 256 << 20
 """The total size of the slices that one round of compaction frees."""
 _ROUNDS_MAX = 8
 _MARGIN_BYTES_MAX = 64 << 20
 _CROWDED_EXTENTS = 200_000
-"""Above this count of file extents, runs of any length are merged to stay below the limit."""
+"""Above this many extents, merges may have any length, to keep the file below the extent limit."""
 _BATCHED_BYTES_MAX = 64 << 10
 _Span = tuple[int, int]
 
@@ -48,7 +48,7 @@ def compact_if_due(reader: Reader, writer: Writer, changed: ns.OperationResult) 
                 _rewrite_all(reader, writer, file, spans)
             if not spans:
                 break
-        # A write adds at most three file extents, so this checks about every eighth write.
+        # A write adds at most three extents, so `count % 24 < 3` holds about every eighth write.
         if count > _CROWDED_EXTENTS or (count > _EXTENTS_TOLERATED and count % 24 < 3):
             _merge_runs(reader, writer, changed)
     except HoldfastError as error:

@@ -22,8 +22,8 @@ _is_delegated = ContextVar("is_delegated", default=False)
 
 
 class DeviceView:
-    """Stands in for a flat `memoryview` of a device array: its slices are copied from and to the
-    GPU. Whole chunks do not pass through here, but move as blocks of `region`."""
+    """Acts as a flat `memoryview` of a device array. Indexing it copies bytes from or to the GPU.
+    Whole chunks bypass this class, and are transferred as blocks of `region`."""
 
     def __init__(self, source: Any) -> None:
         """Marks the work queued so far on this thread's GPU stream, for `wait_for_stream`."""

@@ -40,7 +40,6 @@ class Draft:
         return nbytes
 
     def truncate(self, size: int) -> None:
-        """Shortens the content, or extends it with zeros."""
         check_size(size)
         self._end_run()
         self._extents, self.size = clip(self._extents, 0, size), size
@@ -85,7 +84,8 @@ class Draft:
 
     def _new_stream(self) -> Stream:
         put = ns.WriteOperation()
-        put.CopyFrom(self._put)  # A stream adds its pieces to the operation.
+        # Copy the operation, because each stream adds its own slices to it.
+        put.CopyFrom(self._put)
         return Stream(self._writer, put)
 
     def _end_run(self) -> None:

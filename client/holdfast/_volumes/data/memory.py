@@ -46,13 +46,12 @@ class Memory(Closing):
             view = memoryview(buffer)
             return view.cast("B") if view.nbytes else memoryview(bytearray())
         except (TypeError, ValueError, BufferError):
-            # There is no buffer protocol, so the region finds the address or raises the error.
+            # The source lacks the buffer protocol. Its region finds the address, or raises.
             native = self.region._native
             view = memoryview((ctypes.c_char * native.nbytes).from_address(native.address))
             return view.cast("B").toreadonly() if native.readonly else view.cast("B")
 
     def close(self) -> None:
-        """Releases the caller's memory."""
         if self._region is not None and self._region is not self._source:
             self._region.close()
         self.view.release()

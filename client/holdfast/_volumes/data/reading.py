@@ -46,7 +46,6 @@ class Layout:
         return self.entry.inode.size
 
     def release(self) -> None:
-        """Stops renewing the slice lease on the file's data."""
         if self.lease is not None:
             self.lease.release()
 
@@ -126,7 +125,8 @@ class Reader:
         self, operation: ns.ReadOperation, outcome: Outcome, began_s: float, to_write: bool
     ) -> Layout | HoldfastError:
         path = operation.path
-        limits: list[tuple[str, ...]] = []  # A link's prefixes also restrict all later links.
+        # The prefixes that each link so far was limited to. The target must be within all.
+        limits: list[tuple[str, ...]] = []
         for _ in range(_SYMLINKS_MAX + 1):
             if isinstance(outcome, HoldfastError):
                 return outcome
@@ -143,7 +143,8 @@ class Reader:
             if entry.inode.HasField("link_limit"):
                 limit = entry.inode.link_limit
                 limits += [tuple(limit.readable), *[tuple(limit.writable)] * to_write]
-            # A file "a" is not within the prefix "a/", and the directory cannot be opened.
+            # A destination "a" does not match the prefix "a/". That is correct: a file "a" is
+            # outside the prefix, and a directory cannot be opened.
             if not all(map(destination.startswith, limits)):
                 return PermissionDenied(
                     f"symbolic link {shortened(path)} leads outside the prefixes of the access key "
@@ -191,7 +192,7 @@ class Reader:
             return error
 
     def read(self, ranges: Sequence[Range], memory: Memory, *, is_retry: bool = False) -> None:
-        """Reads ranges of files into `memory`. Whole large chunks are not copied.
+        """Reads ranges of files into `memory`. Whole large chunks arrive there without a copy.
 
         With `is_retry`, a miss is final, because the first attempt has waited for a newer map.
         """
@@ -250,7 +251,6 @@ class _Staging:
             start, target = start + length, target + length
 
     def flush(self) -> None:
-        """Finishes the transfer, and makes the copies."""
         staged, offset = Memory(uncleared(self._nbytes)), 0
         for size_class, chunks in self._wanted.items():
             self._transfer.add(size_class, list(chunks), staged.region, offset)

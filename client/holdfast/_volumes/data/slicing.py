@@ -30,7 +30,7 @@ class Slicing:
         self.slice_bytes_max = SLICE_CHUNKS_MAX * self.chunk_bytes
 
     def piece_lengths(self, nbytes: int) -> list[int]:
-        """Cuts data into slices of whole large chunks, and one slice for the rest."""
+        """Returns the length of each slice: slices of whole large chunks, then one for the rest."""
         whole = nbytes - nbytes % self.chunk_bytes
         lengths = [
             min(self.slice_bytes_max, whole - at) for at in range(0, whole, self.slice_bytes_max)
@@ -62,9 +62,10 @@ class Slicing:
     def put_pieces(
         self, transfer: Transfer, items: Sequence[tuple[Sequence[bytes], Memory]]
     ) -> None:
-        """Starts the puts of each item's data, given the write secrets of its pieces.
+        """Starts the puts of each item's data, given the write secrets of its slices.
 
-        The last pieces of all files are padded, and gathered by size class.
+        A last slice that does not fill a large chunk is padded. The padded slices of all items are
+        put together, one buffer for each size class.
         """
         padded: dict[int, tuple[list[bytes], bytearray]] = defaultdict(lambda: ([], bytearray()))
         for secrets, memory in items:

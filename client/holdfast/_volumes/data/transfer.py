@@ -46,7 +46,7 @@ _LOCATE_AFTER_S = 1.0
 _DONE = bytes([Status.HIT, Status.STORED, Status.PRESENT])
 _BUSY = bytes([Status.BUSY])
 _EVICTED = bytes.maketrans(bytes([Status.MISS, Status.CORRUPT]), _BUSY * 2)
-"""Maps misses to BUSY, so that a chunk that the site's cache has just evicted is refetched."""
+"""Maps MISS and CORRUPT to BUSY, so that a chunk evicted from the site's cache is fetched again."""
 _DEFINITE = frozenset([Status.MISS, Status.REFUSED, Status.FULL])
 
 
@@ -66,7 +66,6 @@ class _Call:
     """The numbers of the other spaces that were tried since the last backoff."""
 
     def narrowed(self, positions: Sequence[int]) -> _Call:
-        """Returns a copy of this call with only the chunks at `positions`."""
         keys, indices = [self.keys[at] for at in positions], [self.indices[at] for at in positions]
         return replace(self, keys=keys, indices=indices)
 
@@ -99,7 +98,6 @@ class Transfer:
         timeouts = namespace.session.timeouts
         self._stall_s = timeouts.file_s
         self.definite_s = _DEFINITE_S
-        """For how long a miss or a refusal is retried."""
         self.hints: dict[int, int] = {}
         """For each size class, the space outside `spaces` in which a get last found chunks."""
         self._call_s = min(self._stall_s, max(timeouts.put_s, timeouts.get_s, _CALL_S_MIN))
@@ -148,7 +146,8 @@ class Transfer:
                 self._namespace.large_transfers.take_until_end()
         step = min(_CALL_CHUNKS_MAX, _CALL_BYTES // chunk_bytes)
         for first in range(0, len(keys), step):
-            # Calls of different size classes do not wait for each other: small files need many.
+            # The first call of each size class is exempt from the limit, because a batch of small
+            # files needs one call for each of many classes.
             has_class = any(call.size_class == size_class for call in self._calls)
             if has_class and len(self._calls) >= _CALLS_IN_FLIGHT:
                 self._finish_oldest()
@@ -159,7 +158,6 @@ class Transfer:
             self._start(self._calls[-1])
 
     def finish(self) -> None:
-        """Returns once every chunk has been moved."""
         while self._calls:
             self._finish_oldest()
 
@@ -178,7 +176,8 @@ class Transfer:
             call.space.block_bytes, call.indices, offset_bytes=call.offset
         )
         if isinstance(call.region, ArrayRegion):
-            # `Memory` has waited for the caller's stream, and this thread's may be another one.
+            # `Memory` has already waited for the caller's stream. Use the control stream, so that
+            # the call does not wait for this thread's stream, which may be a different one.
             segments = segments.on_stream(call.region.gpu._device.control)
         start = call.space.futures.put if self._is_put else call.space.futures.get
         try:

@@ -42,14 +42,16 @@ class Writer:
             self._rules, self.slicing = rules, Slicing(*rules)
 
     def _follow_pool(self, lease: SliceLease) -> None:
-        """Adopts the redundancy of the latest allocation. Nothing else reports a change of it."""
+        """Adopts the redundancy of the spaces in the latest allocation. A writer has no other way
+        to learn that the volume's redundancy has changed."""
         spaces = next(reversed(lease.spaces.values()), None)
         with suppress(HoldfastError):  # The next write tries again.
             self.follow(self.namespace.space(spaces[-1]).redundancy if spaces else self._rules[1])
 
     @property
     def _uses_spares(self) -> bool:
-        """Whether preallocated slices may be used. They are local, so not if the home is remote."""
+        """Whether preallocated slices may be used. They exist only at this site, so a volume whose
+        home is another site cannot use them."""
         return self.namespace.router.home_of(self.volume.id) is None
 
     def commit(self, operation: ns.WriteOperation, data: Any) -> ns.OperationResult:
@@ -82,7 +84,7 @@ class Writer:
                 memory.close()
 
     def stage(self, operation: ns.WriteOperation, data: Any) -> SliceLease:
-        """Stores data and adds its pieces to `operation`. Hold the result until the commit."""
+        """Stores data and adds its slices to `operation`. Keep the returned lease until commit."""
         with Memory(data) as memory:
             check_size(len(memory.view))
             lease = self.namespace.slice_leases.hold((), now_s())
@@ -190,8 +192,8 @@ class Writer:
 class Stream(Closing):
     """Data of unknown length for one operation, written in bounded memory.
 
-    Each slice is allocated for as many chunks as were written before it, so a large file has few.
-    With `expected_bytes`, a slice is allocated for all that is still expected.
+    Each new slice is as large as all earlier ones together, so even a large file has few slices.
+    With `expected_bytes`, a new slice has room for all the data that is still expected.
     """
 
     def __init__(
@@ -204,7 +206,6 @@ class Stream(Closing):
         self._buffer = bytearray()
         self._sent_bytes = 0
         self._free_chunks = 0
-        """The number of chunks that are still unused in the last slice."""
         self._secret = b""
         """The write secret of the last slice."""
         self._lease = writer.namespace.slice_leases.hold((), now_s())

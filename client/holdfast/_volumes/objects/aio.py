@@ -40,7 +40,8 @@ class ObjectsAio:
     async def get(
         self, key: str, version: str | None = None
     ) -> tuple[PinnedFile[ObjectInfo], bytes | None]:
-        """As `Objects.open`. An object of up to 256 KiB is returned closed, with its content."""
+        """As `Objects.open`, but also returns the content of an object of up to 256 KiB. The
+        returned file is then already closed. For a larger object, the content is None."""
         return await self._join(self._get, (key, version))  # type: ignore[no-any-return]
 
     async def put(self, put: ObjectPut) -> ObjectInfo:

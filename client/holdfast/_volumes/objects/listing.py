@@ -14,7 +14,8 @@ from holdfast_proto import namespace_pb2 as ns
 _BEHIND = b"\xff"
 """A byte that sorts after every byte of UTF-8 text."""
 _SKIPPING_PAGE = 64
-"""The page size after a page that ended within a common prefix, whose entries are discarded."""
+"""The page size after a page that ended inside a common prefix. It is small because further entries
+under that prefix are discarded."""
 
 
 def list_objects(
