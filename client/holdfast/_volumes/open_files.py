@@ -249,14 +249,15 @@ class WritableFile(Save, io.BufferedIOBase):
             self.save_state.warn(f"was stored while {cause}, and may be incomplete")
 
     def _check_conditions(self, if_absent: bool, if_match: str = "") -> None:
-        """Checks the permission and the conditions before data is sent, by allocating nothing."""
+        """Checks the permission and the conditions before data is sent, with an empty
+        allocation."""
         probe = write_operation(_Kind.ALLOCATE, self._writer.volume.id, self.name, if_absent)
         probe.if_match = if_match
         self._writer.namespace.write(probe)
 
     def _leave_order(self) -> None:
-        """Prepares for an out-of-order write. A key that cannot read cannot reorder a draft, so the
-        draft is stored now, and the file is then changed in place."""
+        """Prepares for an out-of-order write. Reordering a draft means reading it back. If the
+        access key may not read, the draft is stored now, and the file is then changed in place."""
         permitted = self._writer.volume.permitted
         is_blind = any("read" in each.actions and not each.prefixes for each in permitted)
         self._store() if is_blind else self.flush()

@@ -66,7 +66,8 @@ class Prefetch:
         return PrefetchReport(self._files, self._nbytes, self._fetched)
 
     def _open(self, paths: list[str]) -> list[Layout | HoldfastError]:
-        """Opens files, and makes the lookups of later readers so that the gateway caches them."""
+        """Opens files. It also makes the other lookups that readers will make later, so that the
+        site's gateway caches their results."""
         kinds, volume = ns.ReadOperation, self._reader.volume_id
 
         def queries(
@@ -108,7 +109,7 @@ class Prefetch:
             self._finish_oldest(page_size)
         if self._bytes_per_s:
             Event().wait(self._paid_until_s - monotonic())
-            # A little credit makes up for the time that the round trips take.
+            # Allow up to 0.5 s of unused bandwidth to be made up, because round trips take time.
             self._paid_until_s = (
                 max(self._paid_until_s, monotonic() - 0.5) + nbytes / self._bytes_per_s
             )

@@ -39,7 +39,7 @@ class SliceLease:
         """The spaces for each slice, by write secret, if its allocation named any."""
 
     def place(self, secrets: Iterable[bytes], spaces: Sequence[int]) -> None:
-        """Records the spaces of new slices. Allocations name any only after a redundancy change."""
+        """Records the spaces of new slices. `spaces` is empty unless the redundancy has changed."""
         if spaces:
             self.spaces.update(dict.fromkeys(secrets, tuple(spaces)))
 
@@ -59,8 +59,8 @@ class SliceLease:
     def put_time_s(self) -> float:
         """Returns how long a put that starts now may take. Raises Expired.
 
-        A chunk that is put after its slice was collected stays for ever. An uncommitted slice is
-        collected one grace period after the end of its lease.
+        The put must end before its slice can be collected, or the chunk would never be deleted. An
+        uncommitted slice is collected one grace period after the end of its lease.
         """
         left_s = self.renewed_at_s + 2 * self.renewer.grace_s - now_s()
         self.check()

@@ -1,7 +1,7 @@
 """Slices that are allocated ahead, so that a run of small writes takes one round trip each.
 
-The commit of small writes asks for as many spare slices as they have used. The stock therefore
-grows to the number of writes in progress, and garbage collection takes what is left of it.
+Each commit of small writes requests as many spare slices as the writes have used. So the stock
+grows to the number of concurrent writes. Unused spare slices are garbage-collected.
 """
 
 from __future__ import annotations

@@ -26,7 +26,8 @@ Select = Callable[[Sequence[str]], Sequence[bool]]
 
 
 def unix_ns(since: object) -> int:
-    """Converts seconds, cut to the cluster's whole milliseconds. Raises InvalidArgument."""
+    """Converts seconds to nanoseconds, rounded down to the cluster's millisecond resolution. Raises
+    InvalidArgument."""
     if not isinstance(since, int | float) or not 0 <= since < 2**33:
         raise InvalidArgument(f"since is {since!r}, and must be a Unix time in seconds")
     return int(since * 1000) * 1_000_000
@@ -72,6 +73,7 @@ def undelete(
         for outcome in namespace.write_all(batch):
             if not isinstance(outcome, HoldfastError):
                 restored += outcome.HasField("entry")
-            elif not isinstance(outcome, ConditionFailed):  # The path was written meanwhile.
+            # ConditionFailed only means that the path was written meanwhile.
+            elif not isinstance(outcome, ConditionFailed):
                 raise outcome
     return restored

@@ -196,7 +196,6 @@ class _Export:
         return self._open(self._next_name(previous))
 
     def take_snapshot(self, previous: State | None) -> Volume:
-        """Returns the snapshot for the next state."""
         name = self._next_name(previous)
         self.delete_snapshots(name, previous.snapshot if previous else "")
         with suppress(AlreadyExists):

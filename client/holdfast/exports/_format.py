@@ -64,7 +64,6 @@ class State:
     """The numbers of the other states that are kept, in ascending order."""
 
     def encode(self) -> bytes:
-        """Returns the content of the state's file."""
         values = {"version": VERSION, **asdict(self)}
         return json.dumps(values | {"sha256": _checksum(values)}, indent=1).encode() + b"\n"
 

@@ -88,7 +88,7 @@ class ObjectPut(NamedTuple):
 
 
 class ObjectDelete(NamedTuple):
-    """What `Objects.delete_many` deletes. A key without any version meets every condition."""
+    """An item for `Objects.delete_many`. The conditions always hold for a key with no versions."""
 
     key: str
     version: str | None = None

@@ -26,14 +26,17 @@ _CHANGE_BYTES = 200
 
 
 class Cache:
-    """The cache of one subtree, with about `bytes_max` each for rows and for contents. Not
-    thread-safe. Reads never replace cached rows, which may include uncommitted changes."""
+    """The cache of one subtree. Rows and file contents may each take about `bytes_max`.
+
+    It is not thread-safe. A read from the cluster never replaces a cached row, because the row may
+    include uncommitted changes.
+    """
 
     def __init__(
         self, volume: ns.VolumeRecord, prefix: str, bytes_max: int, made_at: int = 0
     ) -> None:
         self.made_at = made_at
-        """The value of the holder's logical clock when this cache was created."""
+        """The logical time (see `SubtreeLeaseHolder.tick`) at which this cache was created."""
         self.volume, self.prefix, self.bytes_max = volume, prefix, bytes_max
         self.rows = CachedRows()
         self.contents: LruCache[int, ns.NamedInode] = LruCache(bytes_max)
@@ -52,7 +55,6 @@ class Cache:
         return self.rows.nbytes + _CHANGE_BYTES * len(self.changed_at) > self.bytes_max
 
     def emptied(self, tick: int) -> Cache:
-        """Returns an empty cache of the same subtree."""
         return Cache(self.volume, self.prefix, self.bytes_max, tick)
 
     # ------------------------------------------------------------------------ finding
@@ -106,7 +108,6 @@ class Cache:
     # ------------------------------------------------------------------------ filling
 
     def add_top(self, entry: ns.NamedInode) -> None:
-        """Caches the top directory of the subtree."""
         if self._tree is None:
             self.rows.add_inode(entry.number, entry.inode)
             self._tree = Tree(self.rows, self.volume, (self.prefix.encode(), entry.number))
@@ -122,7 +123,6 @@ class Cache:
                 return
 
     def add_listing(self, directory: Directory, entries: Iterable[ns.NamedInode]) -> None:
-        """Caches all entries of a directory."""
         if directory.is_complete:
             return
         for entry in entries:

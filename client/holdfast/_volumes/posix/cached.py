@@ -86,8 +86,8 @@ class CachedPosix(Posix):
     def quiet_since_s(self) -> float:
         """Returns the `time.monotonic()` since which nobody else has changed the subtree.
 
-        It stays the same from one lease to the next if nothing has changed, and is infinite in
-        between. A lease that is being returned still counts, unlike for `lease_left_s`.
+        It is infinite while no subtree lease is held. If nothing changed between two leases, it has
+        the same value under both. A lease that is being released still counts as held.
         """
         lease = self._holder.lease
         return self._holder.quiet_since_s if lease and lease.is_held else inf
@@ -125,8 +125,11 @@ class CachedPosix(Posix):
 
     @contextmanager
     def provided(self, check: Callable[[], None]) -> Iterator[None]:
-        """Makes the changes in this context conditional on `check`, which raises to prevent them.
-        It runs now, and again after a wait for the journal, which may have lost changes."""
+        """Makes the changes in this context depend on `check`, which raises to prevent them.
+
+        `check` runs now, and again after each wait for the journal, because deferred changes may
+        have been lost during the wait.
+        """
         check()
         token = _PRECONDITION.set(check)
         try:
@@ -209,7 +212,7 @@ class CachedPosix(Posix):
     # ------------------------------------------------------------------------ changing
 
     def lock_session(self, path: str = "", lease_s: float = 15.0) -> LockSession:
-        """See `Posix.lock_session`. With `write_back`, one session at a time locks in memory."""
+        """See `Posix.lock_session`. With `write_back`, one session keeps its locks in memory."""
         encode_literal(path)
         return self._lock_session(path, lease_s, None)
 
@@ -243,7 +246,8 @@ class CachedPosix(Posix):
         may_defer = self._write_back and session is locks and not _IS_UNDEFERRED.get()
         if may_defer and (pinned := self._deferring.update(operation, writes, locks)) is not None:
             return pinned
-        if session is not None:  # Fence first: storing locks would wait for this change.
+        # Call `_fence` before `_sent`. It may store locks, which would wait for this very change.
+        if session is not None:
             operation.session = session._fence(operation.inode)
         with self._sent(operation) as note:
             pinned = super()._update(operation, writes, None)
@@ -296,7 +300,8 @@ class CachedPosix(Posix):
                 holder.spoil()
             return
         has_overlapped = cache.changed_at.get(number, 0) > since
-        if has_overlapped and result.inode.kind != DIRECTORY:  # Their order is unknown.
+        # Another change of the inode ran concurrently, and their order is unknown.
+        if has_overlapped and result.inode.kind != DIRECTORY:
             cache.rows.outdated.add(number)
         cache.changed_at[number] = holder.tick()
         if operation.kind == _Kind.UPDATE:
@@ -304,6 +309,7 @@ class CachedPosix(Posix):
 
 
 def _deleting(operation: _Kind) -> Callable[[Journal], bool]:
-    """Returns a test of whether a delete may overtake the journal, which may need the space."""
+    """Returns a test of whether `operation` is a delete that may overtake a journal that is out of
+    space. Such a delete may free the space that the journal waits for."""
     is_delete, deleted = operation.kind == _Kind.DELETE, FileRef(operation.path)
     return lambda journal: is_delete and not journal.concerns(deleted, is_tree=True)

@@ -33,7 +33,8 @@ from holdfast_proto import namespace_pb2 as ns
 T = TypeVar("T")
 _Read = ns.ReadOperation
 _ENTRIES_PER_MISS = 32
-"""The cost of one miss in listed entries. A directory is listed once its misses cost as much."""
+"""One cache miss costs about as much as listing this many entries. A whole directory is fetched
+once its misses have cost as much as listing it."""
 _ATTEMPTS_MAX = 1_000
 """The most cache fills for one lookup, which is more than a path has components in practice."""
 
@@ -46,7 +47,6 @@ class CachedReads:
         self._namespace, self._volume = writer.namespace, writer.volume.id
 
     def stat(self, file: AnyFile | AnyName) -> FileStat:
-        """See `Posix.stat`."""
         node, is_trusted, since = self._find(file)
         if node is not None and is_trusted:
             return stat_at(node.path.decode(), node.number, node.inode)
@@ -60,7 +60,6 @@ class CachedReads:
         return stat_at(node.path.decode(), node.number, node.inode) if node and is_trusted else None
 
     def open(self, file: AnyFile | AnyName) -> PinnedFile[FileStat]:
-        """See `Posix.open`."""
         began_s, cache = now_s(), self._holder.cache
         node, is_trusted, since = self._find(file)
         if node is not None and is_trusted:
@@ -81,9 +80,10 @@ class CachedReads:
         return self._on_file(directory, lambda cache: cache.listing(directory, cursor))
 
     def direct(self, file: AnyFile | AnyName) -> AbstractContextManager[None]:
-        """Wraps a read from the cluster, which may overtake other files' changes blocked by quota.
+        """Wraps a read from the cluster, which first waits for the journal to be committed.
 
-        A listing then lacks the names that are still blocked, but no file shows outdated content.
+        If the journal is blocked by a quota and has no change of this file, the read goes ahead. A
+        listing then lacks the uncommitted names, but no file shows outdated content.
         """
         read = FileRef(file.path, 0 if isinstance(file, NameRef) else file.inode)
         return self._holder.direct(is_apart=lambda it: not it.concerns(read, is_tree=False))
@@ -91,7 +91,8 @@ class CachedReads:
     def cached(self, use: Callable[[Cache], T], position: int | None) -> T | None:
         """Calls `use` under the lock, filling cache misses. Returns None if the cache cannot serve.
 
-        `position` is that of an `EntryRef`, whose inode the cluster may find at another path.
+        `position` is `EntryRef.position`, if the call has an `EntryRef`. A stale path then gives
+        None instead of an error, because the cluster may find the inode at another path.
         """
         holder = self._holder
         for _ in range(_ATTEMPTS_MAX):

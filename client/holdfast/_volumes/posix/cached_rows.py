@@ -67,7 +67,6 @@ class CachedRows:
         """Roughly the memory of all rows."""
 
     def get(self, key: bytes) -> bytes | None:
-        """See `Rows`."""
         number = int.from_bytes(key[1:9])
         if key[0] == _INODE:
             if self.refuses_outdated and number in self.outdated:
@@ -92,7 +91,6 @@ class CachedRows:
         return ((name, number.to_bytes(8)) for name, number in found if name >= start)
 
     def put(self, key: bytes, value: bytes) -> None:
-        """See `WritableRows`."""
         number = int.from_bytes(key[1:9])
         if key[0] == _INODE:
             self._set_inode(number, value)
@@ -100,15 +98,14 @@ class CachedRows:
             self.set_name(self.directories[number], key[9:], int.from_bytes(value))
 
     def put_inode(self, key: bytes, inode: ns.Inode, *, is_new: bool = False) -> None:
-        """See `WritableRows`."""
         self.add_inode(int.from_bytes(key[1:]), inode)
 
     def delete(self, key: bytes) -> None:
-        """See `WritableRows`."""
         number = int.from_bytes(key[1:9])
         if key[0] != _INODE:
             self.set_name(self.directories[number], key[9:], 0)
-        elif number not in self.outdated:  # An outdated inode may have another hard link.
+        # Keep an outdated inode, because it may have another hard link.
+        elif number not in self.outdated:
             self.nbytes -= _INODE_BYTES + len(self.inodes.pop(number))
             self.nbytes -= _DIRECTORY_BYTES * bool(self.directories.pop(number, None))
 

@@ -68,7 +68,8 @@ class Deferring:
         return self._update(operation, writes, locks, old, known.etag) if old else None
 
     def _is_possible(self, operation: _Kind) -> bool:
-        """Returns whether a change can be deferred. The cluster may refuse metadata as too big."""
+        """Returns whether a change can be deferred. A change of xattrs, metadata or tags cannot,
+        because the cluster may refuse those as too big."""
         update = operation.attributes
         if update.xattrs or update.removed_xattrs or update.set_metadata or update.set_tags:
             return False
@@ -82,7 +83,8 @@ class Deferring:
         old: bytes,
         old_etag: str | None,
     ) -> PinnedFile[FileStat] | None:
-        if len(writes) == 1 and writes[0].offset is None:  # A small append can then be inline.
+        # Turn a single append into a write at a fixed offset, which can be inline if it is small.
+        if len(writes) == 1 and writes[0].offset is None:
             writes = [writes[0]._replace(offset=len(old))]
         operation = _Kind()
         operation.CopyFrom(original)

@@ -28,8 +28,9 @@ _IN_MEMORY_MAX = 256
 class DelegatedLocks(LockSession):
     """A lock session that grants locks in memory while the mount holds a delegation.
 
-    Another client's request for a lock recalls the delegation, and the locks are stored first. If
-    it lapses before that, they are lost. The cluster has a session only while one is needed.
+    Another client's request for a lock recalls the delegation, and the mount then stores its locks
+    in the cluster. If the delegation lapses before that, the locks are lost. A session exists in
+    the cluster only while one is needed.
 
     Args:
         write, volume, path, lease_s, saved: As for `LockSession`.
@@ -66,11 +67,11 @@ class DelegatedLocks(LockSession):
         return self._closed.is_set()
 
     def session_id(self) -> bytes:
-        """See `HeldLocks`."""
         return self._id
 
     def is_local(self, inode: int) -> bool:
-        """Returns whether the delegation guards a file's locks, so that no update needs a fence."""
+        """Returns whether the delegation protects a file's locks. If so, the cluster need not check
+        the lock session when the file is updated."""
         lease = self._holder.lease
         if lease is None or lease.locked is None or inode in lease.locked or not lease.left_s():
             return False
@@ -78,7 +79,6 @@ class DelegatedLocks(LockSession):
         return is_continued and not (self._is_lost or self.is_closed)
 
     def store_all(self) -> None:
-        """See `HeldLocks`."""
         with self._mutex, suppress(Expired):
             self._store({*self._held, *self._stored})
 

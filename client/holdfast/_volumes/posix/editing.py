@@ -17,7 +17,8 @@ _Kind = ns.WriteOperation
 DEFERRED_BYTES_MAX = 4 << 20
 """Changes of a larger file are not deferred, because the cache would have to hold all of it."""
 _FILLED_BYTES_MAX = 128 << 10
-"""Gaps up to this offset are filled with zeros to allow deferring. SQLite's index has gaps."""
+"""A write that leaves a gap is still deferred if the gap ends before this offset. The gap is filled
+with zeros. SQLite's index file has such gaps."""
 ON_INODES = (_Kind.UPDATE, _Kind.SET_ATTRIBUTES, _Kind.LOCK)
 """The kinds of change that affect one inode. All other kinds change names."""
 
@@ -40,10 +41,10 @@ class KeptContentError(Exception):
 
 
 class MemoryContent:
-    """The `Content` of a small file. A gap becomes zeros, or raises UncachedError.
+    """The `Content` of a small file. A gap is filled with zeros, or raises UncachedError.
 
-    `kept` is what the update keeps of the content with the ETag `etag`, and `data` what it writes.
-    Without an ETag, it must keep nothing.
+    `kept` is the part of the old content that the update keeps, and `etag` is the old content's
+    ETag. `data` is what the update writes. If `etag` is None, the update must keep nothing.
     """
 
     def __init__(self, kept: bytes, etag: str | None, data: bytes) -> None:
@@ -51,7 +52,6 @@ class MemoryContent:
         self.has_filled = False
         """Whether it has zeros that the update did not write."""
         self.updated = b""
-        """The new content, once the update is applied."""
 
     def cut(self, size: int) -> None:
         del self.buffer[size:]
@@ -132,7 +132,8 @@ def follow(cache: Cache, message: _Kind, result: ns.NamedInode) -> None:
 
 
 def _check_within(prefix: str, message: _Kind) -> None:
-    """Raises UncachedError unless a change is in the subtree and cannot affect implicit parents."""
+    """Raises UncachedError if a change is outside the subtree, or could create or remove an
+    implicit parent directory."""
     places = [(message.path, message.kind in ON_INODES or message.parent)]
     if message.kind in (_Kind.LINK, _Kind.RENAME):
         places.append((message.source, message.kind == _Kind.LINK or message.source_parent))

@@ -253,7 +253,8 @@ class Journal:
     def _resume(self, error: HoldfastError, pauses: Iterator[float]) -> None:
         """Resumes after the delegation lapsed. Drops all changes from the first conflict on."""
         self._advance(int(error.details["steps"]))
-        while True:  # Send nothing before conflicts are known: the cluster may accept steps again.
+        # Find the conflicts before sending anything, because the cluster may accept steps again.
+        while True:
             try:
                 others = self._events.lapsed()
                 break

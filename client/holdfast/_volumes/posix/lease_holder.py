@@ -32,14 +32,16 @@ from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_proto import namespace_pb2 as ns
 
 _CALLS_MIN, _CALLS_WINDOW_S = 4, 1.0
-"""A lease for reading costs two Raft round trips, so it is requested only at this call rate."""
+"""A lease for reading is requested only after this many calls within this many seconds, because it
+costs two Raft round trips."""
 _BACKOFF = Backoff(0.7, 10.0)
-"""The pause after a refusal or a recall. The first one is longer than the cluster's own pause."""
+"""The pause before a lease is requested again after a refusal or a recall. The first pause is
+longer than the one that the cluster itself enforces."""
 _UNCONTENDED_S = 3.0
 """A subtree lease that has lasted this long resets the backoff."""
 _UNSUPPORTED_S = 30.0
 _WAIT_S = 0.5
-"""How long acquiring a lease waits for running changes, and how long calls wait for that."""
+"""The limit on two waits: of a lease request for running changes, and of calls for the request."""
 _CHANGE_PAGES_MAX = 100
 _OF_CONTENT = (ns.WriteOperation.CREATE, ns.WriteOperation.PUT, ns.WriteOperation.UPDATE)
 
@@ -184,7 +186,9 @@ class SubtreeLeaseHolder:
         if lease is None or not lease.left_s():
             return None
         if self.cache.is_full and not self.empty():
-            return None  # An uncached call waits for the journal, so the cache can be emptied.
+            # The caller now makes an uncached call, which commits the journal. After that, the
+            # cache can be emptied.
+            return None
         return lease if not is_delegation or lease.inode_next < lease.inode_end else None
 
     def _is_due(self, is_delegation: bool, is_urgent: bool) -> bool:

@@ -110,7 +110,8 @@ class LockSession(Closing):
 
     def _restore(self, saved: handover.LockSession) -> None:
         if saved.id:
-            self._lease_ms = saved.lease_ms  # Renew in time for the duration that was granted.
+            # Keep the granted duration, which sets the renewal interval.
+            self._lease_ms = saved.lease_ms
             self._keep(saved.id)
 
     def _lock(
@@ -124,7 +125,7 @@ class LockSession(Closing):
         self._write(self._operation(FileRef(self._path, inode), released))
 
     def _fence(self, inode: int) -> bytes:
-        """Returns the session that an update of a file must name."""
+        """Returns the session id to send with an update, which fails if the locks are lost."""
         return self._id
 
     def _operation(self, file: AnyFile, lock: ns.FileLock) -> ns.WriteOperation:

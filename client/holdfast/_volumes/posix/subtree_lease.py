@@ -77,7 +77,8 @@ class SubtreeLease:
 
     @property
     def is_held(self) -> bool:
-        """Whether the lease still excludes others, even if it is ending. Keeps the idle time."""
+        """Whether the lease still excludes others, even if it is ending. Unlike `left_s`, this does
+        not reset the idle time."""
         return not self._is_returned and now_s() < self._valid_until_s
 
     def is_still_held(self) -> bool:
@@ -143,7 +144,8 @@ class SubtreeLease:
                 self._valid_until_s = began_s + _VALID_S
                 self.position = max(self.position, result.position)
                 self.is_unlimited = result.lease.is_unlimited
-                left_s = began_s + _PAUSE_S - now_s()  # Avoids a busy loop without long polls.
+                # Pause, in case the metadata node responded at once instead of long-polling.
+                left_s = began_s + _PAUSE_S - now_s()
                 self._changed.wait_for(lambda: self.is_ending, left_s)
             elif not self.is_ending:
                 self.is_ending = self.was_recalled = True
@@ -172,7 +174,8 @@ class SubtreeLease:
             self._is_released.set()
 
     def _drain(self, end_s: float) -> bool:
-        """Waits for the journal to empty, and extends the lease unless space has run out."""
+        """Waits for the journal to empty. Meanwhile it extends the lease, unless the journal is
+        blocked for lack of space."""
         journal = self.journal
         while now_s() < end_s:
             with self._changed:

@@ -58,13 +58,15 @@ class FileStat(NamedTuple):
 
     def checked_target(self, root: str) -> str:
         """Returns the target of a link from `Posix.stat`, for a kernel to follow in a mount or a
-        copy of the directory `root`. Raises PermissionDenied if it may lead beyond its limits."""
+        copy of the directory `root`. Raises PermissionDenied if it may lead outside
+        `link_limits`."""
         if not self.link_limits:
             return self.target
         steps = [step for step in self.target.split("/") if step not in ("", ".")]
         ups = steps.count("..")
         destination = link_destination(self.path, self.target)
-        # A ".." after a name may pass through another link, and a hard link has other locations.
+        # The destination is uncertain if a ".." follows a name, which may itself be a link, or if
+        # the link has hard links in other directories.
         is_plain = ".." not in steps[ups:] and self.links == 1
         is_within_root = ups <= self.path.count("/") - root.count("/")
         if destination and is_plain and is_within_root:
@@ -145,8 +147,8 @@ class EntryRef(NamedTuple):
     directories: tuple[int, ...]
     """The inode numbers of the innermost directories of `path`, from the top down."""
     position: int
-    """A position in the change log. After a later rollback or restore, a deleted inode may be back,
-    so a call raises NotFound with the position of that event in `details["reset"]`."""
+    """A position in the change log. If a rollback or restore came after it, a deleted inode may
+    exist again. A call then raises NotFound, with that event's position in `details["reset"]`."""
     inode: int = 0
     by_number: bool = False
     """As in `FileRef`."""

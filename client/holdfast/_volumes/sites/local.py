@@ -68,7 +68,6 @@ class LocalSite:
         return self.call_here(method, request)
 
     def call_here(self, method: Method[Reply], request: Message) -> Reply:
-        """Makes one call to this site's metadata cluster."""
         session = self.session
         session.check_usable()
         try:

@@ -37,7 +37,8 @@ VOLUME_CALLS = {
 }
 """Maps each method to the field of `SiteCall` that forwards it, or to "" if there is none."""
 _LOCATION_S = 1.0
-"""How often the local site is asked for a volume's home: a lost home cannot report a move."""
+"""How often the local site is asked where a volume's home is. Redirects are not enough, because a
+home that was lost cannot send one."""
 _CHANGE_WAIT_S = 3 * READ_LEASE_MS / 1000
 """How long a change is retried. This outlasts a read lease and the final round of a move."""
 _MERGE_WAIT_S = 60.0
@@ -80,7 +81,6 @@ class Router:
     # ------------------------------------------------------------------------ files
 
     def read_all(self, operations: Sequence[ns.ReadOperation]) -> list[Outcome]:
-        """Runs reads of one volume."""
         return self._run(operations, lambda home, some: (home or self._local).reads.run(some), 0)
 
     def write_all(self, operations: Sequence[ns.WriteOperation]) -> list[Outcome]:
@@ -225,7 +225,8 @@ class Router:
     def _fresh_home(self, number: int) -> Home | None:
         home = self.home_of(number)
         if home and not home.location.is_local and monotonic() - home.located_at_s > _LOCATION_S:
-            if current_loop() is not None:  # Keep the loop's other calls from asking too.
+            # Update the time first, so that other calls on this event loop do not ask too.
+            if current_loop() is not None:
                 home.located_at_s = monotonic()
             return self._locate(home.location.volume, number)
         return home

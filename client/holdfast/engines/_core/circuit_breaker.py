@@ -13,7 +13,8 @@ PAUSE_S_MIN = 0.5
 PAUSE_S_MAX = 15.0
 _BACKOFF = Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
 FAILURES_TO_OPEN = 3
-"""Consecutive unanswered calls that open the breaker. One may only mean that one node is down."""
+"""The breaker opens after this many unanswered calls in a row. A single one is not enough, because
+it may only mean that one node is down."""
 
 
 class CircuitBreaker:

@@ -167,7 +167,7 @@ class Connection:
         while not self._closing.is_set():
             self._wake.clear()
             if self._closing.is_set():
-                return  # `clear` may have erased the wake-up from `close`.
+                return  # Check again, because `clear` may have erased the wake-up from `close`.
             with self._lock:
                 unopened = [handle for handle in self._handles if not handle.ready]
             failed = [handle for handle in unopened if not self._opened(handle)]

@@ -29,12 +29,10 @@ class Counters:
         self.add(f"{what}_bad/{why}", blocks)
 
     def total(self, name: str) -> float:
-        """Returns a counter's total since the start."""
         with self._lock:
             return self._total[name]
 
     def totals(self) -> Mapping[str, float]:
-        """Returns all counters' totals since the start."""
         with self._lock:
             return dict(self._total)
 

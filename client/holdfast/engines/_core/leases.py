@@ -19,7 +19,7 @@ Key = TypeVar("Key", bound=Hashable)
 KEYS_MAX = 1 << 19
 """The most keys remembered for all KV leases. A forgotten lease still expires on the nodes."""
 _LEASE_KEYS_MIN = 16
-"""The minimum number of keys that a lease is charged, to account for the memory of its id."""
+"""Each lease counts as at least this many keys, to account for the memory of its id."""
 ORDERS_MAX = 1_024
 _ROUND_KEYS = 512
 
@@ -94,8 +94,8 @@ class KvLeases(Generic[Group, Key]):
         blocks: Mapping[Group, Sequence[Key]],
         start: Callable[[SpaceHandle, Keys], PendingCall],
     ) -> None:
-        """Calls `start` on all spaces in rounds, so that a tenant that reaches its limit has
-        retained a usable prefix instead of one whole KV shard."""
+        """Calls `start` on all spaces in rounds, each with the next range of keys. A tenant that
+        reaches its limit then retains a usable prefix of every KV shard, not all of just one."""
         rounds = -(-max(map(len, blocks.values()), default=0) // _ROUND_KEYS)
         for turn in range(rounds):
             calls = [

@@ -25,7 +25,6 @@ class Outcome:
     reasons: Mapping[str, int]
     """The reasons why keys failed, with counts."""
     seconds: float
-    """The duration of the call."""
 
     @property
     def prefix(self) -> int:
@@ -68,7 +67,6 @@ class PendingCall:
 
     @property
     def keys(self) -> int:
-        """The number of keys in the call."""
         return self._keys
 
     def done(self) -> bool:

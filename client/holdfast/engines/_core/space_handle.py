@@ -59,7 +59,6 @@ class SpaceHandle:
 
     @property
     def ready(self) -> bool:
-        """Whether the space is open."""
         return self._space is not None
 
     def attach(self, space: Space) -> None:
@@ -103,7 +102,6 @@ class SpaceHandle:
                 space.preregister(region, wait=False)
 
     def exists(self, keys: Keys) -> PendingCall:
-        """Starts looking up which keys are stored."""
         deadline_s = self._connection.settings.lookup_deadline_ms / 1000
         return self._start(
             "lookup", keys, _FOUND, lambda space: space.futures.exists(keys, deadline=deadline_s)
@@ -111,12 +109,10 @@ class SpaceHandle:
 
     @property
     def load_s(self) -> float:
-        """The default deadline of a load, in seconds."""
         return self._connection.settings.load_deadline_ms / 1000
 
     @property
     def save_s(self) -> float:
-        """The default deadline of a save, in seconds."""
         return self._connection.settings.save_deadline_ms / 1000
 
     def get(self, keys: Keys, segments: Segments, deadline_s: float | None = None) -> PendingCall:
@@ -170,7 +166,6 @@ class SpaceHandle:
         )
 
     def retain(self, keys: Keys, seconds: float, holder: str) -> PendingCall:
-        """Starts retaining blocks in the nodes' memory."""
         return self._advise(
             "retain",
             keys,
@@ -178,7 +173,6 @@ class SpaceHandle:
         )
 
     def release(self, keys: Keys, holder: str) -> PendingCall:
-        """Starts releasing the blocks that `holder` has retained."""
         return self._advise(
             "release", keys, lambda it: it.futures.release(keys, holder, deadline=self.save_s)
         )
@@ -218,7 +212,8 @@ class SpaceHandle:
         return PendingCall(pending, len(keys), good, partial(self._ended, what, space))
 
     def _leave(self, space: Space) -> None:
-        """Reopens the space in the background. A late call must not detach a newer `Space`."""
+        """Reopens the space in the background. It detaches only if `space` is still the current
+        one, because a call that ends late may belong to an older `Space`."""
         if self._space is space:
             self.detach()
         self._connection.reopen()

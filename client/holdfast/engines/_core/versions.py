@@ -18,7 +18,7 @@ def release_of(version: str) -> tuple[int, ...]:
 
 @dataclass(frozen=True, slots=True)
 class Versions:
-    """A range of engine releases. Each bound includes every release that starts with it."""
+    """A range of engine releases. A bound such as (0, 36) includes every release 0.36.x."""
 
     engine: str
     """The engine's display name. In lower case, it is the name of the engine's package."""

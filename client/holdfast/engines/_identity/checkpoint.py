@@ -42,7 +42,6 @@ class Checkpoint:
     name: str
     """A folder, a file, or the name of a Hugging Face model that is cached on this machine."""
     revision: str | None = None
-    """The model's revision on the Hugging Face Hub."""
     cache: str | None = None
     """The folder of the Hub's cache, or None for the default."""
     version: str | None = None
@@ -74,7 +73,8 @@ class Checkpoint:
             ) from error
 
     def source(self, since_ns: int | None) -> str | tuple[Path, FileWatch]:
-        """Returns the weights' name if it is known without a digest, and else `watch(since_ns)`."""
+        """Returns an id of the weights if one is known without hashing, or else
+        `watch(since_ns)`."""
         return self.watch(since_ns) if self.version is None else f"volume:{self.version}"
 
     def watch(self, since_ns: int | None) -> tuple[Path, FileWatch]:
@@ -82,8 +82,9 @@ class Checkpoint:
         place = self.place()
         if place == Path(self.name):
             return place, FileWatch(place, since_ns)
-        # The engine may have downloaded the snapshot while it started. A commit's files never
-        # change, but a branch may have moved on from the commit that the engine loaded.
+        # Do not watch the files from `since_ns` on: the engine may have downloaded them while it
+        # started, and a commit's files never change. Watch the branch instead, if it may have moved
+        # to another commit since the engine loaded the weights.
         revision = str(getattr(self.revision, "resolved", None) or self.revision or "main")
         rivals = (
             file.suffix in WEIGHT_SUFFIXES and file.parent != place

@@ -34,7 +34,6 @@ class Fingerprint:
 
     @property
     def digest(self) -> str:
-        """The SHA-256 of the fields, in hexadecimal."""
         return hashlib.sha256(self.canonical()).hexdigest()
 
     @property

@@ -48,7 +48,7 @@ class HoldfastAdapter(NativeConnectorL2Adapter):
         return super().submit_lookup_and_lock_task(keys, group_layout_descs)
 
     def submit_store_task(self, keys: list[Any], objects: list[Any]) -> Any:
-        """Starts storing objects. Their shapes are used only until a lookup supplies the real ones,
+        """Starts storing objects. Their shapes are recorded only if no lookup has supplied any,
         because a `serde` may have flattened the objects."""
         for family, one in dict(zip(map(_family, keys), objects, strict=False)).items():
             layout = one.metadata

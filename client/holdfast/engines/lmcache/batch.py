@@ -58,7 +58,6 @@ class Kind(Enum):
 
     @property
     def moves_bytes(self) -> bool:
-        """Whether the operation transfers object data."""
         return self in (Kind.LOAD, Kind.SAVE)
 
 
@@ -97,13 +96,11 @@ class Batch:
             self._open += calls
 
     def good(self, indices: Iterable[int]) -> None:
-        """Marks the keys at `indices` as found, loaded, stored or deleted."""
         with self._lock:
             for index in indices:
                 self._good[index] = True
 
     def failed(self, why: str, keys: int = 1) -> None:
-        """Counts failed keys under the reason `why`."""
         with self._lock:
             self._why[why] += keys
 

@@ -74,7 +74,6 @@ class Call:
 
     @property
     def nbytes(self) -> int:
-        """The call's payload in bytes."""
         if not self.batch.kind.moves_bytes:
             return 0
         return len(self.indices) * self.shelf.size.object_bytes
@@ -101,8 +100,8 @@ class Call:
         return region, handle.put(keys, segments, self.first_position * size.parts)
 
     def touch(self, places: Sequence[int]) -> None:
-        """Marks the objects that a lookup found as used. LMCache loads only those that are not in
-        its own memory, and it does so at once, so a prefetch would only add reads."""
+        """Marks the objects that a lookup found as used. It does not prefetch them, because LMCache
+        at once loads those that it needs, and prefetching the rest would waste reads."""
         names, parts = self.names(), self.shelf.size.parts
         self.shelf.handle.touch([names[at].part(it, parts) for at in places for it in range(parts)])
 

@@ -187,7 +187,8 @@ class HoldfastPlugin:
     def _refuse(self, batch: Batch, why: str) -> None:
         self.counters.add(f"objects_refused/{why}", len(batch.names))
         with self._lock:
-            self._waiting += len(batch.names)  # `_completed` subtracts it, as for any batch.
+            # Count the batch as waiting, because `_completed` subtracts every batch.
+            self._waiting += len(batch.names)
         batch.failed(why, len(batch.names))
         batch.ended()
 

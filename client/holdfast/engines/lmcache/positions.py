@@ -18,7 +18,6 @@ class Positions:
         self._known: LruCache[bytes, int] = LruCache(_OBJECTS_MAX)
 
     def learn(self, names: Sequence[ObjectName | None]) -> None:
-        """Remembers the positions of the objects of a lookup."""
         following: Counter[str] = Counter()
         for name in filter(None, names):
             self._known.put(name.key, following[name.family])

@@ -67,7 +67,6 @@ class Spaces:
             return self._shelf(model, object_bytes)
 
     def learn(self, name: ObjectName, object_bytes: int) -> None:
-        """Records that an object of `name`'s family has this size."""
         with self._lock:
             known = self._families.peek(name.family) or ()
             if not known or known[0] != object_bytes:
@@ -76,7 +75,8 @@ class Spaces:
             self._families.put(name.family, known)
 
     def may_hold(self, name: ObjectName) -> list[Shelf] | None:
-        """Returns the spaces that may hold the object, or None until `changed` is called."""
+        """Returns the spaces that may hold the object. While the tenant's spaces are being listed,
+        it returns None, and the caller asks again after `changed` is called."""
         with self._lock:
             sizes = self._families.peek(name.family)
             if sizes is None:

@@ -26,7 +26,6 @@ class Pool:
         self.region = Region(native, None, 1, CLOSE_S)
 
     def holds(self, address: int, nbytes: int) -> bool:
-        """Returns whether the address range lies entirely in the pool."""
         return 0 <= address - self.address <= self.region.nbytes - nbytes
 
 
@@ -50,7 +49,6 @@ class ObjectSize:
 
     @property
     def part_bytes(self) -> int:
-        """The size of each block."""
         return self.object_bytes // self.parts
 
 

@@ -84,7 +84,8 @@ def argument_fields(arguments: Mapping[str, Any], environment: Mapping[str, str]
     """
     names = FINGERPRINTED
     if "cp_kv_layout" in arguments:
-        names |= {"cp_strategy"}  # With a layout, it decides which tokens a rank holds.
+        # With `cp_kv_layout`, the strategy decides which tokens a rank holds.
+        names |= {"cp_strategy"}
     fields = {
         f"argument/{name}": json.dumps(value, sort_keys=True, default=str)
         for name, value in arguments.items()

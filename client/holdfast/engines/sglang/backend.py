@@ -59,7 +59,6 @@ class WeightTracker:
             self._digest, self._in_use = digest, in_use
 
     def flushed(self) -> None:
-        """Records that the engine has flushed its caches."""
         with self._lock:
             self._flushed = True
 
@@ -194,7 +193,8 @@ class Backend:
 
     def follow_hints(self, envelope: object, prefix: Sequence[str], keys: Sequence[str]) -> None:
         """Applies the `kv_hints` of a lookup of `keys`, which follow the pages `prefix`."""
-        # If ranks disagree about a hit, SGLang repeats the lookup with fewer keys. Skip that.
+        # If ranks disagree about a hit, SGLang repeats the lookup with fewer keys and the same
+        # envelope. Skip that repetition.
         if envelope is None or envelope is self._last_envelope or self._has_prefixes is False:
             return
         self._last_envelope = envelope

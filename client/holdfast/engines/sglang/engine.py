@@ -23,12 +23,10 @@ class Engine:
     model: Mapping[str, Any]
     """The effective values of the model's arguments, such as `model_path`, by name."""
     draft_model_path: str | None = None
-    """The draft model for speculative decoding, if there is one."""
     draft_revision: str | None = None
     draft_load_format: str | None = None
     """The draft model's load format, or None if it is that of the target model."""
     serves_lora: bool = False
-    """Whether requests may name an adapter."""
     layer_partition: str | None = None
     """The number of layers in each pipeline stage ("16,15,15,15"), if the operator has set it."""
     started_ns: int | None = None
@@ -38,11 +36,9 @@ class Engine:
     arguments: Mapping[str, Any] = field(default_factory=dict)
     """The server arguments that were given and differ from their defaults."""
     environment: Mapping[str, str] = field(default_factory=dict, repr=False)
-    """The engine's environment variables."""
 
     @property
     def fields(self) -> Fields:
-        """The fingerprint fields that follow from these settings."""
         content = {name: self.model.get(name) for name in _MODEL}
         fields: dict[str, FieldValue] = {
             "engine_settings": json.dumps(content, sort_keys=True, default=str)

@@ -35,7 +35,8 @@ class HintedPrompts:
             self._prompts.pop(lease)
             if seconds:
                 prompt = _Prompt(set(keys), keys[-1], self._clock() + seconds)
-                # A minimum cost per prompt bounds their number, as each write scans them all.
+                # Each prompt has a minimum weight in the cache. That limits the number of prompts,
+                # all of which `saved` scans for each write.
                 self._prompts.put(lease, prompt, max(len(keys), KEYS_MAX // ORDERS_MAX))
             self._leases.replace(lease, seconds, blocks)
 

@@ -95,11 +95,11 @@ def pool_fields(pool_name: str, pool: Any, layout: PageLayout, config: Any) -> F
 
 
 def _number_formats(pool: Any, config: Any) -> dict[str, str]:
-    """Returns the formats that neither the pool's `dtype` nor the size of its pages reveals. The
-    usual format of each size has no field."""
+    """Returns fields for the number formats that neither the pool's `dtype` nor its page size
+    reveals. Only an unusual format gets a field."""
     formats = {}
-    # SGLang keeps FP8 as uint8 and appends the real type to the name. Some AMD GPUs read the same
-    # --kv-cache-dtype as a variant with another exponent bias.
+    # SGLang stores FP8 as uint8, and appends the real type to the model's name. On some AMD GPUs,
+    # the same --kv-cache-dtype means the variant "fnuz", which has another exponent bias.
     if (config.model_name or "").endswith("fnuz"):
         formats["fp8_variant"] = "fnuz"
     # A state pool's `dtype` is that of its convolution states alone.

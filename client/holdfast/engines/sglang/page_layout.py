@@ -32,7 +32,6 @@ class Span:
 
     @property
     def end(self) -> int:
-        """The address after the last byte."""
         return self.address + self.nbytes
 
     @property
@@ -70,7 +69,6 @@ class PageLayout:
 
     @property
     def page_bytes(self) -> int:
-        """Bytes of one page over all its pieces."""
         return sum(piece.nbytes for piece in self.pieces)
 
     @property

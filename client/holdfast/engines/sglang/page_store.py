@@ -100,7 +100,6 @@ class Speeds:
         self._kept: deque[tuple[int, float]] = deque(maxlen=KEPT_MAX)
 
     def note(self, pages: int, nbytes: int, seconds: float) -> None:
-        """Records a transfer of `pages` pages with `nbytes` bytes in total."""
         if pages and seconds > 0:
             with self._lock:
                 self._kept.append((pages, nbytes / seconds / _GIB))
@@ -143,7 +142,6 @@ class PageStore:
         return self.pages.layout.page_bytes
 
     def exist(self, keys: Sequence[str]) -> Mask:
-        """Returns a mask of the pages that are stored."""
         names = block_names(keys, self.pages.parts)
         return self._all(
             "lookup", len(keys), lambda handle: [handle.exists(part) for part in names]
@@ -162,8 +160,9 @@ class PageStore:
             handle.prefetch(names)
 
     def touch_prefix(self, prefix: Sequence[str], last: str) -> None:
-        """Marks a write's `prefix` as used in the background, so that it is not evicted first.
-        `last` is the write's last page, by which the prompt's next write can skip the touch."""
+        """Marks a write's `prefix` as used in the background, so that it is not evicted first. The
+        time is recorded under the write's `last` page, so that the next write can skip the
+        touch."""
         now = self._clock()
         touched_at = self._touched.peek(prefix[-1]) if prefix else now
         if touched_at is None or now - touched_at > _TOUCH_EVERY_S:

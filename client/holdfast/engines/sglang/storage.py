@@ -36,7 +36,7 @@ class HoldfastStorage(HiCacheStorage):
     """
 
     rank_keyed_mha_drafts = True
-    """Makes every rank store its own heads of a drafter whose target has MLA."""
+    """Makes each rank store its own heads of a draft model, even if the target model uses MLA."""
 
     def __init__(
         self, storage_config: HiCacheStorageConfig, options: dict[str, Any] | None = None
@@ -123,7 +123,6 @@ class HoldfastStorage(HiCacheStorage):
         pool_transfers: list[PoolTransfer] | None = None,
         extra_info: HiCacheStorageExtraInfo | None = None,
     ) -> PoolTransferResult:
-        """Returns the longest prefix of `keys` that all pools can restore."""
         prefix = self._look_up(keys, pool_transfers or [], extra_info)
         return PoolTransferResult(prefix.pages, prefix.by_pool, prefix.restorable)
 
@@ -197,7 +196,6 @@ class HoldfastStorage(HiCacheStorage):
         self.backend.clear()
 
     def get_stats(self) -> StorageMetrics | None:
-        """Returns the sizes and speeds of transfers, for SGLang's metrics."""
         if not self._metrics_wanted:
             return None
         loads, load_speeds, saves, save_speeds = self.backend.take_speeds()

@@ -224,8 +224,8 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         if self._scheduler is None:
             return
         self._scheduler.bind(gpu_block_pool)
-        # An engine that zeroes freed blocks may do so before the workers can cancel their saves. In
-        # such an engine, a reset does not release the blocks that are being saved.
+        # An engine that zeroes freed blocks could do so before the workers have cancelled their
+        # saves. So in such an engine, a reset does not release the blocks that are being saved.
         zeroes = self._kv_cache_config.needs_kv_cache_zeroing
         release = None if zeroes else self._scheduler.release_all
         try:
@@ -234,7 +234,6 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             self._refuse(str(error))
 
     def set_xfer_handshake_metadata_pp_aware(self, metadata: Any) -> None:
-        """Receives the handshakes of all workers."""
         if self._scheduler is None or self._layout is None:
             return
         workers = _ask_workers() if self._nested else list(metadata.values())
@@ -290,7 +289,6 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @_timed
     def update_connector_output(self, connector_output: Any) -> None:
-        """Processes the workers' reports."""
         reported = connector_output.kv_connector_worker_meta
         if self._scheduler is not None:
             self._scheduler.heard(None if reported is None else reported.report)
@@ -320,7 +318,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         return self._scheduler is not None and self._scheduler.frees_blocks_soon()
 
     def reset_cache(self) -> bool | None:
-        """Switches to keys from the weights in memory, because a reset may follow an update."""
+        """Stops using the current keys, because a reset may follow an update of the weights."""
         if self._scheduler is not None:
             self._scheduler.reset()
         return True
@@ -373,8 +371,8 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             self._worker.restore()
 
     def get_handshake_metadata(self) -> HoldfastShards | None:
-        """Returns this worker's KV shards, or None under a MultiConnector. There, NixlConnector
-        needs the only handshake, so the scheduler side queries the workers instead."""
+        """Returns this worker's KV shards, or None under a MultiConnector. That forwards only one
+        handshake, which NixlConnector needs, so the scheduler side queries the workers instead."""
         return None if self._nested else self._shards
 
     @_timed
@@ -430,7 +428,6 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @_timed
     def build_connector_worker_meta(self) -> HoldfastWorkerMetadata | None:
-        """Returns this worker's report for the scheduler side."""
         return None if self._worker is None else HoldfastWorkerMetadata(self._worker.report())
 
     def _step(self) -> Step | None:

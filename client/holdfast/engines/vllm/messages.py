@@ -28,7 +28,6 @@ class HoldfastWorkerMetadata(KVConnectorWorkerMetadata):
     report: Report
 
     def aggregate(self, other: KVConnectorWorkerMetadata) -> KVConnectorWorkerMetadata:
-        """Merges the reports of two workers."""
         assert isinstance(other, HoldfastWorkerMetadata)
         self.report.join(other.report)
         return self

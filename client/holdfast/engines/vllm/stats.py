@@ -18,7 +18,6 @@ class HoldfastStats(KVConnectorStats):
         self.data.clear()
 
     def aggregate(self, other: KVConnectorStats) -> KVConnectorStats:
-        """Adds the increments of another process."""
         for name, amount in other.data.items():
             self.data[name] = self.data.get(name, 0) + amount
         return self

@@ -24,7 +24,6 @@ class Blocks:
     """The position of the first block in its prefix."""
 
     def part(self, begin: int, end: int) -> Blocks:
-        """Returns the blocks from index `begin` up to `end`."""
         keys, ids = self.keys[begin:end], self.ids[begin:end]
         return Blocks(self.group, keys, ids, self.first_position + begin)
 
@@ -120,7 +119,6 @@ class Report:
     poisoned: bool = False
     """Whether a forward pass ran on blocks that failed to load."""
     weights: int = 0
-    """How often the weights were replaced so far."""
     digests: tuple[tuple[int, bytes | None], ...] = ()
     """For each worker that was asked, the step that asked and the digest of its weights (None if
     they could not be read)."""
@@ -128,7 +126,6 @@ class Report:
     """Paths whose files are not the adapter that a worker loaded."""
 
     def join(self, other: Report) -> None:
-        """Adds the report of other workers."""
         self.step = max(self.step, other.step)
         for number, saved in other.saved.items():
             if number in self.saved:

@@ -49,7 +49,6 @@ class LookupCache:
         return LookupState.HIT if known.found else LookupState.MISS
 
     def is_hit(self, key: bytes) -> bool:
-        """Returns whether the latest lookup found `key`."""
         known = self._known.get(key)
         return known is not None and bool(known.found)
 

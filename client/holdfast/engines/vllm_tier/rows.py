@@ -53,7 +53,6 @@ class RowShape:
 
     @property
     def part_bytes(self) -> int:
-        """The size of one stored block."""
         return -(-self.used_bytes // self.parts)
 
 
@@ -68,7 +67,6 @@ class Rows:
 
     @property
     def nbytes(self) -> int:
-        """The total size of all rows."""
         return self.count * self.shape.row_bytes
 
     def names(self, keys: Sequence[bytes], suffix: bytes = b"") -> list[PackedKeys]:

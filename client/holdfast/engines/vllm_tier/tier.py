@@ -102,7 +102,6 @@ class Tier:
             self._waits_until = now + self._settings.start_wait_ms / 1000
 
     def request_ended(self, request: str) -> None:
-        """Drops the state of a finished request."""
         self._since.pop(request, None)
         self._prefixes.pop(request, None)
 
@@ -224,7 +223,6 @@ class Tier:
         self._loads.add(job, pieces)
 
     def finished(self) -> list[JobEnd]:
-        """Returns the jobs that have ended since the last call."""
         drained, self._drained = self._drained, []
         return drained + self._noted(self._saves.poll(), self._loads.poll())
 

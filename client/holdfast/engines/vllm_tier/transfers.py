@@ -119,7 +119,6 @@ class Transfers:
 
     @property
     def idle(self) -> bool:
-        """Whether no job is running or waiting."""
         return not self._jobs
 
     def add(self, number: int, pieces: Sequence[Piece], left_out: Sequence[bytes] = ()) -> None:

@@ -134,7 +134,8 @@ class DeviceMove:
         if direct_blocks and self._uncounted.acquire(blocking=False):
             self._counters.add(f"{self._what}_blocks_direct", direct_blocks)
         waited_s = max((report.stream_wait_s for report in reports), default=0.0)
-        # Exclude the wait for the engine's earlier work, which recomputing would also incur.
+        # Do not count the wait for the engine's earlier GPU work as load time, because recomputing
+        # the blocks would have to wait for it too.
         return replace(outcome, seconds=max(0.0, outcome.seconds - waited_s))
 
 

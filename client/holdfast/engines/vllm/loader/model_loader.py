@@ -68,7 +68,6 @@ class HoldfastModelLoader(DefaultModelLoader):
         super().__init__(default)
 
     def load_model(self, vllm_config: Any, model_config: Any, prefix: str = "") -> Any:
-        """Creates a model and loads its weights."""
         if model_config.runner_type != "draft":
             _check_workers_agree(vllm_config)
         return super().load_model(vllm_config=vllm_config, model_config=model_config, prefix=prefix)

@@ -14,7 +14,8 @@ from holdfast.errors import ConfigInvalid
 
 _FORMATS_WITHOUT_FILES = ("dummy", "ipc_cache", "model_share", "modelexpress")
 _urls: dict[str, str] = {}
-"""The URL of each local copy. vLLM may name a draft by its target's copy, which has no weights."""
+"""Maps each local copy to its URL. vLLM may give a draft model the path of the target's copy, and
+the URL is then needed because the copy has no weights."""
 
 
 @cache

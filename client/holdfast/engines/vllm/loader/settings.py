@@ -45,7 +45,6 @@ class LoaderSettings(BaseModel):
             ) from None
 
     def connect(self) -> holdfast.Cluster:
-        """Returns a new client."""
         return holdfast.connect(
             transport=self.transport,
             rdma_device=self.rdma_device,

@@ -130,7 +130,6 @@ class StoredModel:
         return folder
 
     def close(self) -> None:
-        """Releases the files."""
         self._pins.close()
 
     def __enter__(self) -> Self:
@@ -148,7 +147,7 @@ class StoredModel:
                     "that holds only one model"
                 )
             name = entry.path.removeprefix(prefix)
-            # This also leaves out directories, and S3 keys that would escape from a local folder.
+            # Skip hidden files, directories, and S3 keys that would escape from a local folder.
             if all(part and not part.startswith(".") for part in name.split("/")):
                 yield name
 

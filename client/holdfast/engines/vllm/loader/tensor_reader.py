@@ -24,7 +24,7 @@ _BATCH_BYTES = 32 << 20
 _CHUNK_BYTES = 1 << 20
 """Reads are aligned to this chunk size, because whole chunks go straight into the buffer."""
 _COPIED_BYTES_MAX = 1 << 20
-"""Smaller tensors are copied, so that a model that keeps one does not keep its batch's buffer."""
+"""Smaller tensors are copied, so that a model that keeps one does not keep a whole buffer alive."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,8 @@ class _BufferPool:
         else:
             # Pages that are never touched take no memory.
             buffer = np.empty(max(nbytes, self._bytes_min), np.uint8)
-        # Through a memoryview, so that numpy makes this array the base of its slices.
+        # Go through a memoryview, so that NumPy makes `array`, not `buffer`, the base of its
+        # slices. The finalizer then runs only when all slices are gone.
         array = np.frombuffer(buffer.data[:nbytes], np.uint8)
         weakref.finalize(array, self._free.append, buffer)
         return array

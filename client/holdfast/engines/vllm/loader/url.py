@@ -28,7 +28,6 @@ class ModelUrl:
     """A parsed URL of the form `holdfast://VOLUME[@SNAPSHOT]/DIRECTORY[#VERSION]`."""
 
     volume: str
-    """The name of a volume or snapshot."""
     prefix: str
     """The directory. It is empty or ends with "/"."""
     version: str | None = None

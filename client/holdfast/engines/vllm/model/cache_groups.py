@@ -58,8 +58,8 @@ class CacheGroup:
     dcp_sharded: bool
     """Whether decode context parallelism spreads a block's tokens over ranks."""
     is_cached: bool
-    """Whether vLLM's own prefix cache covers the group. It excludes a compressor's ring buffer,
-    which is empty where a hit ends, and windows that are recomputed after every hit."""
+    """Whether vLLM's own prefix cache covers the group. It does not cover a compressor's ring
+    buffer, which is empty at the end of any hit, or windows that are recomputed after every hit."""
     aligned_states: bool
     """Whether recurrent states are kept at the ends of blocks."""
 

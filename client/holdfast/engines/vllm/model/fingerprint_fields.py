@@ -69,7 +69,8 @@ def shard_of(
     replicas = size // heads.ranks
     parts, part = heads.ranks * heads.slices, rank // replicas * heads.slices + heads.index
     is_state = kv_group.kind == "state"
-    # Only the fraction first/total matters. Scaling it to the model's heads makes labels readable.
+    # Only the fractions first/total and end/total identify the shard. `total` is scaled to the
+    # model's number of heads, so that the label shows real head numbers.
     total = math.lcm(parts, size if is_state else vllm_config.model_config.get_total_num_kv_heads())
     first, end = part * total // parts, (part + 1) * total // parts
     held = [name for name in layers if name in tensors]

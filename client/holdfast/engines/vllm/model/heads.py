@@ -17,7 +17,7 @@ class Heads:
     """One of the equal slices into which a rank's KV heads of some layers are divided."""
 
     ranks: int
-    """The number of ranks that hold different heads. With more ranks, neighbours are replicas."""
+    """The number of ranks that hold different heads. Any further ranks are replicas of those."""
     slices: int = 1
     index: int = 0
 
@@ -77,7 +77,6 @@ class KvShard:
     fields: Fields
     """The shard's fingerprint fields: its layers, heads, layout and canary."""
     block_bytes: int
-    """The size of one stored block."""
     writes: bool
     """Whether this worker stores the shard. Only one of the workers with the same shard does."""
     pages: int | None = None

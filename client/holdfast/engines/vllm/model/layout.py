@@ -100,7 +100,7 @@ def check_drafter(vllm_config: Any) -> None:
     speculative = vllm_config.speculative_config
     if speculative is None:
         return
-    # For a plugin's speculator, `method` names only its base class's method, or is None.
+    # A plugin's speculator sets `custom_method`. Its `method` is None or that of its base class.
     method = getattr(speculative, "custom_method", None) or speculative.method
     if method not in (*_DRAFTS_FROM_TOKENS, *DRAFTS_FROM_HIDDEN_STATES):
         raise Unsupported(f"speculative decoding with the method {method} is not supported")

@@ -79,7 +79,6 @@ class AdapterPins:
         self._requests[request] = lora.lora_int_id
 
     def release(self, requests: Iterable[str]) -> None:
-        """Unpins the adapters of requests that have ended."""
         for request in requests:
             number = self._requests.pop(request, None)
             if number is not None and number not in self._requests.values():

@@ -69,7 +69,6 @@ class Adapters:
         )
 
     def forget(self, request: str) -> None:
-        """Drops the digest of a request that has ended."""
         asked = self._asked.pop(request)
         if asked is not None:
             asked.cancel()

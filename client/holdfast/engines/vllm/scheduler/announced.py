@@ -79,7 +79,6 @@ class AnnouncedBlocks:
             self._leaves.pop(parent, None)
 
     def take_all(self) -> list[BlockName]:
-        """Empties the record and returns what it held."""
         names = list(self._blocks)
         self._blocks.clear()
         self._children.clear()

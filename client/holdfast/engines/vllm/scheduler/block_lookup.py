@@ -55,7 +55,6 @@ class Lookup:
         return all(call.asked for call in self._calls)
 
     def done(self) -> bool:
-        """Returns whether every lookup has completed or failed."""
         return all(call.done() for call in self._calls)
 
     def wait(self, timeout_s: float) -> None:

@@ -22,7 +22,6 @@ class LatencyEstimator:
         self._per_token: dict[int, float] = {}
 
     def took(self, tokens: int, seconds: float) -> None:
-        """Records that `tokens` took `seconds`."""
         if tokens <= 0 or seconds <= 0:
             return
         size, rate = tokens.bit_length(), seconds / tokens
@@ -71,7 +70,6 @@ class CostModel:
         return False
 
     def loaded(self, tokens: int, seconds: float) -> None:
-        """Records the duration of a load."""
         self._loading.took(tokens, seconds)
 
     def step_begins(self, number: int, scheduled: Mapping[str, int]) -> None:

@@ -19,7 +19,6 @@ class KvGroup:
     number: int
     """The group's index among the engine's groups."""
     block_tokens: int
-    """The number of tokens in one block."""
     kind: Kind = "full"
     """What a token attends to: the whole prefix, a sliding window, its chunk, or the previous
     recurrent state. An "uncached" group is not stored, because after a hit the engine recomputes it

@@ -94,12 +94,10 @@ class Holds:
         self._next = 0
 
     def bind(self, pool: BlockPool) -> None:
-        """Sets the engine's block pool."""
         self._pool = pool
 
     @property
     def bound(self) -> bool:
-        """Whether `bind` was called, so that blocks can be held."""
         return self._pool is not None
 
     @property
@@ -109,7 +107,6 @@ class Holds:
 
     @property
     def planned(self) -> int:
-        """The number of saves that were planned so far."""
         return self._next
 
     @property
@@ -143,7 +140,6 @@ class Holds:
         return bool(self._pool.blocks[block].is_null)
 
     def is_cached(self, block_hash: bytes, group: int) -> bool:
-        """Whether the engine's own prefix cache has the block."""
         assert self._pool is not None
         return self._pool.get_cached_block(block_hash, [group]) is not None
 

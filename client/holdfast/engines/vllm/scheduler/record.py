@@ -22,7 +22,6 @@ class BoundaryState(NamedTuple):
 
     group: int
     block: int
-    """The number of the engine's block that holds the state."""
     tokens: int
     """The length of the prefix."""
 
@@ -96,7 +95,6 @@ class Record:
     loading: int = 0
     """The number of tokens being loaded, or 0 once a worker has reported the load."""
     load_failed: bool = False
-    """Whether a load of this request has failed."""
     loads: bool = True
     """Whether cache hits may still be offered to the engine for this request."""
     scheduled: bool = False

@@ -307,12 +307,10 @@ class SchedulerSide:
         self._sessions.advance()
 
     def close(self) -> None:
-        """Stops the background threads."""
         self._adapters.close()
         self._sessions.close()
 
     def emptied(self) -> None:
-        """Records that the engine has emptied its own prefix cache."""
         self._keys.emptied()
 
     def reset(self) -> None:

@@ -36,7 +36,6 @@ class Warmer:
         self._asking: dict[str, Record] = {}
 
     def asked(self, record: Record) -> None:
-        """Records that the request's lookup has started."""
         self._asking[record.request.request_id] = record
 
     def poll(self) -> None:

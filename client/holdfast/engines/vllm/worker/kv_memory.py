@@ -86,7 +86,6 @@ class Page:
 
     @property
     def nbytes(self) -> int:
-        """The page's size for one block."""
         return self.runs * self.run_bytes
 
 
@@ -120,7 +119,6 @@ def planes_of(pages: Sequence[Page], regions: Mapping[int, Region]) -> list[list
 
 
 def stored_bytes(pages: Sequence[Page]) -> int:
-    """Returns the size of one stored block."""
     return sum(page.nbytes for page in pages if page.part == 0)
 
 

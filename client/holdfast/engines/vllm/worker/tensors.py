@@ -89,7 +89,6 @@ class KvTensors:
 
     @property
     def on_host(self) -> bool:
-        """Whether all tensors are in host memory."""
         return all(storage.device.type == "cpu" for storage in self._storages)
 
     def memory(

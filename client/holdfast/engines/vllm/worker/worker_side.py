@@ -176,7 +176,6 @@ class WorkerSide:
         self._memory.unregister()
 
     def restore(self) -> None:
-        """Registers the KV cache again after the engine has woken."""
         if self._is_asleep:
             self._memory.restore()
             self._connection.will_use(self._memory.regions)
