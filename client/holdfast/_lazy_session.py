@@ -29,7 +29,6 @@ class LazySession:
         self._lock = Lock()
         self._session: Session | None = None
         self._attempt: Future[None] | None = None
-        """The connection attempt in progress, if any."""
         self._closed = False
 
     def _live(self) -> Session:

@@ -193,7 +193,6 @@ class MapWatch:
             self.renew_tickets()
 
     def renew_tickets(self) -> None:
-        """Renews every ticket at once."""
         now_s = _now_s()
         with self._changed:
             for renewal in self._renewals:

@@ -147,7 +147,7 @@ class Bucket:
         except InvalidArgument as error:
             if KEY_RULE not in error.message:
                 raise
-            # obstore cannot address the key that it found, so return a placeholder for it.
+            # obstore cannot address the key that it found, so report it by its directory.
             return BucketObject(f"{directory}/", 0, 0, "")
         return self._object(page[0]) if page else None
 

@@ -130,7 +130,6 @@ class Transfer:
             self._stalled_since_s = time.monotonic()
 
     def resume(self) -> None:
-        """Restarts the deadline's clock after `stall`."""
         self._stalled_s, self._stalled_since_s = self.stalled_s(), None
 
     def stalled_s(self) -> float:

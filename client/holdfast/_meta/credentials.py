@@ -116,7 +116,6 @@ class TokenCredential:
         self._headers = ((AUTHORIZATION, f"Bearer {checked_key(token)}"), *_protocol(protocol))
 
     def headers(self, method: str, body: bytes) -> Headers:
-        """Returns the token's header, and those that identify a gateway's client."""
         return self._headers + _client_address(self._gateway_token)
 
 

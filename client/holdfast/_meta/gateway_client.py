@@ -66,7 +66,7 @@ class GatewayClient:
         return reply.tenant, reply.secret
 
     def report_refusals(self, refusals: Iterable[audit_pb2.Refusal]) -> None:
-        """Adds requests that the gateway has refused to the audit log, up to 256 per call."""
+        """Reports up to 256 kinds of requests that the gateway has refused, for the audit log."""
         request = audit_pb2.RefusalReport(refusals=refusals)
         self._metadata.call(methods.REPORT_REFUSALS, request, self._deadline_s)
 

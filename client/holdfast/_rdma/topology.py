@@ -57,7 +57,6 @@ class Topology:
             return None
 
     def distance(self, gpu: str, device: str) -> Distance:
-        """Returns how far the RDMA device is from the GPU."""
         ours, our_node = self._place(self._pci / gpu)
         theirs, their_node = self._place(self._rdma / device / "device")
         pairs = zip(ours, theirs, strict=False)

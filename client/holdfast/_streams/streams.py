@@ -88,7 +88,7 @@ class Streams:
             name: 1 to 249 letters, digits, ".", "_" and "-".
             exist_ok: Whether to return a topic that exists, which keeps its settings.
             partitions: From 1, the default, to 1024.
-            retention_ms: How long a record is kept: 7 days by default, or -1 for no limit.
+            retention_ms: How long a record is kept after its append: 7 days by default, or -1.
             retention_bytes: How much each partition keeps; by default -1, which means no limit.
             max_batch_bytes: The largest record batch: 1 MiB by default, and at most 8 MiB.
             properties: Up to 4 KiB of text, for the topic's users.

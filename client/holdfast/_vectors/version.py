@@ -74,7 +74,6 @@ class Fragment:
         return self._cached(("column", name), lambda: self._read(name))
 
     def live(self) -> Mask:
-        """Returns which rows are not deleted."""
         if (deletions := self.stored.deletion_file) is None:
             return np.ones(self.size, np.bool_)
 
@@ -194,7 +193,6 @@ class Version:
 
     @property
     def partitions(self) -> int:
-        """The number of partitions of the IVF index, or 0."""
         return len(self.centroids) if self.segments else 0
 
     @property

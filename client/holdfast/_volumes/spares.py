@@ -65,7 +65,6 @@ class Spares:
         self._used_at_s = now_s
 
     def add(self, shapes: Sequence[Shape], result: ns.OperationResult, since_s: float) -> None:
-        """Stocks the slices of a `refill`."""
         with self._lock:
             if len(self._stock) > _STOCK_MAX:
                 self._stock.clear()

@@ -93,7 +93,8 @@ def export_volume(
     else:
         if not adopt:
             export.check_continues(previous, repository.url)
-        # Prune first. If deletes fail, retries must not add states that push out the kept ones.
+        # Prune before adding a state. If deletes keep failing, each retry would otherwise add a
+        # state, and the new states would displace the older ones that should be kept.
         repository.prune(previous)
         if not full:
             repository.check_manifests(previous)
@@ -148,7 +149,8 @@ class _Export:
             )
 
     def check_continues(self, previous: State, url: str) -> None:
-        """Raises FailedPrecondition if `previous` may be the only copy of another history."""
+        """Raises FailedPrecondition if `previous` is of another volume, or has changes that this
+        volume has lost. The export may then be the only copy of that data."""
         if previous.volume_id != self.volume_id:
             raise FailedPrecondition(
                 f"{url} holds the export of another volume, named {previous.volume!r}: "

@@ -37,7 +37,8 @@ _BATCH_BYTES = REQUESTS_MAX * PIECE_BYTES_MAX
 _ITEM_BYTES = 32 << 10
 """The overhead that each entry or piece adds to the size of a batch."""
 _S3_ETAG = re.compile(r"[0-9a-f]{32}(-\d+)?")
-"""The ETags that an import keeps. Others are counters, which the new volume could issue again."""
+"""Matches the S3 ETags, which an import keeps. Other ETags are counters, and are not kept because
+the new volume could issue the same value for other content."""
 
 
 def list_states(url: str, report: Callable[[str], None] = lambda _: None) -> list[State]:
@@ -223,7 +224,8 @@ class _Restore:
         """The implicit directory that the next entry must create, or "" if there is none."""
 
     def plan(self, entries: list[Entry], *, is_resumed: bool) -> list[Entry]:
-        """Returns the entries that are left to write, with further names of a file as links."""
+        """Returns the entries that are left to write. A file's second and later names become
+        links."""
         steps = [self._as_link(entry) for entry in entries]
         if not is_resumed:
             return steps
@@ -359,7 +361,8 @@ def _apply_settings(volume: Volume, state: State) -> None:
         audit=max(info.audit, settings["audit"], key=strictness),
     )
     properties = settings["properties"] | {UNFINISHED_IMPORT: None}
-    if volume.name != state.volume:  # Like a clone, a volume of another name is private.
+    # As with a clone, a volume that is imported under another name does not get the ACL.
+    if volume.name != state.volume:
         properties.pop(ACL, None)
     # Lifecycle rules are imported disabled, because they could delete the restored files at once.
     rules = [LifecycleRule(**rule | {"disabled": True}) for rule in settings["lifecycle"]]

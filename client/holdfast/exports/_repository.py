@@ -91,7 +91,7 @@ class Repository:
         except NotFound:
             raise Corrupt(f"{self.url}/{name} is missing") from None
         except HoldfastError as error:
-            # Stores refuse a range that starts behind the end.
+            # A store refuses a range that starts past the object's end, so check for truncation.
             if end and not error.retryable and self.bucket.head(name).size < end:
                 raise Corrupt(f"{self.url}/{name} is truncated") from None
             raise
@@ -140,7 +140,8 @@ class Repository:
     def commit(self, state: State) -> None:
         """Makes `state` the newest. Raises FailedPrecondition if another export was first."""
         self._create(_state_name(state.number), state.encode())
-        # Read it back: a retried put can hit its own file, and pruning can free an old number.
+        # The put's result does not tell who won, so read the newest state back. A retried put can
+        # fail on its own file, and a late put can succeed under a number that was pruned.
         if (newest := self.newest()) is None or newest.checksum != state.checksum:
             raise FailedPrecondition(
                 f"another export to {self.url} has finished meanwhile: run this one again"
@@ -151,11 +152,12 @@ class Repository:
         kept = [*newest.earlier, newest.number]
         dropped = [it for it in self.numbers() if it < newest.number and it not in kept]
         try:
-            # Most objects become obsolete when the last state from before a full export is dropped.
+            # Sweep only when a state from before the oldest kept state's full export is dropped,
+            # because that is when most objects become unused.
             sweeps = bool(dropped) and dropped[0] < self.state(kept[0]).last_full
             used = self.objects_of(map(self.state, kept)) if sweeps else set()
         except Corrupt:
-            return  # What a damaged state needs is unknown, so pruning waits until it is dropped.
+            return  # It is unknown which objects a damaged state uses, so wait until it is dropped.
         if sweeps:
             for folder in ("data/", "manifests/"):
                 found = (_OBJECT.fullmatch(it.key) for it in self.bucket.list(folder))

@@ -22,7 +22,8 @@ PIECE_BYTES_MAX = 8 << 20
 """Files are cut at multiples of this size, so a change in place alters only the pieces it hits."""
 _OWN_OBJECT_BYTES_MIN = 1 << 20
 _PACK_BYTES = PIECE_BYTES_MAX - _OWN_OBJECT_BYTES_MIN
-"""Packs end at this size, so that none needs a multipart upload, which a crash would orphan."""
+"""A pack (one object with many small pieces) ends at this size. It then needs no multipart upload,
+whose parts a crash would leave behind."""
 _OPENED_MAX = 256
 _WAITING_BYTES_MAX = 4 << 20
 _ENTRY_BYTES = 400
@@ -129,7 +130,8 @@ class Upload:
 
     def _store(self, data: bytes, checksum: str) -> str:
         """Starts the upload of data unless it is stored already, and returns the object's name."""
-        # A large change may be a rename or an append. Indexing old objects is then the cheaper way.
+        # Much new data may come from a rename or an append, and so be stored already. Above this
+        # amount, indexing the old objects costs less than sending the data again.
         if self._reusable and self.sent_bytes + len(data) > 1000 * self._reusable.files:
             self.reuse_earlier_objects()
         if (name := self._stored.get((checksum, len(data)))) is None:
@@ -143,7 +145,7 @@ class Upload:
 
 
 def _is_absence(error: HoldfastError) -> bool:
-    """Returns whether an error says that a path does not exist, in a snapshot that does."""
+    """Returns whether an error says that a path is missing, and not the whole snapshot."""
     is_volume_missing = error.reason in (Reason.VOLUME_GONE, Reason.NO_VOLUME)
     return isinstance(error, NotFound) and not is_volume_missing
 

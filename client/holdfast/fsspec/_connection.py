@@ -55,7 +55,6 @@ class Connection:
         self._volumes: LruCache[str, Volume] = LruCache(_VOLUMES_MAX)
 
     def volume(self, name: str) -> Volume:
-        """Returns a volume or snapshot, and opens it on first use."""
         if (volume := self._volumes.get(name)) is None:
             self._volumes.put(name, volume := self.cluster.volume(name))
         return volume

@@ -53,7 +53,6 @@ class HoldfastFile(Save, AbstractBufferedFile):
             return self._reader(start).read(max(0, min(end, self.size) - start))
 
     def readline(self, size: int | None = -1) -> bytes:
-        """Returns the next line, or at most `size` bytes of it."""
         if not self.readable():
             raise ValueError("the file is not open for reading")
         with os_errors(self.path):
@@ -114,7 +113,8 @@ class HoldfastFile(Save, AbstractBufferedFile):
 
 
 class _Output(io.RawIOBase):
-    """A compressor's output. Closing it leaves the file open, and writes after a discard vanish."""
+    """The stream to which a compressor writes. Closing it leaves the file open, and it drops writes
+    after the file was discarded."""
 
     def __init__(self, file: Any) -> None:
         self._file = file
@@ -127,7 +127,8 @@ class _Output(io.RawIOBase):
 
 
 class _CompressedSave(Save, io.BufferedIOBase):
-    """A compressor that also closes its file. Leaving that to garbage collection hides errors."""
+    """A compressor that also closes its file, because a close by the garbage collector would hide
+    errors."""
 
     def __init__(self, file: Any, compressor: IO[bytes]) -> None:
         self._file, self._compressor = file, compressor

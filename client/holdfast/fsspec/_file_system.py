@@ -121,8 +121,8 @@ class HoldfastFileSystem(AbstractFileSystem):
     def _expand_to_delete(self, path: Any, **options: Any) -> dict[str, bool]:
         """Expands patterns, and maps each path to whether it was named literally.
 
-        It follows only the links that the caller has named. A file behind any other link keeps its
-        path through that link, so a delete does not find it.
+        It resolves only the links in the literal part of a path. A file that a pattern reaches
+        through another link keeps the unresolved path, so the delete cannot remove it.
         """
         given = self._strip_protocol(path if isinstance(path, list) else [path])
         heads = self._resolved(_MAGIC.split(it)[0].rpartition("/")[0] + "/" for it in given)
@@ -291,7 +291,8 @@ class HoldfastFileSystem(AbstractFileSystem):
         _raise_first(self._call_batch(values, put).values())
 
     def get_file(self, rpath: str, lpath: Any, *args: Any, **kwargs: Any) -> None:
-        """Downloads a file. `info` first rejects "..", with which fsspec could write anywhere."""
+        """Downloads a file. It calls `info` first to reject a path with "..", which could make
+        fsspec write outside the target folder."""
         self.info(rpath)
         super().get_file(rpath, lpath, *args, **kwargs)
 

@@ -31,8 +31,8 @@ def main() -> None:
 
 def run(module: str, arguments: list[str], descriptor: int) -> None:
     """Runs the daemon on this thread, while another thread watches for the parent's exit."""
-    # Modules are never garbage. Not scanning them, here or at exit, saves a third of the CPU time
-    # that starting and stopping takes.
+    # Exempt the imported modules from garbage collection. Scanning them, during the import and at
+    # exit, takes a third of the CPU time of starting and stopping.
     gc.disable()
     importlib.import_module(f"{module}.daemon")
     gc.freeze()

@@ -132,7 +132,7 @@ def gateway_config(directory: ClusterDirectory, ports: Ports, gateway: str) -> P
 def _write(folder: Path, text: str) -> Path:
     path = folder / "config.toml"
     header = "# Generated at every start of the local cluster: edits are lost.\n"
-    # Under an ASCII locale the non-ASCII bytes of a path are surrogates.
+    # Under an ASCII locale, Python represents a path's non-ASCII bytes as surrogates.
     path.write_text(header + text, encoding="utf-8", errors="surrogateescape")
     return path
 
@@ -160,7 +160,7 @@ def reset_if_removed(folder: Path, node_ids: Container[int]) -> None:
     """
     identity, path = folder / "state" / "identity.json", folder / "flash"
     try:
-        # A node that was running when it was removed has already set its identity aside.
+        # A node that was running when it was removed has already renamed its identity file.
         left = not identity.exists() and any(identity.parent.glob("identity-removed-*.json"))
         if left and not path.stat().st_blocks:
             return  # The store has already been replaced.

@@ -174,8 +174,9 @@ class DaemonProcess:
             # The thread has exited.
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):
                 states.add((thread / "stat").read_bytes().rpartition(b")")[2].split()[0])
-        # A thread in uninterruptible sleep (D) counts as paused, as it stops before it runs again.
-        # It may sleep for the whole pause, such as a mount's thread that waits for its own mount.
+        # A thread in uninterruptible sleep (D) counts as paused, because it stops before it runs
+        # again. It may never wake during the pause, as when a mount's thread waits for its own
+        # mount.
         return states != {b"D"} and states <= {b"T", b"t", b"D"}
 
     def _close_lifeline(self) -> None:

@@ -66,12 +66,10 @@ class ClusterDirectory:
 
     @property
     def secret_path(self) -> Path:
-        """The file with the cluster secret."""
         return self.path / "cluster.secret"
 
     @property
     def key_path(self) -> Path:
-        """The file with the tenant's API key."""
         return self.path / "tenant.key"
 
     def lock(self) -> None:
@@ -87,7 +85,6 @@ class ClusterDirectory:
             (self.path / _TEMPORARY).touch()
 
     def is_new(self) -> bool:
-        """Whether no cluster was started here before."""
         return not (self.path / "cluster.json").exists()
 
     def create(self, layout: LocalLayout) -> Ports:

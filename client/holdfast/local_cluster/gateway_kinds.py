@@ -26,13 +26,12 @@ class GatewayKind:
 
     name: str
     port: int
-    """The default port."""
     scheme: str = ""
     """The scheme of its URL without TLS. Empty if clients take `host:port`."""
     extra: str = ""
     """The name of the package extra that has the gateway's dependencies, if it needs one."""
     token: Literal["unused", "optional", "required"] = "optional"
-    """Whether it takes a gateway token. An optional one only serves the audit log."""
+    """Whether the gateway takes a gateway token. An optional token is used only for auditing."""
     needs: tuple[str, ...] = ()
     """The gateways whose URLs it takes as `--NAME-url`. A local cluster starts them too."""
     in_all: bool = True
@@ -53,7 +52,7 @@ class GatewayKind:
 
 
 SITE_GATEWAY = GatewayKind("site", 7380, token="unused", in_all=False)
-"""The gateway between sites. A cluster has one, which takes the secret and no certificate."""
+"""The gateway between sites. A cluster runs one. It gets the cluster secret and no certificate."""
 _KINDS = (
     GatewayKind("grpc", 7310, is_stateless=True),
     GatewayKind("s3", 7320, "http", token="required", is_stateless=True),

@@ -9,7 +9,7 @@ from types import FrameType
 
 
 def stop_signals() -> list[signal.Signals]:
-    """Returns the signals that stop a process. SIGHUP is left out if `nohup` has it ignored."""
+    """Returns the signals that stop a process, without SIGHUP if it is ignored (`nohup`)."""
     is_nohup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
     return [signal.SIGTERM, signal.SIGINT, *([] if is_nohup else [signal.SIGHUP])]
 
@@ -37,7 +37,8 @@ class StopSignals:
 
     @contextmanager
     def interruptible(self) -> Iterator[None]:
-        """Encloses a wait that a stop signal, even an earlier one, ends with KeyboardInterrupt."""
+        """A context in which a stop signal raises KeyboardInterrupt. If a signal has arrived
+        earlier, entering the context raises it at once."""
         self._raises = True
         try:
             if self._arrived:

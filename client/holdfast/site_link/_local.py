@@ -47,7 +47,6 @@ class LocalSite:
         self._no_lease = SliceLease(endless, (), 0)
 
     def close(self) -> None:
-        """Ends the calls in progress."""
         self._metadata.close()
         with self._lock:
             for cluster in self._tenants.values():
@@ -104,13 +103,11 @@ class LocalSite:
         keys: Sequence[bytes],
         data: bytes,
     ) -> None:
-        """Stores chunks under their keys."""
         if len(data) != len(keys) * CHUNK_BYTES[size_class]:
             raise InvalidArgument("the other site sent data of the wrong length")
         self._move(tenant, spaces, pb.Chunks(size_class=size_class, keys=keys), data, is_put=True)
 
     def missing(self, tenant: str, space: int, keys: Sequence[bytes]) -> list[bytes]:
-        """Returns the keys that a space lacks."""
         found = self._namespace(tenant).space(space).exists(keys, deadline=_STORE_S)
         return [key for key, is_there in zip(keys, found, strict=True) if not is_there]
 

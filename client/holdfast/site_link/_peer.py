@@ -28,11 +28,12 @@ from holdfast_proto import sites_pb2 as pb
 
 _LOG = structlog.get_logger("gateway")
 CALL_S = 1.7
-"""The deadline of a call that a client waits for. It is shorter than that of the relay."""
+"""The deadline of a call that a client waits for. It is shorter than the deadline with which the
+metadata node relays the call to this gateway."""
 _BULK_S = 60.0
 _GRANTED_S = 30.0
 _BYTES_PER_S_MIN = 4 << 10
-"""The bandwidth that is assumed for the deadline of a call that cannot be made smaller."""
+"""The lowest expected bandwidth. A call's deadline allows its minimum size at this rate."""
 _POLL_S = 3.0
 _LOST_POLLS, _LOST_S = 3, 5.0
 """A site counts as unreachable once this many polls in a row have failed, over this much time."""
@@ -105,7 +106,8 @@ class Peer:
         self.serves_ranges = False
         self.local_version = 0
         self.has_refused = False
-        """This and `local_version` come from this site's state, and trigger directory merges."""
+        """Whether some of the peer's volumes were not accepted here, or are no longer listed. The
+        merge of the peer's directory is then repeated periodically."""
         self._local, self._on_directory = local, on_directory
         # Polls and small calls get their own connection, so that they never queue behind chunks.
         self._control, *self._bulk = (
@@ -127,7 +129,6 @@ class Peer:
         Thread(target=self._poll, name=f"holdfast-poll-{info.name}", daemon=True).start()
 
     def close(self) -> None:
-        """Ends the poll and all calls."""
         self._closed.set()
         self._leases = (frozenset(), 0.0)
         for connection in (self._control, *self._bulk):
@@ -140,12 +141,12 @@ class Peer:
         return self._control.call(call, deadline_s)
 
     def bulk_call(self, call: pb.SiteCall, deadline_s: float = _BULK_S) -> pb.SiteReply:
-        """Makes a call that carries chunks or rows."""
         return self._bulk[next(self._turn) % len(self._bulk)].call(call, deadline_s)
 
     def granted_call(self, call: pb.SiteCall, grant: Grant) -> pb.SiteReply:
         """Fetches chunks or rows under a grant, and reports the outcome to the window."""
-        # A single row can be large, and a home of 0.3.0 chooses the size of a page itself.
+        # The reply may exceed the grant, because a single row can be large and a home site of
+        # release 0.3.0 chooses the page size itself.
         least_bytes = PAGE_BYTES_MAX if call.HasField("rows") else grant.unit_bytes
         try:
             reply = self.bulk_call(call, _GRANTED_S + least_bytes / _BYTES_PER_S_MIN)
@@ -157,12 +158,10 @@ class Peer:
         return reply
 
     def held_leases(self) -> frozenset[int]:
-        """Returns the serial numbers of the read leases that are valid now."""
         serials, until_s = self._leases
         return serials if now_s() < until_s else frozenset()
 
     def status(self) -> pb.LinkStatus:
-        """Returns how the last poll went, and the traffic so far."""
         with self._lock:
             status = pb.LinkStatus.FromString(self._status.SerializeToString())
         status.is_cut_off = not status.is_up and now_s() - self._heard_at_s > _READ_LEASE_S
@@ -212,14 +211,16 @@ class Peer:
                 lease_changes=reply.lease_changes,
                 released=reply.recalled,
             )
-            # Refetch: a home below level 10 lists a forced unshare without a new version.
+            # Fetch the whole directory again, because a home site below feature level 10 does not
+            # change the directory's version when it unshares a volume by force.
             is_old = now_s() - fetched_at_s > _REFUSED_RETRY_S
             if self.has_refused and is_old and not directory.confirms_purges:
                 poll.directory_version = 0
             self._merge_if_due(directory, asked)
 
     def _merge_if_due(self, directory: pb.Directory, asked: pb.PeerDirectory) -> None:
-        """Stores the peer's directory, which also confirms that it has promoted no replica."""
+        """Stores the peer's directory (its list of shared volumes) in this site's metadata. That
+        also confirms to this site that the peer has not promoted a replica."""
         name = self.info.name
         versions = (directory.version, self.local_version, asked.asked_at_version)
         periods_s = [

@@ -24,7 +24,8 @@ _ENTRY_BYTES = 400
 """What Python needs for an entry, beyond its content."""
 _REPLY_BYTES_MAX = 4 << 20
 _RECORD_S = 4.0
-"""How long a volume's record is cached. It shows free quota, which no read lease covers."""
+"""How long a volume's record is cached. It needs a time limit because it includes the free quota,
+which can change without a recall of the read lease."""
 _Kind = ns.ReadOperation
 _CACHED_KINDS = (_Kind.STAT, _Kind.OPEN, _Kind.LIST, _Kind.VERSIONS, _Kind.CHANGES, _Kind.RESOLVE)
 _Key = tuple[int, bytes, bytes]
@@ -66,7 +67,8 @@ class ReadCache:
         """Answers a batch of reads, and asks the home for what is not known."""
         operations, scope = list(call.read.operations), _scope(call)
         for operation in operations:
-            if operation.kind == _Kind.OPEN:  # One whole layout serves every range.
+            # Ask for the whole layout, so that one cache entry serves reads of every range.
+            if operation.kind == _Kind.OPEN:
                 operation.ClearField("range")
         keys = [(call.volume, scope, _without_client(each)) for each in operations]
         results = [self._valid(peer, key) for key in keys]
@@ -97,7 +99,6 @@ class ReadCache:
         return answer
 
     def describe(self, peer: Peer, call: pb.SiteCall) -> pb.SiteReply:
-        """Returns the record of a volume or snapshot."""
         name = call.describe.name
         key = (call.volume, b"", f"{call.describe.id} {name}".encode())
         if (data := self._valid(peer, key)) is None:

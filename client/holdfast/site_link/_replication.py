@@ -63,7 +63,6 @@ class Replication:
         """The volumes to replicate, by id. The caller sets this from the site's state."""
 
     def run(self) -> None:
-        """Runs until `stopped` is set."""
         progress: dict[int, _Progress] = {}
         queries = defaultdict[str, ThreadPoolExecutor](
             partial(ThreadPoolExecutor, _QUERIES_AT_ONCE, "holdfast-round")

@@ -1,4 +1,5 @@
-"""One attempt at a round of replication. The metadata nodes know how far earlier ones came."""
+"""One attempt at a round of replication. It resumes earlier attempts, whose progress the metadata
+nodes store."""
 
 from __future__ import annotations
 
@@ -52,7 +53,8 @@ class Round:
         # A replica that lacks chunks must not become the home.
         has.may_be_final = may_be_final and not own.slices
         if has.unfinished and not (own.round.is_resumable or is_stuck):
-            self.started = own.round  # Do not ask: a home below level 10 would start a new round.
+            # Resume without asking, because a home below feature level 10 would start a new round.
+            self.started = own.round
         else:
             self.started = self._peer.call(request, _CALL_S).round
         return bool(self.started.point or own.slices)
@@ -113,7 +115,8 @@ class Round:
 
 
 def _steps(page: pb.RowPage) -> Iterator[tuple[list[pb.Row], list[pb.SliceInfo]]]:
-    """Yields groups of rows with their slices. Storing a group ends the need for slice leases."""
+    """Yields groups of rows with their slices. Once a group's rows are stored, they keep its slices
+    from garbage collection, so those need no more slice leases."""
     rows, slices, nbytes = list[pb.Row](), dict[bytes, pb.SliceInfo](), 0
     for row in page.rows:
         rows.append(row)

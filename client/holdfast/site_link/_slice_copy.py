@@ -69,7 +69,6 @@ class SliceCopy:
                 self.store(pb.SiteCommand(complete_slices=group))
 
     def store(self, command: pb.SiteCommand) -> pb.SiteReply:
-        """Commits a command on this volume to the local Raft log."""
         command.volume, command.takes_spaces = self._call.volume, True
         with self._local.importing():
             return self._local.store(command)
@@ -90,7 +89,8 @@ class SliceCopy:
         local, tenant, spaces = self._local, self._call.tenant, [space] * len(CHUNK_BYTES)
 
         def put(some: Sequence[bytes], data: bytes) -> None:
-            # A chunk that is put after its slice was collected is an orphan.
+            # The slice lease may have expired. A chunk that is put after its slice was collected
+            # would never be deleted.
             if now_s() - self._renewed_at_s > _PUT_S:
                 raise Expired(f"copying data from site {self._peer.info.name!r} took too long")
             local.put(tenant, spaces, size_class, some, data)
@@ -113,7 +113,8 @@ class SliceCopy:
 
 
 def size_of(info: pb.SliceInfo) -> int:
-    """Returns the bytes of a slice's chunks. Its size class is checked only when it is leased."""
+    """Returns the total size of a slice's chunks. It tolerates an invalid size class, which is
+    refused later, when the slice is leased."""
     return info.chunks * CHUNK_BYTES[min(info.size_class, len(CHUNK_BYTES) - 1)]
 
 

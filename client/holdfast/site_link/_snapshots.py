@@ -27,7 +27,6 @@ class KnownSnapshots:
         return snapshot in self._existing.get(volume, ())
 
     def is_deleted(self, volume: int, snapshot: int) -> bool:
-        """Returns whether a snapshot is known to be deleted."""
         return (volume, snapshot) in self._deleted
 
     def keep_only(self, volumes: Collection[int]) -> None:
@@ -48,7 +47,7 @@ class KnownSnapshots:
             )
 
     def note_deleted(self, volume: int, snapshot: int, name: str = "") -> None:
-        """Notes that the home has no snapshot with this id, or without an id, of this name."""
+        """Records that a snapshot is deleted, by its id, or by `name` if `snapshot` is 0."""
         with self._lock:
             self._delete(volume, {snapshot} if snapshot else self._named(volume, name))
 

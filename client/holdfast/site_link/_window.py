@@ -18,9 +18,9 @@ _QUEUE_S = 0.4
 """The delay that transfers may add to the link. Polls and clients' calls wait behind them."""
 _GROWTH_MAX = 8
 _PERIOD_S = 5.0
-"""The window shrinks if calls have not confirmed its size for one to two such periods."""
+"""The window shrinks if the measured throughput has not justified it for one to two periods."""
 _RESERVE = 0.5
-"""Several flows may exceed the window by this share, so that one that stalls blocks no other."""
+"""Flows together may exceed the window by this fraction, so a stalled one blocks no other."""
 CHECK_S = 0.5
 
 
@@ -92,7 +92,6 @@ class Window:
         return grant
 
     def release(self, grant: Grant) -> None:
-        """Makes room for the next call."""
         with self._lock:
             if grant.given.is_set():
                 self._running.remove(grant)
@@ -106,7 +105,7 @@ class Window:
         with self._lock:
             took_s, size = max(self._clock() - grant.given_at_s, 1e-6), self._size_bytes
             self._delivered_bytes += nbytes
-            # The smallest window causes no queue, so a slow call means that the RTT has grown.
+            # The smallest window builds no queue, so a slow call under it shows that the RTT grew.
             if took_s < self._round_trip_s or nbytes <= size == _BYTES_MIN:
                 self._round_trip_s = took_s
             growth = min((self._round_trip_s + _QUEUE_S) / took_s, _GROWTH_MAX)
@@ -121,7 +120,8 @@ class Window:
             self._size_bytes = min(max(self._size_bytes // 2, _BYTES_MIN), _BYTES_FIRST)
 
     def _expire_size(self) -> None:
-        """Falls back to what the last period has confirmed, as in TCP's window validation."""
+        """Shrinks the window to fit the last period's throughput, as TCP's window validation
+        does."""
         periods = (self._clock() - self._period_began_s) / _PERIOD_S
         if periods >= 1:
             confirmed = self._confirmed_bytes if periods < 2 or self._running else 0
@@ -130,7 +130,8 @@ class Window:
 
     def _dispatch(self) -> None:
         while len(self._running) < CALLS_MAX:
-            # A home of 0.3.0 sends whole chunks. One larger than the window counts as its size.
+            # A home site of release 0.3.0 sends only whole chunks. A chunk that is larger than the
+            # window counts as filling it exactly.
             size = self._size_bytes
             free_bytes = size - sum(
                 size if it.unit_bytes > size else it.nbytes for it in self._running

@@ -22,7 +22,7 @@ class Pending:
     record: Event | None
     """The event, or None for the end of a partition, which may follow a gap in the offsets."""
     is_counted: bool
-    """Whether the count of lost events was added to `next_offset`, or is not needed."""
+    """Whether `next_offset` already has the count of lost events, or needs none."""
     due_s: float
     """When the event's batch is delivered, even if it is not full."""
     batch_size: int = 1
@@ -39,7 +39,6 @@ class Pending:
 
     @property
     def key(self) -> Key:
-        """The event's topic and partition."""
         return self.next_offset.topic, self.next_offset.partition
 
 
@@ -59,7 +58,6 @@ class Backlog:
         queue.append(pending)
 
     def remove(self, pending: Pending) -> None:
-        """Removes the head of a queue."""
         head = self.queues[pending.key].popleft()
         assert head is pending, "the events of a partition are done in order"
         if not self.queues[pending.key]:

@@ -22,7 +22,6 @@ class Channel:
         self._socket.sendall(msgpack.packb(message, unicode_errors="backslashreplace"))
 
     def receive(self, wait_s: float | None = None) -> dict[str, Any]:
-        """Returns the next message."""
         self._socket.settimeout(wait_s)
         while (message := next(self._unpacker, None)) is None:
             if not (data := self._socket.recv(1 << 18)):

@@ -242,8 +242,8 @@ class Delivery:
             if not pending.error:
                 return None
             log.warning("call failed", attempt=pending.attempts, error=pending.error)
-            # The next step stores the dead letter, unless the worker is being stopped, which may
-            # be why the call failed.
+            # Store the dead letter in the next step, not now. The call may have failed because the
+            # worker is being stopped, and then there is no next step.
             if pending.attempts > spec.retries:
                 return 0
             return Backoff(spec.backoff_s, _BACKOFF_S_MAX).pause_s(pending.attempts - 1)

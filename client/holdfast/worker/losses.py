@@ -50,7 +50,6 @@ class LossCounter:
         return TopicPartition(self._spec.topic, partition, next_offset, after.metadata)
 
     def note_stored(self, place: TopicPartition) -> None:
-        """Records an offset that the consumer is about to commit."""
         if place.topic == self._spec.topic:
             self._stored[place.partition] = place.offset
 
@@ -78,7 +77,7 @@ class LossCounter:
         return next(found, Progress())
 
     def _may_start_behind(self, partition: int, offset: int) -> bool:
-        """Returns whether the partition may start after `offset`, by the cached watermark."""
+        """Returns whether the partition's start may be past `offset`, judging by cached data."""
         place = TopicPartition(self._spec.topic, partition)
         try:
             start, _ = self._consumer.get_watermark_offsets(place, cached=True)

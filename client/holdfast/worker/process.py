@@ -47,7 +47,6 @@ class Connection:
     token_file: str | None = None
 
     def open(self) -> Cluster:
-        """Returns a client."""
         return connect(
             self.address,
             tenant=self.tenant,
@@ -69,7 +68,7 @@ class FunctionProcess:
         self._running: tuple[subprocess.Popen[bytes], Channel, int] | None = None
         self._failed_loads = 0
         self._takes_batches: dict[str, bool] = {}
-        """Whether each function took batches at the first load, which the worker relies on."""
+        """Whether each function took batches at the first load. A reload must not change that."""
         self.specs: dict[str, FunctionSpec] = {}
         """The file's functions by name, as of the last load."""
 
@@ -174,7 +173,8 @@ class FunctionProcess:
         if self._running is None:
             return
         (process, channel, lifeline), self._running = self._running, None
-        # The group's id cannot have been reused: its watchdog lives until the lifeline closes.
+        # The group's id cannot have been reused, because the child's watchdog process stays in the
+        # group until the pipe `lifeline` is closed below.
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()

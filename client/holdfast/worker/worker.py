@@ -37,7 +37,8 @@ _KEPT_MS = 7 * 86_400_000
 """Events that are done are kept this long, for replays."""
 _PARTITIONS = 16
 _BATCH_BYTES = 8 << 20
-"""The largest batch size that a topic allows, because records of any topic may be copied here."""
+"""The batch size limit of a function's topics. It is the highest allowed value, because records of
+any other topic may be copied to them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +47,6 @@ class KafkaOptions:
 
     address: str = ""
     tls: bool = False
-    """Whether the gateway at `address` uses TLS."""
     ca_file: str = ""
 
 

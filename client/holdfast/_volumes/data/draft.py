@@ -29,7 +29,6 @@ class Draft:
         self.size = 0
 
     def write(self, offset: int, data: Any) -> int:
-        """Writes data at an offset, and returns its length."""
         if offset != self._run_end:
             self._end_run()
             self._run_start = self._run_end = offset

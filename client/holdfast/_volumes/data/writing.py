@@ -207,7 +207,6 @@ class Stream(Closing):
         self._sent_bytes = 0
         self._free_chunks = 0
         self._secret = b""
-        """The write secret of the last slice."""
         self._lease = writer.namespace.slice_leases.hold((), now_s())
         self._transfer = Transfer(writer.namespace, writer.volume.spaces, self._lease, is_put=True)
 
@@ -249,7 +248,6 @@ class Stream(Closing):
         self._operation.if_absent = True
 
     def commit(self) -> ns.OperationResult:
-        """Writes the rest, and applies the operation."""
         if not self._sent_bytes:
             return self._writer.commit(self._operation, self._buffer)
         if self._buffer:

@@ -42,7 +42,6 @@ class Deferring:
         self._etag_prefix = secrets.token_hex(6)
 
     def apply(self, operation: _Kind) -> FileStat | None:
-        """Defers a change of names or attributes."""
         nbytes = len(operation.source.encode()) if operation.kind == _SYMLINK else 0
         if not (self._is_possible(operation) and self._user.may_defer(nbytes)):
             return None

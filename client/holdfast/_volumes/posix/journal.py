@@ -116,7 +116,6 @@ class Journal:
     # ------------------------------------------------------------------------ adding
 
     def is_behind(self) -> bool:
-        """Returns whether new changes must wait."""
         if not self._pending:
             return False
         return (

@@ -23,7 +23,6 @@ class Outcome:
     good: npt.NDArray[np.bool_]
     """For each key, whether it was found, loaded or stored."""
     reasons: Mapping[str, int]
-    """The reasons why keys failed, with counts."""
     seconds: float
 
     @property

@@ -156,7 +156,6 @@ class SpaceHandle:
         return PendingCall(pending, len(keys), _FOUND + _KEPT, lambda _outcome: None, why)
 
     def touch(self, keys: Keys) -> PendingCall:
-        """Starts marking blocks as used."""
         return self._advise("touch", keys, lambda it: it.futures.touch(keys, deadline=self.load_s))
 
     def prefetch(self, keys: Keys) -> PendingCall:

@@ -79,7 +79,6 @@ class Call:
         return len(self.indices) * self.shelf.size.object_bytes
 
     def names(self) -> list[ObjectName]:
-        """Returns the valid names of the call's objects."""
         named = [self.batch.names[index] for index in self.indices]
         return [name for name in named if name is not None]
 
@@ -152,7 +151,6 @@ class Dispatcher:
             self._refuse_inbox()
 
     def wake(self) -> None:
-        """Makes the thread check the waiting batches again."""
         self._inbox.put(None)
 
     def close(self) -> None:

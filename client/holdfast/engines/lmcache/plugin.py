@@ -102,7 +102,6 @@ class HoldfastPlugin:
         return self._submit(Kind.SAVE, keys, memoryviews, self._settings.save_deadline_ms)
 
     def submit_batch_exists(self, keys: Sequence[str]) -> int:
-        """Starts looking up which objects are stored."""
         return self._submit(Kind.LOOKUP, keys, (), self._settings.lookup_deadline_ms)
 
     def submit_batch_delete(self, keys: Sequence[str]) -> int:

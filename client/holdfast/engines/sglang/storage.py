@@ -175,7 +175,6 @@ class HoldfastStorage(HiCacheStorage):
     def set(
         self, key: str, value: Any = None, target_location: Any = None, target_sizes: Any = None
     ) -> bool:
-        """Stores a page from the flat tensor `value`."""
         return self.backend.save_flat(key, value)
 
     def batch_set(

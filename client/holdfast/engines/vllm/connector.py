@@ -200,12 +200,10 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @classmethod
     def build_kv_connector_stats(cls, data: dict[str, Any] | None = None) -> HoldfastStats:
-        """Wraps the counters of another process."""
         return HoldfastStats(data=data or {})
 
     @classmethod
     def build_prom_metrics(cls, *arguments: Any) -> HoldfastPromMetrics:
-        """Registers the counters with the engine's metrics endpoint."""
         return HoldfastPromMetrics(*arguments)
 
     def shutdown(self) -> None:
@@ -248,7 +246,6 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @_timed
     def on_new_request(self, request: Any) -> None:
-        """Starts looking up the request's blocks."""
         if self._scheduler is not None:
             self._scheduler.arrived(request)
 
@@ -274,7 +271,6 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @_timed
     def build_connector_meta(self, scheduler_output: Any) -> HoldfastMetadata:
-        """Returns the workers' loads and saves for this step."""
         if self._scheduler is None:
             return HoldfastMetadata(None)
         assert self._kv_cache_manager is not None
@@ -324,7 +320,6 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         return True
 
     def take_events(self) -> Iterable[Any]:
-        """Returns the KV events since the last call, if the engine publishes events."""
         if self._scheduler is None:
             return ()
         stored = self._scheduler.take_stored()
@@ -404,7 +399,6 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @_timed
     def get_transfer_results(self, finished_req_ids: set[str]) -> KVConnectorTransferResults:
-        """Returns the loads that have completed."""
         if self._worker is None:
             return KVConnectorTransferResults()
         self._received = self._worker.receive(finished_req_ids)

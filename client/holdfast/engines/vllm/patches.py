@@ -201,7 +201,7 @@ def watch_adapters(manager: Any, adapters: LoadedAdapters) -> AdapterPins:
         return unload_all()
 
     def pack_once(lora_model: Any) -> None:
-        """Packs an adapter only once. vLLM packs it in place, and may add a pinned one again."""
+        """Packs an adapter only once, because packing modifies it and vLLM may add it again."""
         if lora_model not in packed:
             pack(lora_model)
             packed.add(lora_model)

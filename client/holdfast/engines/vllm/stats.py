@@ -23,7 +23,6 @@ class HoldfastStats(KVConnectorStats):
         return self
 
     def reduce(self) -> dict[str, int | float]:
-        """Returns the increments, sorted and rounded for the engine's log."""
         return {name: round(amount, 3) for name, amount in sorted(self.data.items())}
 
     def is_empty(self) -> bool:
@@ -42,7 +41,6 @@ class HoldfastPromMetrics(KVConnectorPromMetrics):
         )
 
     def observe(self, transfer_stats_data: dict[str, Any], engine_idx: int = 0) -> None:
-        """Adds the increments of one report to the Prometheus counters."""
         labels = self.per_engine_labelvalues[engine_idx]
         for event, amount in transfer_stats_data.items():
             counter: Counter = self._counter.labels(*labels, event)

@@ -97,7 +97,6 @@ class Saved:
     """Whether the save was dropped because its bytes may be wrong."""
 
     def join(self, other: Saved) -> None:
-        """Merges other workers' outcome of the same save into this one."""
         self.workers += other.workers
         self.kept = tuple(map(min, self.kept, other.kept))
         self.poisoned = self.poisoned or other.poisoned
@@ -119,6 +118,7 @@ class Report:
     poisoned: bool = False
     """Whether a forward pass ran on blocks that failed to load."""
     weights: int = 0
+    """How often the weights were replaced so far."""
     digests: tuple[tuple[int, bytes | None], ...] = ()
     """For each worker that was asked, the step that asked and the digest of its weights (None if
     they could not be read)."""

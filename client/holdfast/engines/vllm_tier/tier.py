@@ -68,8 +68,8 @@ class Tier:
         self._empty = True
         """Whether the engine has computed nothing since all of its caches were empty."""
         self._wants_digest = False
-        """Whether the random key salt can be replaced by the weights' digest, as no KV of earlier
-        weights is left. That waits for a request, because a sleeping engine has no weights."""
+        """Whether no KV of earlier weights is left, so the weights' digest can replace the random
+        key salt. The next request computes it, because until then the engine may be asleep."""
         self._lookup_cache = self._empty_lookup_cache()
         self._asked: list[tuple[list[bytes], PartCalls]] = []
         self._awaited: dict[str, list[bytes]] = {}
@@ -233,7 +233,7 @@ class Tier:
         self._asked.clear()
         self._lookup_cache = self._empty_lookup_cache()
         self._prefixes.clear()  # Later saves start again from the head of a prefix.
-        # After a change of weights, blocks of the old weights may have been saved since.
+        # Once the weights have changed, the current keys may name blocks of the old weights.
         if self._generation or not self._settings.keep_on_reset:
             self._renew()
 
@@ -247,7 +247,6 @@ class Tier:
         self._wants_digest = self._empty
 
     def emptied(self) -> None:
-        """Records that the engine has emptied its prefix cache and its primary tier."""
         self._empty = True
         self._wants_digest = bool(self._generation)
 

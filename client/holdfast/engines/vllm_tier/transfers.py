@@ -27,7 +27,6 @@ class Piece:
 
     keys: list[bytes]
     rows: npt.NDArray[np.int64]
-    """The row index of each key."""
     first_position: int = 0
     """The position of the first block in its prefix. The others follow it."""
 

@@ -36,7 +36,6 @@ class Layout:
     align: int
     """The length of every hit is a multiple of this many tokens."""
     hash_tokens: int
-    """The number of tokens per block hash."""
     lookahead_tokens: int = 0
     """Tokens after a block that its hash covers, because a drafter's KV depends on them."""
 

@@ -14,7 +14,8 @@ from holdfast_kvstore.runtime.lru import LruCache
 
 _REQUESTS_MAX = 4_096
 _PATHS_MAX = 4_096
-"""The most adapter paths remembered. Engines keep fewer, so they too reread a forgotten one."""
+"""The most adapter paths to remember. Forgetting one is safe: an engine keeps fewer adapters, so it
+will also read that adapter's files again."""
 
 Stamp = tuple[tuple[str, int, int, int], ...]
 """The name, size, inode and ctime of each file."""

@@ -135,7 +135,8 @@ def _is_config_beside_weights(vllm_config: Any, loaded: Mapping[str, Any]) -> bo
         return True
     if not changed_since(folder, since_ns - _CONFIG_READ_NS):
         return True
-    # vLLM reads its configuration before `started_ns`, so compare values instead of file times.
+    # vLLM reads its configuration at an unknown time before `started_ns`, so file times cannot tell
+    # whether it saw the change. Compare the values instead.
     try:
         on_disk = set(_values(json.loads(file.read_text())))
     except (OSError, ValueError):

@@ -51,14 +51,12 @@ class Lookup:
 
     @property
     def asked(self) -> bool:
-        """Whether every lookup was sent."""
         return all(call.asked for call in self._calls)
 
     def done(self) -> bool:
         return all(call.done() for call in self._calls)
 
     def wait(self, timeout_s: float) -> None:
-        """Waits until all lookups have ended, for at most `timeout_s`."""
         if self._calls:
             ended = Event()
             PartCalls(self._calls).when_done(ended.set)

@@ -11,7 +11,7 @@ _SAMPLE_WEIGHT = 0.3
 _PREFILL_TOKENS_MIN = 64
 """Requests that compute fewer tokens in a step are too short to measure the prefill speed."""
 _RESAMPLE_EVERY = 16
-"""Every Nth consecutively declined cache hit is loaded anyway, to refresh the latency estimate."""
+"""When this many hits in a row are declined, the last is loaded anyway to measure loads again."""
 _STEPS_MAX = 64
 
 
@@ -29,7 +29,7 @@ class LatencyEstimator:
         self._per_token[size] = rate if known is None else known + _SAMPLE_WEIGHT * (rate - known)
 
     def expects(self, tokens: int) -> float | None:
-        """Returns the seconds for `tokens` at the nearest size's rate, or None without samples."""
+        """Estimates the seconds for `tokens` from the closest measured size, or returns None."""
         if not self._per_token:
             return None
         nearest = min(self._per_token, key=lambda size: abs(size - tokens.bit_length()))
@@ -52,7 +52,6 @@ class CostModel:
         self._ended_at = 0.0
 
     def is_faster(self, tokens: int) -> bool:
-        """Whether loading `tokens` counts as faster than computing them."""
         if self._always:
             return True
         load_s, compute_s = self._loading.expects(tokens), self._computing.expects(tokens)

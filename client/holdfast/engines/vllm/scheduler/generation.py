@@ -14,9 +14,12 @@ _DIGEST_S = 300.0
 
 
 class Generation:
-    """The key salt for the engine's current weights. It starts as a private random nonce, and
-    becomes a digest of the workers' weights, which replicas share. That waits until the engine's
-    prefix cache has no blocks of earlier weights, which would be stored under the new salt."""
+    """The key salt for the engine's current weights.
+
+    After a change of weights, the salt is a random nonce, so no other engine shares its blocks.
+    Later it becomes a digest of the weights, which is equal on all replicas. The switch waits until
+    the prefix cache has no blocks of earlier weights, or those would be saved under the new salt.
+    """
 
     def __init__(
         self, workers: int, clock: Callable[[], float], *, shares: bool, prefix_caching: bool
@@ -55,7 +58,8 @@ class Generation:
 
     def delays(self, step: int) -> bool:
         """Returns whether a request must wait for the workers' digests, and asks for them in
-        `step`. Only a request triggers this, because a sleeping engine has no weights to read."""
+        `step`. They are not asked for earlier, because an idle engine may be asleep, without
+        weights."""
         if self._wanted and self._asked is None:
             self._asked, self._answers = (step, self._clock() + _DIGEST_S), []
         if self._asked is not None and self._clock() >= self._asked[1]:

@@ -17,7 +17,6 @@ class KvGroup:
     """Layers that share one block table."""
 
     number: int
-    """The group's index among the engine's groups."""
     block_tokens: int
     kind: Kind = "full"
     """What a token attends to: the whole prefix, a sliding window, its chunk, or the previous
@@ -55,8 +54,8 @@ def stored_groups(groups: Sequence[KvGroup]) -> tuple[KvGroup, ...]:
 
 
 def is_plain(groups: Sequence[KvGroup]) -> bool:
-    """Returns whether the only group is one of full attention. Only then can the engine resume in
-    the middle of a failed load, because other kinds may not allocate the earlier blocks."""
+    """Returns whether the only group is one of full attention. Only then can the engine keep the
+    good start of a failed load. With other kinds, it may not have allocated those blocks."""
     return [group.kind for group in groups] == ["full"]
 
 

@@ -239,5 +239,5 @@ class Holds:
         self._keys.difference_update((part.group, key) for part in parts for key in part.keys)
         blocks = [self._pool.blocks[each] for part in parts for each in part.ids]
         self._blocks -= len(blocks)
-        # The engine reuses blocks in the order freed, and a prefix should lose its tail first.
+        # The engine reuses blocks in the order freed. Reverse it, so a prefix loses its end first.
         self._pool.free_blocks(reversed(blocks))

@@ -15,8 +15,8 @@ from holdfast.engines.vllm.step import Blocks, Save, Saved
 
 
 class SavePlanner:
-    """Plans saves in prefix order. Blocks that exceed the limit are retried in the next step. After
-    a failed save, the rest is dropped, because blocks after a missing one cannot be used."""
+    """Plans saves in prefix order. Blocks beyond the limit of `Holds` are retried in the next step.
+    A failed save ends a request's saving, because blocks after a missing one cannot be used."""
 
     def __init__(
         self,

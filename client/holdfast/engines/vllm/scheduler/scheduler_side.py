@@ -37,8 +37,8 @@ BlockTable = Sequence[Sequence[int]]
 _LOOKUP_S = 5.0
 """A lookup result that is older than this is refreshed before it is used."""
 _QUEUEING_S = 0.002
-"""How long `may_load` waits for a lookup. vLLM asks only once for each new request, and a wrong yes
-delays the loads of later requests."""
+"""How long `may_load` waits for a lookup. It waits because vLLM asks only once per request, and
+answering True for a request without hits delays the loads of later requests."""
 _FAILED_S = 30.0
 _FAILED_MAX = 65_536
 _STORED_S = 300.0
@@ -71,9 +71,9 @@ class SchedulerSide:
         # Synchronous loads are unsafe with several workers. If one worker's load failed, the others
         # would still store KV that was computed from its bad blocks.
         self._asynchronous = settings.load == "async" or not is_plain(groups) or workers > 1
-        # A step needs at least one token to compute, so a hit may have to leave out the last one.
-        # After an asynchronous load, vLLM drops that token itself, but only after allocating blocks
-        # for the next token. Only with full attention are those all the blocks that it needs.
+        # A step must compute at least one token, so a hit may have to leave out the last token.
+        # After an asynchronous load, vLLM leaves it out itself, but it has by then allocated blocks
+        # for the token after it. Those blocks suffice only if all groups have full attention.
         self._last_token_is_left = not self._asynchronous or any(
             group.kind != "full" for group in groups
         )
@@ -142,8 +142,8 @@ class SchedulerSide:
         if record is None or skips_reading(request):
             return 0, False
         if record.load_failed and record.offered is not None:
-            # The engine had no room for the last offer. vLLM counts the blocks of the failed load
-            # against the next one, so a long prompt would wait forever.
+            # After a failed load, the engine had no room for the next offer. Stop offering: vLLM
+            # still counts the failed load's blocks as used, so a long prompt would wait forever.
             record.loads = False
         record.offered = None
         if not record.loads:
@@ -281,7 +281,6 @@ class SchedulerSide:
         self._sessions.advance()
 
     def take_stored(self) -> list[tuple[EngineRequest, Blocks]]:
-        """Returns the blocks that were stored since the last call, with their requests."""
         stored = list(self._newly_stored)
         self._newly_stored.clear()
         return stored
@@ -334,7 +333,8 @@ class SchedulerSide:
 
     def _poisoned(self) -> None:
         """Starts a new epoch after a forward pass ran on blocks that failed to load. Unsent saves
-        may hold its results, so they are dropped; workers would trust them in the new epoch."""
+        are dropped, because they may hold its bad output and workers would store them in the new
+        epoch."""
         self._epoch += 1
         if dropped := self._holds.drop_unsent():
             self._counters.add("save_blocks_dropped/after_failed_load", dropped)

@@ -14,8 +14,8 @@ from holdfast.engines.vllm.scheduler.spaces import Spaces
 class Warmer:
     """Prefetches the blocks that will be loaded, and touches the rest of the usable prefix.
 
-    Nothing else reads or writes a stored block that the engine has itself or computes again, so
-    without the touch a prefix's head would be evicted before its tail.
+    The cluster sees no access to a block that the engine has in its own cache or recomputes.
+    Without the touch, it would evict the start of a prefix before its end.
     """
 
     def __init__(

@@ -47,7 +47,7 @@ def write_pattern(
     layer: Any, cache: torch.Tensor, tokens: int, dtype: torch.dtype, heads: Heads
 ) -> None:
     """Fills the slice `heads` of the canary's block with the pattern, and its other heads with
-    zeros. A slice gets the pattern of a rank that has only those heads."""
+    zeros. The pattern is the one that a rank with only those heads would write."""
     slots = torch.arange(tokens, device=cache.device, dtype=torch.int64) + CANARY_BLOCK * tokens
     if type(layer).__name__ == "DeepseekV32IndexerCache":  # Its subclasses have other kernels.
         _write_indexer(layer, cache.squeeze(1) if cache.dim() == 4 else cache, slots, dtype)

@@ -46,7 +46,6 @@ class KvMemory(Protocol):
     """The memory of the KV cache. `HostMemory` and `DeviceMemory` implement it."""
 
     regions: list[Region]
-    """The registered regions that its transfers use."""
     gpu: int | None
     """The number of the GPU that holds the cache, or None for host memory."""
 
@@ -119,6 +118,7 @@ def planes_of(pages: Sequence[Page], regions: Mapping[int, Region]) -> list[list
 
 
 def stored_bytes(pages: Sequence[Page]) -> int:
+    """Returns the size of one stored block."""
     return sum(page.nbytes for page in pages if page.part == 0)
 
 
@@ -247,7 +247,6 @@ class Pieces:
             return all_started and len(self._over) == len(self._started)
 
     def outcome(self) -> Outcome:
-        """Waits for all calls, and returns their combined outcome."""
         place = 0
         while True:
             with self._lock:

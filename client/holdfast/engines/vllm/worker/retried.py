@@ -41,7 +41,6 @@ class Deferred:
         return self._moving is not None and self._moving.done()
 
     def outcome(self) -> Outcome:
-        """Waits for the space and then for the transfer, and returns its outcome."""
         return self._begun().outcome()
 
     def cancel(self) -> None:
@@ -52,7 +51,8 @@ class Deferred:
         if self._moving is None:
             remaining_s = self._until - time.monotonic()
             if remaining_s > 0:
-                # Register only when waiting, because a handle keeps callbacks until it opens.
+                # Add the callback only when waiting, because a handle keeps it until the space
+                # opens.
                 settled = Event()
                 self._handle.when_settled(settled.set)
                 settled.wait(remaining_s)
@@ -61,9 +61,12 @@ class Deferred:
 
 
 class Retried:
-    """A save that is retried, by the thread that polls `done`, while its keys are busy. A key is
-    busy during another put of it: a replica's with the same prompt, or a cancelled one that the
-    data node has not dropped yet. Giving up would also drop all later blocks."""
+    """A save that is retried while its keys are busy. The thread that polls `done` retries it.
+
+    A key is busy during another put of it, either by an engine with the same prompt or by a
+    cancelled save that the data node has not dropped yet. Without the retry, all later blocks of
+    the prefix would be dropped too.
+    """
 
     def __init__(self, start: Callable[[Blocks], Moving], blocks: Blocks, timeout_s: float) -> None:
         """A retry that is still in flight after `timeout_s` is cancelled."""

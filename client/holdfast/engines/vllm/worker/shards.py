@@ -55,7 +55,6 @@ class Rank:
 class _Slice:
     group: int
     specs: dict[str, Any]
-    """vLLM's spec of each layer, by the layer's name."""
     heads: Heads
     pages: list[Page]
     canary: str

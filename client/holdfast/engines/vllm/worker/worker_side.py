@@ -69,7 +69,6 @@ class WorkerSide:
     ) -> None:
         """`shards` are this worker's KV shards of all groups."""
         self.adapters = LoadedAdapters()
-        """The digests of the LoRA adapters that the engine has loaded."""
         self.pins: AdapterPins | None = None
         """Keeps LoRA adapters in memory for loaded requests. None if the engine serves none."""
         self.digest_weights: Callable[[], bytes] | None = None
@@ -158,7 +157,6 @@ class WorkerSide:
         return received
 
     def report(self) -> Report:
-        """Returns the events since the last report, for the scheduler side."""
         for saving in list(self._saving):
             if saving.done():
                 self._saving.remove(saving)
@@ -272,7 +270,8 @@ class WorkerSide:
         return Deferred(handle, start, self._connection.settings.lookup_deadline_ms / 1000)
 
     def _end_load(self, loading: _Loading, epoch: int | None) -> None:
-        """Reports a load's outcome. `epoch` is its step's for a synchronous load, or else None."""
+        """Reports a load's outcome. `epoch` is the step's epoch, or None for an asynchronous
+        load."""
         lost: list[tuple[int, bytes]] = []
         invalid: set[int] = set()
         seconds = 0.0
