@@ -127,8 +127,8 @@ class Completions:
         _settle_all(left)
 
     def free_in_child(self) -> None:
-        """Replaces the lock in a forked child, because a thread of the parent may have held it. The
-        child's calls then reach the native client, which refuses them."""
+        """Replaces the lock in a forked child, where a thread of the parent may have held it. The
+        child's calls then fail in the native client instead of blocking forever."""
         self._lock = RLock()
 
     def _keep_thread(self) -> None:

@@ -35,7 +35,7 @@ from holdfast_proto import meta_pb2 as pb
 
 _LOG = logging.getLogger("holdfast")
 WATCH_S_MAX = 20.0
-"""The longest duration of one watch, which bounds how long a hung member can delay a new map."""
+"""The longest duration of one watch call, and so the longest that a hung node delays a map."""
 RECONNECT_S = 0.25
 """How long to try reconnecting to a member on which a watch failed to start."""
 RENEW_AT = 0.5
@@ -322,7 +322,7 @@ class MapWatch:
             for reply in watch:
                 replies += 1
                 if reply.map or reply.map_delta:
-                    # If an update cannot be applied, the next watch asks for whole maps.
+                    # If applying this update fails, the next watch asks for whole maps.
                     self._accepts_deltas = False
                     data = reply.map or patch_map(known.map, reply.map_delta)
                     known = pb.MapReply(epoch=reply.epoch, map=data)
@@ -356,6 +356,6 @@ def _now_s() -> float:
 
 
 def _is_final(error: HoldfastError) -> bool:
-    """Returns whether the cluster will never accept the key again. A suspension can end."""
+    """Returns whether the key is invalid for good. A suspended tenant's key may work again."""
     is_refusal = isinstance(error, Unauthenticated | PermissionDenied)
     return is_refusal and error.reason is not Reason.SUSPENDED

@@ -196,7 +196,7 @@ class Session:
             opened = SpaceBinding(reply.space, fault_tolerance)
             binding = self._bindings.setdefault(reply.space.number, opened)
         if binding.owners > self._map_places:
-            # The cached map predates the space, and lists too few owners per group for it.
+            # The cached map is older than the space, and lists too few owners per group for it.
             self.install_map(self.metadata.call(GET_MAP, pb.MapRequest(), self._metadata_s))
         self._bind(binding, reply.ticket.bytes)
         self.watch.keep_ticket(binding, reply.ticket.lifetime_ms / 1000)

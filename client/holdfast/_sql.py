@@ -62,12 +62,12 @@ class SqlStats:
     returned_bytes: int = 0
     """Bytes that gateways sent to this client."""
     endpoints: int = 0
-    """The parts in which results came. More than one means that a scan was spread."""
+    """The number of parts in which results came. A distributed scan has more than one."""
     is_truncated: bool = False
     """Whether `max_bytes` has ended a result early."""
     _lock: Lock = field(default_factory=Lock, repr=False, compare=False)
     previous_snapshot_id: int | None = None
-    """If the last statement removed or replaced rows: the table's snapshot before it."""
+    """The table's snapshot id before the last statement, if that removed or replaced rows."""
     undo_statement: str | None = None
     """A statement that restores the table's rows to `previous_snapshot_id`."""
 

@@ -86,7 +86,8 @@ def checked_texts(what: str, names: Iterable[str] | None) -> list[str]:
     if names is None:
         return []
     texts = [names] if isinstance(names, str) else list(names)
-    if not texts:  # An empty list looks as if it permits nothing, but would permit everything.
+    # Refuse an empty list: it looks as if it permits nothing, but would permit everything.
+    if not texts:
         raise InvalidArgument(f"{what} is empty: name at least one, or leave the argument out")
     for text in texts:
         check_text(what, text)

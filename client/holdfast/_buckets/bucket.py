@@ -74,7 +74,7 @@ class Listing(NamedTuple):
     directories: Sequence[str]
     """The keys of the subdirectories, which end with "/"."""
     marker: BucketObject | None
-    """The object that has the directory's own key, with the final "/"."""
+    """The directory marker: an object whose key is the directory's path, with the final "/"."""
 
 
 def open_bucket(url: str) -> Bucket:
@@ -237,7 +237,7 @@ class Bucket:
             yield from read_ahead(part, offsets, _PARTS_IN_FLIGHT)
 
     def verified(self, download: Download) -> Iterator[bytes]:
-        """Yields a whole object, and then raises Corrupt if its ETag is a checksum that differs."""
+        """Yields a whole object, and then raises Corrupt if the content does not match its ETag."""
         found = download.object
         parts = None if self._is_local else parts_of(found.etag)
         part_bytes = self._part_bytes(found, 1) if parts and parts > 1 else found.size or 1

@@ -74,7 +74,7 @@ def _azure_cli_settings() -> dict[str, Any]:
 
 
 def _client_options(*endpoints: str | None) -> ClientConfig:
-    """Returns the HTTP options. A fixed timeout works because a request moves at most one part."""
+    """Returns the HTTP options. One fixed timeout suffices, as no request is larger than a part."""
     return {
         "allow_http": any(it and it.startswith("http://") for it in endpoints),
         "connect_timeout": timedelta(seconds=10),

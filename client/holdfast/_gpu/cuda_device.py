@@ -91,7 +91,7 @@ class Mark:
 
 
 class CudaDevice:
-    """One GPU and its kernels. It never queues anything but events in a caller's stream."""
+    """One GPU and its kernels. It queues only events, never work, in a caller's CUDA stream."""
 
     def __init__(self, cupy: Any, index: int) -> None:
         self.cupy = cupy
@@ -145,7 +145,7 @@ class CudaDevice:
         return Mark(self, stream)
 
     def flush_remote_writes(self) -> None:
-        """Makes what NICs have written visible to kernels, unless the GPU does that itself."""
+        """Makes the data that NICs wrote visible to kernels, if the GPU does not ensure that."""
         with self.current():
             ordering = self.cupy.cuda.runtime.deviceGetAttribute(_WRITES_ORDERING, self.index)
             if ordering < cuda_driver.FLUSH_TO_OWNER:

@@ -55,7 +55,7 @@ def _probe(pair: Loopback, device: CudaDevice, address: int) -> str:
     first, second = os.urandom(_PROBE_BYTES), os.urandom(_PROBE_BYTES)
     registered, mechanism = pair.device.register_gpu_memory(address, _SCRATCH_BYTES, readonly=False)
     with contextlib.closing(registered):
-        # Read first, so that a NIC whose accesses reach the wrong memory never writes to it.
+        # Test reading first, so that a NIC that reaches the wrong memory never writes to it.
         device.control.write(address, first)
         if pair.read(address, registered.rkey, _PROBE_BYTES) != first:
             raise Unsupported(f"the NIC read different bytes than the GPU holds; {_BLOCKED}")

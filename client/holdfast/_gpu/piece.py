@@ -49,7 +49,7 @@ class Route:
 
 @dataclass(frozen=True, slots=True)
 class WaitForStream:
-    """Asks the queue to resume the piece once the caller's earlier work has ended."""
+    """Asks the queue to resume the piece once the caller's earlier GPU work has ended."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +95,7 @@ class Piece:
         return int(np.isin(self.statuses, _GOOD).sum())
 
     def unanswered(self) -> Failure | None:
-        """Returns the failure if none of the piece's blocks got a response, and otherwise None."""
+        """Returns the failure to report if no block of the piece got a response, or else None."""
         if self.reasons and np.isin(self.statuses, _NO_RESPONSE).all():
             return Failure(int(self.statuses[0]), self.reasons.most_common(1)[0][0])
         return None
@@ -148,7 +148,7 @@ class Piece:
             self.statuses[good] = statuses[good]
 
     def _stage(self, rest: Places) -> Generator[Step, None, None]:
-        """Moves the blocks at the positions `rest` of this piece, each through its own slot."""
+        """Moves the blocks at the positions `rest` of this piece through the staging memory."""
         staging, block_bytes = self._route.staging, self._request.segments.block_bytes
         slots = (staging.region._native, self.offset, slot_bytes_of(block_bytes), 1, 0, block_bytes)
         if self._request.is_put:

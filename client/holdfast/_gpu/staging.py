@@ -13,7 +13,7 @@ CLOSE_S = 10.0
 """How long closing a region waits for the calls that still use it."""
 _ALIGN_BYTES = 256
 _PIECES_AT_ONCE = 4
-"""How many pieces share the memory: while one is copied, the others are on the network."""
+"""The number of pieces that fit in the memory: one is copied while others use the network."""
 
 
 def slot_bytes_of(block_bytes: int) -> int:

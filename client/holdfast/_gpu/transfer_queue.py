@@ -188,7 +188,7 @@ class TransferQueue:
                 self._stall(transfer)
                 continue
             if offset is None:
-                return  # Wait until a whole piece fits, as many small ones would cost more.
+                return  # Wait for room for a whole piece. Smaller pieces would be slower.
             piece = Piece(transfer, count, self._route, offset)
             self._transfers[transfer].append(piece)
             transfer.begun += count
@@ -269,7 +269,7 @@ class TransferQueue:
         transfer.direct_blocks += piece.direct_blocks
         transfer.staged_blocks += good_blocks - piece.direct_blocks
         if self._stop_at_miss and good_blocks < len(piece.places):
-            # If the piece got no response, the remaining blocks report the same outage.
+            # If no node answered this piece, the remaining blocks fail with the same reason.
             transfer.give_up_rest(piece.unanswered() or NOT_TRIED)
         self._end_if_settled(transfer)
 

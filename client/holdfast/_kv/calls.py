@@ -32,7 +32,7 @@ R = TypeVar("R")
 _UINT32_MAX = 2**32 - 1
 _RETAIN_MS_MAX = 3_600_000
 _TOUCHES, _PREFETCHES, _MATCHES = 1, 2, 3
-"""The modes of a lookup in the block protocol, which select its side effect on the data node."""
+"""The lookup modes of the block protocol. Each has another side effect on the data node."""
 
 
 class SpaceCalls:

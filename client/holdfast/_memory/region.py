@@ -170,7 +170,7 @@ class Region:
 
     @property
     def shareable(self) -> bool:
-        """Whether data nodes on this host can map the memory, as they can allocated memory."""
+        """Whether data nodes on this host can map the memory. That is so for allocated memory."""
         return self._sealed is not None
 
     @property

@@ -18,7 +18,7 @@ from holdfast_kvstore.runtime.numa import prefer_for_range
 _LOG = logging.getLogger("holdfast")
 _MADV_POPULATE_WRITE = 23  # Added in Linux 5.14. The `mmap` module lacks the constant.
 _POPULATE_BYTES = 64 << 20
-"""The bytes populated per call, because `mmap.madvise` blocks other Python threads."""
+"""The most bytes to prefault per call. `mmap.madvise` blocks other Python threads meanwhile."""
 
 
 class SealedMemory:

@@ -39,7 +39,7 @@ from holdfast_proto import meta_pb2 as pb
 DEADLINE_S = TIMES.metadata_deadline_ms / 1000
 _UINT32_MAX, _UINT64_MAX = 2**32 - 1, 2**64 - 1
 _OTHERS_S = 2.0
-"""How long to ask the other members for the leader, if the first member knows none."""
+"""How long the other members are asked who leads, if the first member does not know."""
 
 
 def _leader_in(status: pb.StatusReply) -> str:
@@ -412,7 +412,7 @@ class AdminClient:
         return scan(self._call, timeout_s, accepts_last=accepts_last)
 
     def approve_orphans(self) -> None:
-        """Lets scans delete the orphaned chunks that exist now, however many they are."""
+        """Lets scans delete all the orphaned chunks that exist now, even if there are very many."""
         self._call(methods.APPROVE_ORPHANS, recovery_pb2.ApproveOrphansRequest())
 
     def confirm_time(self, unix_ms: int | None = None) -> clock_pb2.ConfirmTimeReply:

@@ -77,6 +77,7 @@ class PolicyAdmin:
 
 def _request(tenant: str, volume: str | None) -> pb.PolicyRequest:
     check_lookup_name("name of a tenant", tenant)
-    if volume is not None:  # An empty name must not widen a change to the whole tenant.
+    # Refuse an empty name, which would apply the change to the whole tenant.
+    if volume is not None:
         check_volume_name("volume", volume)
     return pb.PolicyRequest(tenant=tenant, volume=volume or "")

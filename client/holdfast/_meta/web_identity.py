@@ -39,7 +39,7 @@ _BACKOFF = Backoff(0.1, 2.0, jitter=0.5)
 _RENEWALS_MAX = 8
 _AWS_ACCOUNT = re.compile(r"(arn:[a-z-]+:iam::)?[0-9]+[:/]")
 _CURABLE = (Reason.ISSUER_DOWN, Reason.TOKEN_EXPIRED, Reason.TOKEN_INVALID, Reason.NOT_TRUSTED)
-"""The refusals that a new token file or a changed role can fix. A revocation is final."""
+"""The refusals that a new token file or a changed role can fix, unlike a revocation."""
 
 
 @dataclass(frozen=True, slots=True)

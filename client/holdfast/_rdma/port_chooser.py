@@ -93,11 +93,10 @@ class PortChooser:
 
     @property
     def follows_routes(self) -> bool:
-        """Whether every connection uses the RDMA port that has its TCP route's local address."""
+        """Whether each connection simply uses the RDMA port with its TCP socket's local address."""
         return not self.choice and len(self._subnets) < 2
 
     def near_subnets(self) -> list[list[Subnet]]:
-        """Returns the subnets of the ports, tier by tier."""
         return [[it for port in tier for it in self._subnets[port]] for tier in self._tiers]
 
     def ports_for(self, route: Route) -> list[Port]:
@@ -108,7 +107,7 @@ class PortChooser:
         return self._read(route.local)
 
     def avoid(self, port: Port, route: Route) -> None:
-        """Avoids `port` for this node for a while, because it has received no response."""
+        """Stops choosing `port` for this node for a while, after it got no response."""
         self._avoided_until.put((port[:2], route.remote), time.monotonic() + _AVOIDED_S)
 
     def _candidates(self, route: Route) -> Iterator[list[Port]]:

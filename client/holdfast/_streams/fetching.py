@@ -253,7 +253,7 @@ def _read_large(
             if len(item.segments) > 1 or segment.bytes < _LARGE_BYTES:
                 return []
             (extent,) = extents.unpack(segment.extent)
-            # The result keeps whole chunks alive, which would waste memory for a short extent.
+            # The result would keep whole chunks in memory, which is wasteful for a short extent.
             if extent.length < 2 * CHUNK_BYTES[extent.size_class]:
                 return []
             wanted[tuple(item.spaces), extent.size_class].append((index, extent))

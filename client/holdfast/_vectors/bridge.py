@@ -41,7 +41,7 @@ _channels: WeakValueDictionary[str, Channel] = WeakValueDictionary()
 
 
 def storage_options(channel: Channel) -> dict[str, str]:
-    """Returns the options with which Lance reaches a channel, whatever the environment says."""
+    """Returns Lance's options for reaching a channel. They override the environment's."""
     secret = secrets.token_hex(32)
     _channels[secret] = channel
     endpoint = f"http://{_address()}"

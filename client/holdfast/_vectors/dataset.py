@@ -22,7 +22,7 @@ _TEXT_BATCH_ROWS = 1024
 
 
 class Dataset(Channel):
-    """A channel, and Lance's objects on it. All channels of a mount share their caches."""
+    """A `Channel` with Lance's objects. All channels of one `Mount` share their caches."""
 
     def __init__(self, mount: Mount) -> None:
         super().__init__(mount)

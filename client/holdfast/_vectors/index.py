@@ -212,7 +212,7 @@ class VectorIndex:
         return self._store.read(lambda version: _with_current_settings(version).searchable_keys)
 
     def list(self, *, with_data: bool = False, with_metadata: bool = True) -> Iterator[Vector]:
-        """Yields all vectors, sorted by key. A vector that exists throughout appears once."""
+        """Yields all vectors by key. One that exists during the whole listing appears once."""
         after = ""
         while page := self.list_page(after, with_data=with_data, with_metadata=with_metadata):
             yield from page

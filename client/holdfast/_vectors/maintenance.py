@@ -32,7 +32,7 @@ _SCAN_BYTES = 8 << 20
 _COMMIT_RETRIES = 20
 _QUANTIZED_BITS = 5
 _QUANTIZED_DIMENSION_MIN = 32
-"""Shorter vectors are not quantized: with the correction factors, it would save little."""
+"""Shorter vectors are not quantized: the correction factors would undo most of the saving."""
 
 
 def _index_type(version: Version, *, fully: bool) -> str:
@@ -46,7 +46,7 @@ def _index_type(version: Version, *, fully: bool) -> str:
 
 
 def is_neglected(version: Version) -> bool:
-    """Returns whether maintenance of a version is overdue, as after its writer has exited."""
+    """Returns whether a version's maintenance is overdue, for example because its writer exited."""
     rows = version.unindexed.values()
     most = max([sum(rows), *version.unindexed_texts.values()])
     if len(rows) <= _SEGMENTS_MAX and most < _UNINDEXED_ROWS_MAX and not version.is_text_pending:

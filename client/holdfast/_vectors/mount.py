@@ -30,7 +30,7 @@ from holdfast.errors import (
 
 STAGED = "_staged/"
 UNCACHED_BYTES = 128 << 10
-"""Larger reads of a data file bypass the block cache: their callers cache the decoded data."""
+"""Larger reads of a data file skip the block cache, since their callers cache the decoded data."""
 _BLOCK_BYTES = 1 << 20
 _READ_BYTES_MAX = 256 << 20
 _MANIFESTS_MAX = 100_000
@@ -59,7 +59,7 @@ class Mount:
         for text search."""
         self.is_retired = False
         self.may_delete = True
-        """False once the cluster has denied a delete. Further attempts would fill the audit log."""
+        """False once the cluster has denied a delete. Retrying would only fill the audit log."""
         self.committed_s = 0.0
         """The commit time of the newest manifest seen so far."""
         self._etags: dict[int, str] = {}
@@ -149,7 +149,7 @@ class Channel:
         self._lock = Lock()
 
     def fail(self, error: HoldfastError | Conflict) -> None:
-        """Records the error of a request of Lance, but keeps an earlier `OutcomeUnknown`."""
+        """Records the error of a request from Lance, unless an `OutcomeUnknown` is recorded."""
         is_unknown = self._failure is not None and isinstance(self._failure[1], OutcomeUnknown)
         if not (is_unknown and self.mount.is_retired):
             self._failure = (monotonic(), error)
@@ -240,7 +240,7 @@ class Channel:
             list(threads.map(move, paths))
 
     def versions(self) -> Iterator[Entry]:
-        """Yields the manifests, newest first. During a change, it stops at the base version."""
+        """Yields the manifests, newest first. In a `change`, it stops at that change's base."""
         base = self._base or 0
         mount = self.mount
         self.pause_writes(base > 0)

@@ -41,7 +41,7 @@ def text_search(
     if not version.count:
         return []
     allowed = None if matches is None else address_map(version.matching(matches))
-    # A row with the highest sum need not be among the best for any single key.
+    # With several keys, fetch all rows: the best sum may not be among any key's best scores.
     limit = top_k if len(texts) == 1 else version.count
     found = {key: _scores(version, key, text, limit, allowed) for key, text in texts.items()}
     addresses, scores = map(np.concatenate, zip(*found.values(), strict=True))

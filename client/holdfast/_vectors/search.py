@@ -20,13 +20,13 @@ from holdfast._vectors.filters import Filter
 from holdfast._vectors.version import METRICS, Addresses, Version
 
 _PROBES_PER_ROOT = 3
-"""A search first probes this factor times the square root of the number of partitions."""
+"""A search first probes this many times sqrt(number of partitions) partitions."""
 _PROBES_MARGIN = 3
 """A search ends once it has probed this many times as many partitions as its results span."""
 _CANDIDATES_PER_RESULT = 4
 _CANDIDATES_MAX = 1 << 14
 _SAMPLE = 10
-"""The least number of results from which a search judges whether it was wide enough."""
+"""A search checks at least this many results to judge whether it has probed enough."""
 _SPARSE = 2000
 """If a filter keeps less than one row in this many, a scan is faster than the index."""
 _RANKED_ROWS_MAX = 4096
@@ -80,7 +80,7 @@ class Search:
         # A filter removes rows from every partition, so probe proportionally more partitions.
         probes = _PROBES_PER_ROOT * math.sqrt(partitions) * version.count / kept
         while candidates <= _CANDIDATES_MAX:
-            # To probe all partitions, ask for more than were counted: Lance may have split some.
+            # To probe all partitions, ask for more than we counted, as Lance may have split some.
             least = math.ceil(probes) if probes < partitions else 4 * partitions
             # The default mode rounds the query, which fails for data far from the origin.
             options = {"k": candidates, "minimum_nprobes": least, "approx_mode": "accurate"}
@@ -119,7 +119,7 @@ class Search:
         return int((squares <= squares[homes].max()).sum())
 
     def _scan(self, numbers: list[int]) -> Addresses:
-        """Returns matching rows of the fragments `numbers`, which include the nearest ones."""
+        """Returns a set of matching rows of the fragments `numbers` that has the nearest ones."""
         fragments = [self._version.fragments[number] for number in numbers]
         if self._count(numbers) > _RANKED_ROWS_MAX:
             options = {"k": max(self._top_k, _SAMPLE), "use_index": False}

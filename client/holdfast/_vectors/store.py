@@ -208,7 +208,7 @@ class Store:
     def _prepare(
         self, keys: Sequence[str], rows_of: Callable[[VectorIndexInfo], pa.Table] | None
     ) -> Write:
-        """Validates a write in the caller's thread, so that it cannot fail a shared commit."""
+        """Validates a write in the caller's thread, so that it cannot make a group commit fail."""
         info, rows = self.info, None
         if rows_of is not None:
             try:

@@ -182,7 +182,7 @@ class Version:
 
     @cached_property
     def is_text_pending(self) -> bool:
-        """Whether the dataset has yet to follow the settings for text search."""
+        """Whether the dataset's text columns do not match the settings yet."""
         wanted = set(columns_of(self.mount.info).values())
         return self.number > 0 and not wanted == set(self.text_columns) == set(self.text_segments)
 

@@ -59,13 +59,13 @@ def merged(batch: Sequence[Write]) -> tuple[list[str], pa.Table | None]:
 
 
 class WriteQueue:
-    """A thread-safe queue of writes, whose first caller commits a batch for those behind it."""
+    """A thread-safe queue of writes. The first waiting caller commits a batch for the others."""
 
     def __init__(self, wait_s: float) -> None:
         self._wait_s = wait_s
         self._changed = Condition()
         self._waiting: deque[Write] = deque()
-        """A write stays queued until it is done, so only one commit runs at a time."""
+        """The writes in order. Each stays until it is done, so only one commit runs at a time."""
         self._expected, self._gather_until_s = 0, 0.0
 
     def submit(self, write: Write, commit: Callable[[list[Write]], None]) -> None:
@@ -131,7 +131,7 @@ class WriteQueue:
         except HoldfastError as failure:
             error = failure
         finally:
-            # A single write may cause a permanent error, such as a full quota. Retry each alone.
+            # One write, such as one over the quota, can fail the whole batch. So retry each alone.
             is_split = error is not None and not error.retryable and len(batch) > 1
             with self._changed:
                 now_s, self._expected = time.monotonic(), len(self._waiting)

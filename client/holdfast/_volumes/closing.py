@@ -5,7 +5,7 @@ from typing import Self
 
 
 class Closing:
-    """A base class whose `with` block calls `close`. It is no ABC, so `isinstance` stays fast."""
+    """A base class whose `with` block calls `close`. An ABC would slow down `isinstance`."""
 
     @abstractmethod
     def close(self) -> None:

@@ -50,7 +50,7 @@ class Difference:
     """What happened to one file, directory or symbolic link."""
 
     kind: Literal["added", "changed", "deleted", "renamed"]
-    """The entries of a renamed directory are listed only if they changed too."""
+    """What happened. A renamed directory's entries are listed only if they changed too."""
     path: str
     """The path in the later state. For a deleted entry, the path that it would have there."""
     before: Entry | None

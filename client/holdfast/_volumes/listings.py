@@ -21,7 +21,7 @@ from holdfast_kvstore.objects.names import encode_prefix
 from holdfast_proto import namespace_pb2 as ns
 
 _CURSOR_BYTES_MAX = 64 << 10
-"""This exceeds the limit on paths, because renaming a directory can make longer ones."""
+"""The limit on a cursor. It exceeds the path limit, as a directory rename can lengthen paths."""
 
 
 class Listings(Files):

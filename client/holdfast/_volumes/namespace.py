@@ -33,11 +33,11 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.streams_pb2 import TopicRecord
 
 _WAIT_S_MAX = 20.0
-"""The longest single long poll. Longer waits take several, to notice a hung metadata node."""
+"""The longest single long poll. Longer waits poll repeatedly, so that a hung node is noticed."""
 _WAITING_READS_MAX = 256
 """The most concurrent long polls, each with its own connection. Further readers poll in batches."""
 OWN_SUBTREE_LEASE: ContextVar[int] = ContextVar("own_lease", default=0)
-"""The id of the caller's subtree lease, which the operations of this context do not recall."""
+"""The id of the caller's subtree lease. Operations that carry it do not recall that lease."""
 
 
 class Namespace(LocalSite):
@@ -114,7 +114,8 @@ class Namespace(LocalSite):
             if result.changes or result.more or monotonic() >= end_s:
                 return result
             query.position = result.position
-            with interruptible():  # This sleeps only if the metadata node responded early.
+            # The sleep is positive only if the metadata node responded early.
+            with interruptible():
                 sleep(min(began_s + POLL_S, end_s) - monotonic())
 
     def read_waiting(self, query: ns.ReadOperation, wait_s: float) -> ns.OperationResult:

@@ -148,7 +148,7 @@ class WritableFile(Save, io.BufferedIOBase):
                 self._buffer += memory.view[:]
                 nbytes = len(memory.view)
         except BaseException as error:
-            # A later close must not store a file with a gap.
+            # Discard the file, so that a later `close` does not store it without this data.
             self._abandon(f"a write raised {type(error).__name__}")
             raise
         self._position += nbytes

@@ -27,7 +27,7 @@ class SiteCopy:
 
     site: str
     role: str
-    """One of "cache", "replica", "standby" (a replica that fences the home) and "leaving"."""
+    """One of "cache", "replica", "standby" (see `Sharing.share`) and "leaving"."""
     is_current: bool
     """Whether the site has carried out the latest change of the sharing."""
     has_replica: bool
@@ -39,10 +39,10 @@ class SiteCopy:
     lag_s: float
     """The age of the oldest change that the replica lacks. Only the home reports it."""
     as_of_ms: int
-    """The Unix time at which the home had the replica's state."""
+    """The Unix time as of which the replica is a complete copy of the home."""
     problem: str
     is_refused: bool = False
-    """Whether the problem keeps the site from carrying out the latest change of the sharing."""
+    """Whether `problem` keeps the site from applying the latest change of the sharing."""
     held_bytes: int = 0
     """About how much space the home cannot free until the replica has caught up."""
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from holdfast_proto import namespace_pb2 as ns
 
 SPARE_BYTES_MAX = 256 << 10
-"""A larger write allocates its own slices, so that it can be refused before its upload."""
+"""The largest write that uses spares. Larger ones allocate, and can be refused before upload."""
 _RUN_S = 0.25
 """A small write requests spare slices only if it follows the previous one within this time."""
 _STOCK_MAX = 1024

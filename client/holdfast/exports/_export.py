@@ -123,7 +123,7 @@ def forget_export(cluster: Cluster, name: str, url: str) -> None:
 
 
 class _Export:
-    """What a volume keeps for its export to one URL: snapshots, and a mark of the export's age."""
+    """What a volume keeps for its export to one URL: snapshots, and the export's age."""
 
     def __init__(self, cluster: Cluster, name: str, url: str) -> None:
         self._cluster, self.volume = cluster, cluster.volume(name)

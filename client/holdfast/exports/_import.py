@@ -214,7 +214,7 @@ def _checked(content: bytes | Corrupt) -> bytes:
 
 
 class _Restore:
-    """Writes entries in path order. A file gets its mtime last, which marks it as complete."""
+    """Writes entries in path order. A file's mtime is set last, to mark the file as complete."""
 
     def __init__(self, volume: Volume, linked: set[int], temporary_name: str) -> None:
         self._volume, self._linked, self._temporary_name = volume, linked, temporary_name
@@ -269,7 +269,7 @@ class _Restore:
     def _write_directory(self, entry: Entry, contents: Iterator[bytes]) -> None:
         if entry.get("implicit") or not entry["path"]:
             return
-        # A temporary file creates the parents as implicit directories, which `mkdir` would not.
+        # Create the parents through a temporary file, because `mkdir` would make them explicit.
         temporaries = [self._empty_parent + self._temporary_name] if self._empty_parent else []
         for path in temporaries:
             self._add(self._operation(_Kind.PUT, path))

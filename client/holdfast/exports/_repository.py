@@ -163,7 +163,7 @@ class Repository:
                 found = (_OBJECT.fullmatch(it.key) for it in self.bucket.list(folder))
                 old = (it[0] for it in found if it and int(it[1]) <= newest.number)
                 self.bucket.delete([name for name in old if name not in used])
-        # The states go last, so that the next export repeats an interrupted sweep.
+        # Delete the states last, so that the next export repeats an interrupted sweep.
         self.bucket.delete(map(_state_name, dropped))
 
     # ------------------------------------------------------------------------ manifests

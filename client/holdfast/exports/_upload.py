@@ -19,7 +19,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 REQUESTS_MAX = 8
 PIECE_BYTES_MAX = 8 << 20
-"""Files are cut at multiples of this size, so a change in place alters only the pieces it hits."""
+"""Files are cut into pieces at multiples of this size, so an overwrite changes few pieces."""
 _OWN_OBJECT_BYTES_MIN = 1 << 20
 _PACK_BYTES = PIECE_BYTES_MAX - _OWN_OBJECT_BYTES_MIN
 """A pack (one object with many small pieces) ends at this size. It then needs no multipart upload,

@@ -85,7 +85,7 @@ class HoldfastFile(Save, AbstractBufferedFile):
             return  # After a fork, the file belongs to the parent process.
         if self._file.closed:
             raise OSError(errno.EIO, "the file was not stored, because a write failed", self.path)
-        self.save_state.end(has_succeeded=True)  # No effect if `close` came first.
+        self.save_state.end(has_succeeded=True)  # This has no effect if `close` was called first.
         with os_errors(self.path):
             self._file.close()
 

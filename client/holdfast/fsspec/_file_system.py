@@ -168,7 +168,7 @@ class HoldfastFileSystem(AbstractFileSystem):
         return self._call(path, path_info)
 
     def _type(self, path: str) -> str | None:
-        """Returns a path's type, or None if it is missing. Unlike fsspec, raises in an outage."""
+        """Returns a path's type or None. Unlike fsspec's version, it raises in an outage."""
         try:
             return str(self.info(path)["type"])
         except OSError as error:
@@ -329,7 +329,7 @@ class HoldfastFileSystem(AbstractFileSystem):
         self.makedirs(path)
 
     def makedirs(self, path: str, exist_ok: bool = False) -> None:
-        """Creates directories, but never a volume: libraries call this even for mistyped URLs."""
+        """Creates directories, but not a volume, so that a mistyped URL does not create one."""
         path = self._strip_protocol(path)
         if exist_ok:
             path = self._resolved([f"{path}/"])[f"{path}/"]

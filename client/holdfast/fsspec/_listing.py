@@ -59,7 +59,7 @@ def list_tree(volume: Volume, path: str, with_directories: bool) -> Iterator[Inf
     prefix, named = path and f"{path}/", _list(volume, path, recursive=True)
     previous = None
     for (name, entry), info in zip(named, _infos(volume, named), strict=True):
-        # The listing leaves out the directories that exist only because they have entries.
+        # The listing omits implicit directories, so derive them from the paths of their entries.
         end = name.find("/", len(prefix)) + 1
         while with_directories and 0 < end < len(name):
             if previous is None or not previous.startswith(name[:end]):

@@ -171,7 +171,7 @@ class DaemonProcess:
     def _is_paused(self) -> bool:
         states = set()
         for thread in Path(f"/proc/{self.pid}/task").iterdir():
-            # The thread has exited.
+            # These errors mean that the thread has exited.
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):
                 states.add((thread / "stat").read_bytes().rpartition(b")")[2].split()[0])
         # A thread in uninterruptible sleep (D) counts as paused, because it stops before it runs

@@ -21,7 +21,7 @@ SOCKET_PATH_BYTES_MAX = 100
 SECRET_BYTES = 32
 _PREFIX = "holdfast-"
 _TEMPORARY = "temporary"
-"""The marker file of a temporary folder. If such a folder is not locked, its creator has died."""
+"""The file that marks a temporary folder. If that folder is unlocked, its creator has died."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,7 +181,7 @@ def _locked(folder: Path) -> int | None:
 
 
 def _sweep(parent: Path) -> None:
-    """Deletes this user's temporary folders whose creators were killed, as they hold secrets."""
+    """Deletes this user's temporary folders that killed processes left, as they hold secrets."""
     for folder in parent.glob(f"{_PREFIX}*"):
         with contextlib.suppress(OSError):  # The folder was deleted meanwhile.
             own = folder.lstat().st_uid == os.getuid() and not folder.is_symlink()

@@ -76,7 +76,7 @@ class LocalLayout:
     """Whether flash and metadata are encrypted at rest, with the directory's `master.key`. A
     directory keeps the choice with which it was created."""
     network_mib_per_s: int = 0
-    """Holds each data node to the speed of such a network link; 0 means no limit."""
+    """The simulated speed of each data node's network link; 0 means no limit."""
     issuers: Sequence[Mapping[str, str]] = ()
     """The OIDC issuers that roles may trust, as in the metadata nodes' `identity.issuers`."""
     scan_delay_ms: int = 0

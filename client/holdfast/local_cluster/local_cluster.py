@@ -296,7 +296,7 @@ class LocalCluster:
         for daemon in self.data_nodes:
             daemon.start()
             if new and daemon is not self.data_nodes[-1]:
-                # Node ids follow the order of joining, and data-2 should become node 2.
+                # Start the nodes one by one, so that data-2 joins second and gets the id 2.
                 self._wait_for(daemon, has_joined)
         with self._interruptible():
             self.wait_for_nodes(len(self.data_nodes))

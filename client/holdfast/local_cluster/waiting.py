@@ -12,7 +12,7 @@ from holdfast_kvstore.runtime.backoff import Backoff
 
 T = TypeVar("T")
 _BACKOFF = Backoff(0.02, 0.1, growth=1.1)
-"""Most conditions call a daemon, so a long wait polls less often."""
+"""The polling interval. It grows, because most conditions call a daemon."""
 
 
 def wait_for(what: str, condition: Callable[[], T | None], deadline_s: float) -> T:

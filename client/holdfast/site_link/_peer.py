@@ -73,7 +73,8 @@ class Connection:
             if self._count is not None:
                 self._count(len(body), len(reply))
             return checked_reply(pb.SiteReply.FromString(reply))
-        except Unauthenticated as error:  # Do not suggest that the client's key is wrong.
+        # Change the error, or it would suggest that the client's key is wrong.
+        except Unauthenticated as error:
             raise PermissionDenied(f"{where} refuses this site: {error.message}") from None
         except grpc.RpcError as error:
             if error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED:
@@ -137,7 +138,6 @@ class Peer:
         self.downloads.shutdown(wait=False)
 
     def call(self, call: pb.SiteCall, deadline_s: float = CALL_S) -> pb.SiteReply:
-        """Makes a small call."""
         return self._control.call(call, deadline_s)
 
     def bulk_call(self, call: pb.SiteCall, deadline_s: float = _BULK_S) -> pb.SiteReply:
@@ -183,7 +183,7 @@ class Peer:
             self._status.received_bytes += received_bytes
 
     def _poll(self) -> None:
-        """Polls the peer. Only this loop sets read leases, so no late reply can revive one."""
+        """Polls the peer. Only this loop sets read leases, so a late reply cannot restore one."""
         poll, directory, deadline_s = pb.Poll(), pb.Directory(), _POLL_S
         fetched_at_s = now_s()
         while not self._closed.is_set():

@@ -21,7 +21,7 @@ from holdfast_proto import sites_pb2 as pb
 
 _BYTES_MAX = 256 << 20
 _ENTRY_BYTES = 400
-"""What Python needs for an entry, beyond its content."""
+"""The memory overhead of one cache entry in Python."""
 _REPLY_BYTES_MAX = 4 << 20
 _RECORD_S = 4.0
 """How long a volume's record is cached. It needs a time limit because it includes the free quota,
@@ -165,7 +165,7 @@ class ReadCache:
 
 
 def _scope(call: pb.SiteCall) -> bytes:
-    """Returns the caller's read permissions as a cache key. The volume was checked earlier."""
+    """Returns the caller's read permissions as a cache key. Volume access is checked earlier."""
     actions = [
         a
         for a in (Action.READ, Action.LIST)

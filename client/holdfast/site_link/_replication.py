@@ -83,7 +83,8 @@ class Replication:
         state.began_s = monotonic()
         try:
             if state.unfinished is not None:
-                with suppress(HoldfastError):  # The next attempt meets the same error.
+                # If this fails, the next attempt gets the same error.
+                with suppress(HoldfastError):
                     state.unfinished.slices.renew()
             peer = self._find_peer(entry.sharing.home)
             peer.check_reachable()

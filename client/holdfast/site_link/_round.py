@@ -22,7 +22,7 @@ from holdfast_proto import sites_pb2 as pb
 _CALL_S = 10.0
 _LOOK_S = 0.05
 _FIRST_PAGE_BYTES = 16 << 10
-"""The size of a round's first page. It is small, as most rounds are, to save link capacity."""
+"""The size of a round's first page of rows. It is small because most rounds have few changes."""
 
 
 class Round:

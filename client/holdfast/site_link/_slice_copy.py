@@ -85,7 +85,7 @@ class SliceCopy:
         return sum(self._copy_chunks(*where, keys) for where, keys in by_space.items())
 
     def _copy_chunks(self, space: int, size_class: int, keys: list[bytes]) -> int:
-        """Copies chunks. Those already here are put again, in case their put was interrupted."""
+        """Copies chunks. A chunk that is already here is put again, as it may be incomplete."""
         local, tenant, spaces = self._local, self._call.tenant, [space] * len(CHUNK_BYTES)
 
         def put(some: Sequence[bytes], data: bytes) -> None:

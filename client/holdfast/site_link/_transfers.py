@@ -51,7 +51,7 @@ class Jobs:
         self._lock = Lock()
         self._jobs: dict[tuple[bytes, str, bytes], tuple[Work, float]] = {}
         self._finished: LruCache[tuple[bytes, str, bytes], int] = LruCache(_JOBS_MAX)
-        """The bytes that the latest jobs have moved, for a client that has missed the reply."""
+        """The bytes that each recent job moved, kept for a client that missed the reply."""
 
     def run(self, call: pb.SiteCall, peer: Peer, start: Callable[[], Work]) -> pb.SiteReply:
         """Starts the call's job unless it is running. With `call.wait`, waits up to a second."""

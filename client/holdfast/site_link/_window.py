@@ -15,7 +15,7 @@ _FLOW_CALLS_MAX = 8
 _CALLS_PER_WINDOW = 4
 _BYTES_MIN, _BYTES_FIRST, _BYTES_MAX = 8 << 10, 64 << 10, 64 << 20
 _QUEUE_S = 0.4
-"""The delay that transfers may add to the link. Polls and clients' calls wait behind them."""
+"""The queueing delay that transfers may cause on the link, which also delays all other calls."""
 _GROWTH_MAX = 8
 _PERIOD_S = 5.0
 """The window shrinks if the measured throughput has not justified it for one to two periods."""
@@ -41,7 +41,7 @@ class Grant:
 
     flow: Flow
     nbytes: int
-    """The bytes that are wanted until the grant is given, and then the bytes that are granted."""
+    """The bytes that the flow asks for. Once the grant is given, the bytes that it may fetch."""
     unit_bytes: int
     is_sequential: bool
     given: Event = field(default_factory=Event)

@@ -33,7 +33,7 @@ class Pending:
     """Whether the event, and therefore its partition, must wait until `due_s`."""
     calls: int = 0
     attempts: int = 0
-    """The number of calls with only this event. Only these use up its retries."""
+    """The number of calls with this event alone. Failed batches do not use up its retries."""
     extra_attempts: int = 0
     error: str = ""
 
@@ -43,7 +43,7 @@ class Pending:
 
 
 class Backlog:
-    """A queue for each partition. A batch takes only from their heads, which keeps the order."""
+    """A queue of events per partition. Batches take from the heads, which keeps events in order."""
 
     def __init__(self, batch_bytes: int) -> None:
         self._batch_bytes = batch_bytes

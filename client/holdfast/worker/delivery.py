@@ -36,7 +36,7 @@ _SPARE_EVENTS, _SPARE_BYTES = 1000, 8 << 20
 
 
 class Delivery:
-    """Delivers events to a function. It commits an offset after the call or the dead letter."""
+    """Delivers events to a function. An event is committed once it is handled or dead-lettered."""
 
     def __init__(
         self,
@@ -255,7 +255,7 @@ class Delivery:
             )
         except HoldfastError as error:
             log.error("failed to store a dead letter, and will try again", error=error.message)
-            # The call may have failed for the same reason, so the event gets another chance.
+            # The same outage may have caused the call to fail, so allow one more attempt.
             pending.extra_attempts += error.retryable
             return _CLUSTER_RETRY_S
         log.error("stored a dead letter", error=pending.error)

@@ -70,7 +70,6 @@ class FunctionProcess:
         self._takes_batches: dict[str, bool] = {}
         """Whether each function took batches at the first load. A reload must not change that."""
         self.specs: dict[str, FunctionSpec] = {}
-        """The file's functions by name, as of the last load."""
 
     def start(self) -> None:
         """Loads the file in a new process, unless one runs. Raises ConfigInvalid."""

@@ -95,7 +95,7 @@ class Worker:
     def _deliver(self, cluster: Cluster, spec: FunctionSpec, process: FunctionProcess) -> None:
         is_first = True
         while not self.stopping.is_set():
-            # Stay out of the group until the function loads, so that other workers get its events.
+            # Join the group only after the load, so other workers get the events until then.
             if not process.load(spec.name):
                 continue
             settings = self._settings
@@ -220,7 +220,7 @@ def _commit_baseline(cluster: Cluster, group: str, topic: str) -> None:
 
 
 def _open_topic(cluster: Cluster, name: str, partitions: int, function: str) -> Topic:
-    """Opens or creates a function's topic. It has no retention: workers delete what is done."""
+    """Opens or creates a function's topic. Workers delete its finished events, not retention."""
     try:
         topic = cluster.topic(name)
     except NotFound:

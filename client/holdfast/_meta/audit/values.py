@@ -123,7 +123,7 @@ class AuditReport:
     problems: list[str]
     """A message for each changed, missing or added record. It is empty if the logs are intact."""
     warnings: list[str]
-    """Records that were evicted early, and parts of the checkpoint that are too old to check."""
+    """Notices of records that were evicted early, and of checkpoint entries too old to check."""
     checkpoint: str
     """The heads of the logs as JSON. Keep it outside the cluster, for the next verification."""
 

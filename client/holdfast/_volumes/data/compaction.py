@@ -72,7 +72,7 @@ def _merge_runs(reader: Reader, writer: Writer, changed: ns.OperationResult) -> 
 
 
 def _mostly_dead(extents: Sequence[FileExtent]) -> Iterator[_Span]:
-    """Yields the file ranges that still use slices of which more than half is dead."""
+    """Yields the file ranges that lie in slices of which more than half is unreferenced."""
     by_slice: dict[bytes, list[FileExtent]] = defaultdict(list)
     for extent in extents:
         by_slice[extent.slice_id].append(extent)
@@ -95,7 +95,7 @@ def _runs(extents: Sequence[FileExtent], span_max: int | None) -> list[_Span]:
     found = []
     for first in range(len(extents) - _RUN + 1):
         start, end = extents[first].offset, extents[first + _RUN - 1].end
-        # Holes are rewritten as zeros, so a long range must be mostly data.
+        # A rewrite fills holes with zeros, so a long range must be at least half data.
         justified = max(_SPAN_BYTES, 2 * (live[first + _RUN] - live[first]))
         if span_max is None or end - start <= min(span_max, justified):
             found.append((start, end))

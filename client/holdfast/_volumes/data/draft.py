@@ -44,7 +44,6 @@ class Draft:
         self._extents, self.size = clip(self._extents, 0, size), size
 
     def read(self, start: int, end: int) -> bytearray:
-        """Returns a range that lies within the content."""
         self._end_run()
         sent, unsent = self._stream.contents()
         data, ranges = bytearray(end - start), []

@@ -36,7 +36,7 @@ class Memory(Closing):
 
     @property
     def region(self) -> Region:
-        """The memory as a region. A temporary one is not pinned for RDMA, which costs too much."""
+        """The memory as a region. A temporary region skips RDMA, because pinning is too slow."""
         if self._region is None:
             self._region = Region.transient(self._source, 1, _CLOSE_S)
         return self._region

@@ -26,7 +26,7 @@ from holdfast_proto import namespace_pb2 as ns
 _SYMLINKS_MAX = 16
 _STAGED_BYTES_MAX = 32 << 20
 _DIRECT_BYTES_MIN = 256 << 10
-"""Smaller chunks go through a staging buffer, so that one call can fetch those of many files."""
+"""Smaller chunks are read into a staging buffer, so that one call can serve many files."""
 _ZEROS = memoryview(bytes(1 << 20))
 
 

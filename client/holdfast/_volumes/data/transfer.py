@@ -37,7 +37,7 @@ _CALL_CHUNKS_MAX = 512
 _CALLS_IN_FLIGHT = 4
 _LARGE_BYTES = 1 << 20
 _CALL_S_MIN = 10.0
-"""The least deadline of a call. It is long because the calls in flight share the bandwidth."""
+"""The minimum deadline of a call. It is long because the calls in flight share the bandwidth."""
 _BACKOFF = Backoff(0.01, 0.5)
 _DEFINITE_S = 1.5
 """How long a miss or a refusal is retried, in case a new cluster map or ticket arrives."""
@@ -99,7 +99,7 @@ class Transfer:
         self._stall_s = timeouts.file_s
         self.definite_s = _DEFINITE_S
         self.hints: dict[int, int] = {}
-        """For each size class, the space outside `spaces` in which a get last found chunks."""
+        """By size class, the space outside `spaces` where a get last found moved chunks."""
         self._call_s = min(self._stall_s, max(timeouts.put_s, timeouts.get_s, _CALL_S_MIN))
 
     def add(self, size_class: int, keys: Sequence[bytes], region: Region, offset: int) -> None:
@@ -202,7 +202,7 @@ class Transfer:
             failed = [index for index, status in enumerate(raw) if status not in _DONE]
             statuses = {Status(raw[index]) for index in failed}
             if Status.REFUSED in statuses and self._namespace.session.watch.has_lapsed():
-                # Refusals after the ticket has lapsed are retried like an outage.
+                # If the ticket has expired, a refusal is temporary, so retry it like an outage.
                 statuses = statuses - {Status.REFUSED} | {Status.UNREACHABLE}
             if len(failed) < len(raw):
                 progressed_at_s, pauses = monotonic(), _BACKOFF.pauses()
@@ -215,7 +215,7 @@ class Transfer:
                     continue
             except HoldfastError:
                 if is_definite and stalled_s > self.definite_s:
-                    raise  # The lookup failed, so do not report the chunks as lost.
+                    raise  # The lookup of their spaces failed, so the chunks may not be lost.
             else:
                 if isinstance(call.space, NotFound) and not call.tried:
                     raise NotFound(call.space.message, **call.space.details)

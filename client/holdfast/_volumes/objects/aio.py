@@ -54,7 +54,7 @@ class ObjectsAio:
 
     def _join(self, many: _Many, item: object) -> asyncio.Future[Any]:
         loop = asyncio.get_running_loop()
-        # A batch runs in its first caller's context, so only calls for one client share it.
+        # A batch runs in its first caller's context, so group the calls by client address.
         group = (loop, many, CLIENT_ADDRESS.get(), CLIENT_HOPS.get())
         if (calls := self._gathering.get(group)) is None or len(calls) == _ITEMS_MAX:
             calls = self._gathering[group] = []

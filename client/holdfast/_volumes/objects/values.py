@@ -26,7 +26,7 @@ class ObjectInfo(NamedTuple):
     size: int
     etag: str
     mtime_ns: int
-    """S3's Last-Modified: when the key got this content, whatever the file's own time says."""
+    """S3's Last-Modified: when the key got this content. It can differ from the file's mtime."""
     version: str
     """The version id, which is "null" unless versioning was enabled at the time of the write."""
     is_latest: bool

@@ -46,7 +46,7 @@ class Cache:
         self.steps: dict[int, int] = {}
         """The journal step of the last deferred change to each inode."""
         self.plain_links: set[int] = set()
-        """Inodes of the symbolic links that are known to have no `link_limit` at their path."""
+        """The inodes of symbolic links that are known to have no `link_limit` (prefix limit)."""
         self._tree: Tree | None = None
 
     @property

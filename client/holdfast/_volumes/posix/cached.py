@@ -93,7 +93,7 @@ class CachedPosix(Posix):
         return self._holder.quiet_since_s if lease and lease.is_held else inf
 
     def is_unlimited(self) -> bool:
-        """Returns whether a subtree lease is held whose grant says that no quota applies."""
+        """Returns whether a subtree lease is held, and no quota applied when it was granted."""
         lease = self._holder.lease
         return lease is not None and lease.is_unlimited and lease.is_held
 

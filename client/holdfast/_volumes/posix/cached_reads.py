@@ -36,7 +36,7 @@ _ENTRIES_PER_MISS = 32
 """One cache miss costs about as much as listing this many entries. A whole directory is fetched
 once its misses have cost as much as listing it."""
 _ATTEMPTS_MAX = 1_000
-"""The most cache fills for one lookup, which is more than a path has components in practice."""
+"""The most cache fills for one lookup. In practice no path has that many components."""
 
 
 class CachedReads:

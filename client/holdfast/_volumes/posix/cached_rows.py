@@ -38,7 +38,7 @@ class Directory:
 
 
 class MissError(Exception):
-    """A cache miss. An empty `name` means the whole listing, and no `directory` means the top."""
+    """A cache miss. An empty `name` means a whole listing, and no `directory` the subtree's top."""
 
     def __init__(self, directory: Directory | None, name: bytes = b"") -> None:
         super().__init__(name)

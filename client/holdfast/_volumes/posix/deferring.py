@@ -157,7 +157,7 @@ class Deferring:
 
 
 def _set_times(operation: _Kind, chosen: editing.Chosen) -> None:
-    """Fixes a deferred change's times now, or the cluster would use the time of the commit."""
+    """Sets a deferred change's times now. Otherwise the cluster would use the commit time."""
     update = operation.attributes
     if (chosen.inode or operation.kind == _UPDATE) and not update.HasField("mtime_ns"):
         update.mtime_ns = chosen.ctime_ns

@@ -22,7 +22,7 @@ _Table = dict[int, list[ns.FileLock]]
 """The locks of each inode that has any."""
 _END = 2**64 - 1
 _IN_MEMORY_MAX = 256
-"""The most locks kept only in memory, because a recall leaves just a few seconds to store them."""
+"""The most locks kept only in memory. All must be stored within seconds after a recall."""
 
 
 class DelegatedLocks(LockSession):

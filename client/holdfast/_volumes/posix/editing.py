@@ -108,7 +108,8 @@ def _apply(
     node = handler(editor, operation) if content is None else handler(editor, operation, content)
     editor.save()
     if message.kind == _Kind.SYMLINK:
-        cache.plain_links.add(node.number)  # A link's limit never restricts its own creator.
+        # A link's prefix limit never applies to its own creator.
+        cache.plain_links.add(node.number)
     elif node.number not in cache.rows.inodes:
         cache.contents.pop(node.number)
     return node

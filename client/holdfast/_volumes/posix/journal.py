@@ -34,7 +34,7 @@ _Kind = ns.WriteOperation
 _GATHER_S, _GATHERED_MAX = 0.5, 200
 """A batch is sent when its oldest change has this age, or when it has this many changes."""
 _LAG_S_MAX = 0.8
-"""New changes block while the oldest one is older than this, which bounds what a crash loses."""
+"""New changes block while the oldest change is older than this, to limit what a crash loses."""
 _BACKOFF = Backoff(0.05, 1.0)
 _TAKING_ATTRIBUTES = (
     *(_Kind.CREATE, _Kind.PUT, _Kind.MKDIR, _Kind.SYMLINK),
@@ -280,7 +280,7 @@ class Journal:
 
 
 def _is_transient(error: HoldfastError) -> bool:
-    """Returns whether to retry. That includes slices that expired during an outage."""
+    """Returns whether to retry after an error. Slices that expired in an outage are retried."""
     has_expired = isinstance(error, Expired) and error.reason is not Reason.LEASE_LOST
     return error.retryable or has_expired or isinstance(error, OutcomeUnknown)
 
@@ -288,7 +288,7 @@ def _is_transient(error: HoldfastError) -> bool:
 def _merge(earlier: Deferred, later: _Kind, content: bytes | None) -> bool:
     """Merges a later change of the same inode into `earlier`. Returns False if it cannot."""
     operation = earlier.operation
-    # A truncation is not merged, because with versioning the old content stays as a version.
+    # Do not merge a truncation: with versioning, the content before it must become a version.
     is_extended = operation.kind == _Kind.PUT and not later.HasField("kept_bytes")
     if content is not None and (operation.kind == _Kind.CREATE or is_extended):
         operation.kind, operation.if_absent = _Kind.PUT, True

@@ -47,7 +47,7 @@ _OF_CONTENT = (ns.WriteOperation.CREATE, ns.WriteOperation.PUT, ns.WriteOperatio
 
 
 class CacheUser(Protocol):
-    """The callbacks of the mount, whose own and kernel caches depend on the same subtree lease."""
+    """Callbacks to the mount, whose own caches and the kernel's also rely on the subtree lease."""
 
     def lease_begins(self) -> None:
         """Called before a subtree lease is used. Nobody else changes the subtree while it lasts."""
@@ -99,7 +99,7 @@ class SubtreeLeaseHolder:
         self._not_before_s = {False: 0.0, True: 0.0}
         """The earliest time to request a delegation (True) or a lease for reading (False)."""
         self._was_changing = False
-        """Whether the last lease deferred changes, so that the next starts as a delegation."""
+        """Whether the last lease deferred changes. If so, the next is requested as a delegation."""
         self._setbacks = self._calls = 0
         self._calls_since_s = 0.0
 
@@ -121,7 +121,7 @@ class SubtreeLeaseHolder:
                 self.lease.end()
 
     def empty(self) -> bool:
-        """Empties the cache and returns True, unless it has changes that the cluster lacks."""
+        """Empties the cache and returns True, or returns False if it has uncommitted changes."""
         with self.changed:
             if self.lease is not None and self.lease.journal:
                 return False

@@ -158,7 +158,7 @@ class LockSession(Closing):
 
 
 def _stored(lock: FileLock) -> ns.FileLock:
-    """Converts a lock to a message without a mode, which in that form releases the lock."""
+    """Converts a lock to a message without a mode. Sent as it is, it releases the lock."""
     return ns.FileLock(
         start=lock.start, end=lock.end, owner=lock.owner, pid=lock.pid, is_flock=lock.is_flock
     )

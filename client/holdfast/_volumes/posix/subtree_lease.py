@@ -109,7 +109,7 @@ class SubtreeLease:
         return True
 
     def resume(self) -> None:
-        """Takes a lapsed delegation back, only to commit the journal. Raises Expired."""
+        """Reacquires a lapsed delegation for committing the journal only. Raises Expired."""
         with self._changed:
             self.end()
             self._has_lapsed, self._valid_until_s = True, 0.0

@@ -49,7 +49,7 @@ class FileStat(NamedTuple):
     previous_etag: str = ""
     """In the result of an update, the ETag before it. Empty if another update has followed."""
     link_limits: tuple[tuple[str, ...], ...] = ()
-    """For a link that a narrower key made or moved, that key's readable and writable prefixes."""
+    """For a link made or moved by a key with prefixes: that key's read and write prefixes."""
 
     @property
     def is_dir(self) -> bool:

@@ -88,7 +88,7 @@ class Router:
         return self._run(operations, self._send_writes, _CHANGE_WAIT_S)
 
     def allocate(self, lease: SliceLease, operations: Sequence[ns.WriteOperation]) -> list[Outcome]:
-        """Allocates slices for `lease`. The first allocation fixes the site of all its chunks."""
+        """Allocates slices for `lease`. All go to the site that served its first allocation."""
         is_bound = bool(lease.slices)
 
         def send(home: Home | None, some: Sequence[ns.WriteOperation]) -> list[Outcome]:

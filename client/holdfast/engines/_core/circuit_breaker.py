@@ -97,7 +97,7 @@ class CircuitBreaker:
             if not certain and self._failures < FAILURES_TO_OPEN:
                 return
             if self._failing and not self._trying:
-                return  # The call began before the outage, so it must not extend the pause.
+                return  # This call began before the breaker opened, so keep the current pause.
             began, self._failing = not self._failing, True
             self._trying = False
             self._trials = 0 if began else self._trials + 1

@@ -77,7 +77,7 @@ class EngineSettings(AliasedModel):
     load_deadline_ms: Milliseconds = 5_000
     """How long the load of one request may take before it counts as failed."""
     save_deadline_ms: Milliseconds = 5_000
-    """How long a save may prevent the reuse of its blocks."""
+    """How long a save may take. The engine cannot reuse its blocks meanwhile."""
 
     @field_validator("key")
     @classmethod

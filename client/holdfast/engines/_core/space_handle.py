@@ -81,7 +81,7 @@ class SpaceHandle:
         The callback may run on any thread, and must be short."""
         self._opened.append(callback)
         if self.ready or self.refused is not None:
-            # Checking after the append never misses a callback, but may call it twice.
+            # The check comes after the append, so a callback is never missed, but may run twice.
             self._call_opened()
 
     def whenever_settled(self, callback: Callable[[], object]) -> None:

@@ -57,7 +57,7 @@ class Checkpoint:
             # Imported here, because only engines that use the Hub install it.
             from huggingface_hub import snapshot_download
 
-            # Ask only for the folder, because engines download just some of a repository's files.
+            # Ask for no files, only the folder, because an engine downloads only some of them.
             found = snapshot_download(
                 self.name,
                 revision=self.revision,

@@ -15,7 +15,7 @@ _SUFFIXES = (*WEIGHT_SUFFIXES, ".json")
 _LINKS_MAX = 40
 """The most symbolic links that one path may traverse, as in Linux."""
 _START_NS = 50_000_000
-"""A margin for the rounding of a process's start time. No engine reads weights that early."""
+"""A margin for the rounding of the process start time. No engine reads weights this soon."""
 
 Stamp = tuple[tuple[str, int, int, int], ...]
 """Path, inode, size and change time of every file and symbolic link of a checkpoint."""

@@ -306,7 +306,7 @@ class Dispatcher:
         call.batch.good(call.indices[place] for place in places)
         if call.batch.kind is Kind.LOOKUP and places:
             call.touch(places)
-        # A successful delete does not prove that the object was in this space.
+        # A delete also succeeds for a missing object, so it does not reveal the object's size.
         if call.batch.kind is not Kind.DELETE:
             names = call.names()
             for name in {names[place].family: names[place] for place in places}.values():

@@ -62,7 +62,6 @@ class HoldfastPlugin:
         """
         settings = LmcacheSettings.of(params)
         self.counters = Counters()
-        """The totals of blocks, outages and refused objects since the start."""
         self.shapes = ShardShapes()
         """The tensor shapes, which only `HoldfastAdapter` receives; a `native_plugin` gets none."""
         self._settings = settings

@@ -16,7 +16,7 @@ from holdfast.errors import HoldfastError
 from holdfast_kvstore.runtime.lru import LruCache
 
 LISTING_AGE_S_MAX = 5.0
-"""The maximum age of the cached list of spaces, from which lookups learn unknown object sizes."""
+"""How long the list of spaces is cached. Lookups find unknown object sizes in its names."""
 SPACES_MAX = 256
 FAMILIES_MAX = 16_384
 _SIZES_OF_A_FAMILY_MAX = 4

@@ -19,7 +19,7 @@ FINGERPRINTED = frozenset({
     "enable_quant_communications", "enable_w4a4_mxfp4_megamoe", "kt_max_deferred_experts_per_token",
     "kt_method", "kt_weight_path", "modelopt_checkpoint_restore_path", "modelopt_quant",
     "quantize_and_serve", "rl_quant_profile",
-    # These change how processed media is used, which a media item's hash does not cover.
+    # These change how processed media is used, but do not change a media item's hash.
     "enable_precise_embedding_interpolation", "trust_mm_content_hashes", "uocr_doc_page_window",
     "uocr_doc_split", "uocr_max_page_tokens",
     # Cache formats and approximate attention.

@@ -102,7 +102,7 @@ def _number_formats(pool: Any, config: Any) -> dict[str, str]:
     # the same --kv-cache-dtype means the variant "fnuz", which has another exponent bias.
     if (config.model_name or "").endswith("fnuz"):
         formats["fp8_variant"] = "fnuz"
-    # A state pool's `dtype` is that of its convolution states alone.
+    # A state pool's `dtype` covers only its convolution states, not its temporal states.
     if str(getattr(pool, "temporal_dtype", None)) == "torch.float16":
         formats["state_dtype"] = "float16"
     return formats

@@ -28,7 +28,6 @@ class Span:
     address: int
     nbytes: int
     owner: Any
-    """The tensor that keeps the memory allocated."""
 
     @property
     def end(self) -> int:

@@ -29,7 +29,8 @@ def running_engine() -> Engine:
     draft = _value(get_spec, "speculative_draft_model_path")
     model = {name: _value(get_model, name) for name in _NAMES}
     if _value(get_model, "weight_cache_mode") == "client":
-        model["load_format"] = "ipc_cache"  # A daemon read the weights before this engine started.
+        # Another process loaded the weights before this engine started.
+        model["load_format"] = "ipc_cache"
     return Engine(
         model=model,
         draft_model_path=str(draft) if draft else None,

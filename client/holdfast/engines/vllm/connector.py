@@ -194,7 +194,6 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         return KVCacheAccess.LEGACY_IPC
 
     def get_kv_connector_stats(self) -> HoldfastStats | None:
-        """Returns the counter increments since the last call."""
         increments = self._counters.take_increments()
         return HoldfastStats(data=increments) if increments else None
 
@@ -265,7 +264,6 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @_timed
     def update_state_after_alloc(self, request: Any, blocks: Any, num_external_tokens: int) -> None:
-        """Records the destinations of the blocks to load."""
         if self._scheduler is not None and num_external_tokens:
             self._scheduler.allocated(request, blocks.get_block_ids(), num_external_tokens)
 

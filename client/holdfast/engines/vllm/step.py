@@ -123,7 +123,7 @@ class Report:
     """For each worker that was asked, the step that asked and the digest of its weights (None if
     they could not be read)."""
     changed_adapters: set[str] = field(default_factory=set)
-    """Paths whose files are not the adapter that a worker loaded."""
+    """The paths of adapters whose files differ from what a worker has loaded."""
 
     def join(self, other: Report) -> None:
         self.step = max(self.step, other.step)

@@ -37,7 +37,6 @@ class JobEnd:
 
     job: int
     good: tuple[bytes, ...]
-    """Keys whose blocks were stored or loaded."""
     bad: tuple[bytes, ...]
     seconds: float
     """The time from the job's submission until its end was noticed."""

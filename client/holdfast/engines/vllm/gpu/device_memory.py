@@ -90,7 +90,7 @@ class DeviceMemory:
         """Registers the storages with the `Gpu`. NICs pin them at first use or `preregister`."""
         if self._planes:
             return
-        # A block above the size limit is always moved in smaller parts, so ignore its size.
+        # Leave out blocks above the size limit, because they are always moved in smaller parts.
         sizes = map(self.block_bytes, self._pages)
         largest = max((it for it in sizes if it <= LIMITS.block_bytes_max), default=1)
         self.regions = [self._gpu.register(storage, largest) for storage in self._storages]

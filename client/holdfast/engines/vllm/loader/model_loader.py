@@ -163,7 +163,7 @@ def _check_workers_agree(vllm_config: Any) -> None:
 
 
 def _check_reload_url(url: ModelUrl) -> None:
-    """Requires a snapshot or version with several workers, because each resolves `url` itself."""
+    """Raises if several workers would each resolve a `url` without a snapshot or version."""
     is_fixed = url.version is not None or "@" in url.volume
     if not is_fixed and get_world_group().world_size > 1:
         raise ConfigInvalid(

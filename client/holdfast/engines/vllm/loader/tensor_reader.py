@@ -22,7 +22,7 @@ READ_AHEAD_BYTES = 256 << 20
 _READERS = 4
 _BATCH_BYTES = 32 << 20
 _CHUNK_BYTES = 1 << 20
-"""Reads are aligned to this chunk size, because whole chunks go straight into the buffer."""
+"""Reads are aligned to this chunk size, because whole chunks are read without a copy."""
 _COPIED_BYTES_MAX = 1 << 20
 """Smaller tensors are copied, so that a model that keeps one does not keep a whole buffer alive."""
 
@@ -92,7 +92,6 @@ class TensorReader:
         self._batch_bytes = min(_BATCH_BYTES, read_ahead_bytes // _READERS)
         self._batches: list[_Batch] = []
         self.nbytes = 0
-        """The size of all wanted tensors."""
         for file in files:
             wanted = [tensor for tensor in model.header(file).tensors if is_wanted(tensor.name)]
             self._batches += _batches(file, wanted, self._batch_bytes)

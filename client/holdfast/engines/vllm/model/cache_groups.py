@@ -54,7 +54,7 @@ class CacheGroup:
     """The names of vLLM's spec or manager classes, for error messages."""
     block_tokens: int
     window: int | None
-    """The tokens in a sliding window (with those retained for a drafter) or an attention chunk."""
+    """The size in tokens of the attention chunk, or of the window plus a drafter's extra."""
     dcp_sharded: bool
     """Whether decode context parallelism spreads a block's tokens over ranks."""
     is_cached: bool

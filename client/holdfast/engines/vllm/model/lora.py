@@ -26,7 +26,7 @@ class _Seen(NamedTuple):
 
     stamp: Stamp
     digest: bytes | None
-    """None once the files have changed, because the engine may then use either version."""
+    """The files' digest, or None once they have changed: the engine may use either version."""
 
 
 class Adapters:

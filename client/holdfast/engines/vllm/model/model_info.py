@@ -125,7 +125,7 @@ def _is_config_beside_weights(vllm_config: Any, loaded: Mapping[str, Any]) -> bo
     if version is not None:
         return folder.name == version  # The loader names its local copy after the version.
     if not folder.exists():
-        # With a download folder, vLLM keeps the configuration in another cache than the weights.
+        # With `download_dir`, vLLM may keep the configuration and the weights in different caches.
         if vllm_config.load_config.download_dir is None:
             return True
         place = _checkpoint(vllm_config.model_config, vllm_config.load_config).place()

@@ -16,7 +16,7 @@ _STEPS_MAX = 64
 
 
 class LatencyEstimator:
-    """Estimates durations from a moving average of seconds per token, kept per power of two."""
+    """Estimates durations from the average seconds per token of earlier work of similar size."""
 
     def __init__(self) -> None:
         self._per_token: dict[int, float] = {}

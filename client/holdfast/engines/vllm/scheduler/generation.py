@@ -9,7 +9,7 @@ from collections.abc import Callable
 from holdfast.engines.vllm.step import Report
 
 NONCE_BYTES = 16
-"""The size of a nonce. It differs from an adapter digest's 32 bytes, so salts are unambiguous."""
+"""The size of a nonce. It differs from an adapter digest's, so the two cannot be confused."""
 _DIGEST_S = 300.0
 
 

@@ -101,7 +101,7 @@ class Record:
     """Whether a step has computed part of the request since its last load began. Until then, a
     worker may still be loading into blocks that the engine counts as computed."""
     stopped: bool = False
-    """Whether saving has stopped, because blocks after a missing one could never be used."""
+    """Whether saving has stopped. It stops at a missing block, as later ones would be useless."""
     stores: bool = True
     """False if the request opted out of storing."""
     hints: Hints = field(default_factory=Hints)

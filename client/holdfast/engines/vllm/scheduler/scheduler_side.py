@@ -121,7 +121,6 @@ class SchedulerSide:
         self._holds.bind(pool)
 
     def arrived(self, request: EngineRequest) -> None:
-        """Starts tracking a new request, and looks up its blocks."""
         record = Record(request, self._clock())
         record.hashes_max = self._hashing.hashes_max(request)
         parameters = getattr(request, "kv_transfer_params", None)
@@ -136,7 +135,7 @@ class SchedulerSide:
         the lookup is pending), and whether the load is asynchronous."""
         if self._keys.delays(self._step + 1):
             return None, False
-        # Record this even for a miss, because another connector may fill the request's blocks.
+        # Note the use even for a miss, since another connector may fill the request's blocks.
         self._keys.used(self._step + 1)
         record = self._records.get(request.request_id)
         if record is None or skips_reading(request):
@@ -327,7 +326,7 @@ class SchedulerSide:
         self._stored.clear()
         self._failed.clear()
         for record in self._records.values():
-            # A running request's new blocks would still depend on KV from the old weights.
+            # Stop saving a running request, whose new blocks depend on KV from the old weights.
             record.stopped = True
             record.lookup = record.offered = None
 
@@ -374,7 +373,7 @@ class SchedulerSide:
             self._warmer.asked(record)
 
     def _ends_at(self, record: Record, computed: int) -> bool:
-        """Returns whether a lookup is pointless, because the next block recently failed to load."""
+        """Returns whether the next block recently failed to load, which makes a lookup useless."""
         for group in self._groups:
             if group.kind == "full":
                 place = computed // group.block_tokens

@@ -49,7 +49,7 @@ class _Saving:
     """For each `Blocks` of the save, one transfer per KV shard that this worker stores."""
 
     def done(self) -> bool:
-        # Poll every transfer without short-circuiting, as polling starts deferred ones and retries.
+        # Poll every transfer, without short-circuiting, because polling is what starts them.
         return all([moving.done() for shards in self.moving for moving in shards])  # noqa: C419
 
     def cancel(self) -> None:
@@ -244,7 +244,7 @@ class WorkerSide:
         return [self._moving(self._memory.load, *each, part) for each in self._handles[part.group]]
 
     def _save(self, part: Blocks) -> list[Moving]:
-        # During an outage, waiting for the space would hold the blocks for nothing.
+        # Do not wait for the space during an outage, which would only keep the blocks held.
         move = partial(self._moving, self._memory.save, waits=not self._connection.breaker.failing)
         return [
             Retried(partial(move, shard, handle), part, handle.save_s)
