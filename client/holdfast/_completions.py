@@ -82,8 +82,9 @@ class Completions:
             run_callback(callback)
 
         try:
-            # In a forked child, `done` raises, so the child never waits for a parent's thread. The
-            # parent does not read `done`, which would run pending transfers on this thread.
+            # In a forked child, reading `done` raises an error before the lock is taken, so the
+            # child never waits for a thread of its parent. The parent skips `done`, because reading
+            # it would run pending transfers on this thread.
             if os.getpid() != self._process and operation.done:
                 run_callback(callback)
                 return
@@ -100,7 +101,8 @@ class Completions:
             run_callback(callback)
 
     def give_way(self, operation: Operation, timeout_s: float) -> None:
-        """Suspends a call that runs on an event loop until `operation` has ended."""
+        """Lets the event loop run other tasks until `operation` has ended or `timeout_s` has
+        passed. Returns at once if the caller does not run on an event loop."""
         if (loop := current_loop()) is None:
             return
         ended = Signal()
@@ -125,8 +127,8 @@ class Completions:
         _settle_all(left)
 
     def free_in_child(self) -> None:
-        """Replaces the lock in a forked child, because a thread of the parent may have held it. The
-        child's calls then reach the native client, which refuses them."""
+        """Replaces the lock in a forked child, where a thread of the parent may have held it. The
+        child's calls then fail in the native client instead of blocking forever."""
         self._lock = RLock()
 
     def _keep_thread(self) -> None:

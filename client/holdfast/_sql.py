@@ -62,12 +62,12 @@ class SqlStats:
     returned_bytes: int = 0
     """Bytes that gateways sent to this client."""
     endpoints: int = 0
-    """The parts in which results came. More than one means that a scan was spread."""
+    """The number of parts in which results came. A distributed scan has more than one."""
     is_truncated: bool = False
     """Whether `max_bytes` has ended a result early."""
     _lock: Lock = field(default_factory=Lock, repr=False, compare=False)
     previous_snapshot_id: int | None = None
-    """If the last statement removed or replaced rows: the table's snapshot before it."""
+    """The table's snapshot id before the last statement, if that removed or replaced rows."""
     undo_statement: str | None = None
     """A statement that restores the table's rows to `previous_snapshot_id`."""
 
@@ -180,7 +180,8 @@ class _Call:
         self._channels: list[grpc.Channel] = []
 
     def add_headers(self, headers: Headers) -> None:
-        """Adds headers that may hold a gateway token, so only listed gateways may get them."""
+        """Adds headers. They may hold a gateway token, so call this only for gateways that the
+        cluster itself lists."""
         self._headers += headers
 
     def run(self, gateways: list[str], sql: str, parameters: Sequence[Any]) -> pa.Table:
@@ -223,7 +224,8 @@ class _Call:
         return channel
 
     def _connect(self, urls: list[str]) -> grpc.Channel:
-        """Finds a gateway before the statement is sent, because a change cannot be sent twice."""
+        """Picks a gateway that responds. This comes before the statement is sent, because a
+        statement that changes data cannot be retried on another gateway."""
         failure = Unavailable("no SQL gateway is running: start one with `holdfast up --serve sql`")
         for url in RANDOM.sample(urls, len(urls)):
             channel = self._open(url)
@@ -255,7 +257,8 @@ class _Call:
     def _start_bound(
         self, channel: grpc.Channel, sql: str, row: pa.RecordBatch
     ) -> pb.FlightInfo | None:
-        """Sends small parameters with the statement. Returns None if it must be prepared."""
+        """Sends the statement and its parameters in one request. Returns None if they are too large
+        or the gateway is too old, and the caller must then use a prepared statement."""
         if row.nbytes > _BOUND_BYTES_MAX:
             return None
         stream = b"".join([row.schema.serialize(), row.serialize()])

@@ -67,13 +67,14 @@ def _azure_cli_settings() -> dict[str, Any]:
             settings[_CONNECTION_STRING[name]] = value
     folder = Path(os.environ.get("AZURE_CONFIG_DIR") or Path.home() / ".azure")
     if shutil.which("az") and (folder / "azureProfile.json").exists():
-        # obstore prefers every other kind of credentials to this one, except a managed identity.
+        # obstore uses the CLI's login only if it finds no other credentials, but it prefers the
+        # login to a managed identity.
         settings["use_azure_cli"] = os.environ.get("AZURE_USE_AZURE_CLI", "true")
     return {name: value for name, value in settings.items() if value}
 
 
 def _client_options(*endpoints: str | None) -> ClientConfig:
-    """Returns the HTTP options. A fixed timeout works because a request moves at most one part."""
+    """Returns the HTTP options. One fixed timeout suffices, as no request is larger than a part."""
     return {
         "allow_http": any(it and it.startswith("http://") for it in endpoints),
         "connect_timeout": timedelta(seconds=10),

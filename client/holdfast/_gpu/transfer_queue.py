@@ -104,7 +104,6 @@ class TransferQueue:
             raise self.stuck()
 
     def stuck(self) -> DeadlineExceeded:
-        """Returns the error for a kernel that does not end."""
         return DeadlineExceeded(
             f"a GPU kernel of a {self._name} has not ended after {KERNEL_S_MAX:g} s, and may still "
             "use the call's memory: check that the GPU works"
@@ -189,7 +188,7 @@ class TransferQueue:
                 self._stall(transfer)
                 continue
             if offset is None:
-                return  # Wait until a whole piece fits, as many small ones would cost more.
+                return  # Wait for room for a whole piece. Smaller pieces would be slower.
             piece = Piece(transfer, count, self._route, offset)
             self._transfers[transfer].append(piece)
             transfer.begun += count
@@ -246,7 +245,7 @@ class TransferQueue:
                 self._runnable.put(piece)
 
     def _stop(self, transfer: Transfer, failure: Failure) -> None:
-        """Gives up every block that is not settled. The worker ends a piece that is running."""
+        """Fails every block that has no status yet. The worker thread ends a running piece."""
         transfer.stopped = transfer.stopped or failure
         transfer.give_up_rest(failure)
         for piece in [it for it in self._transfers.get(transfer, ()) if not it.is_running]:
@@ -270,7 +269,7 @@ class TransferQueue:
         transfer.direct_blocks += piece.direct_blocks
         transfer.staged_blocks += good_blocks - piece.direct_blocks
         if self._stop_at_miss and good_blocks < len(piece.places):
-            # If the piece got no response, the remaining blocks report the same outage.
+            # If no node answered this piece, the remaining blocks fail with the same reason.
             transfer.give_up_rest(piece.unanswered() or NOT_TRIED)
         self._end_if_settled(transfer)
 

@@ -32,7 +32,7 @@ R = TypeVar("R")
 _UINT32_MAX = 2**32 - 1
 _RETAIN_MS_MAX = 3_600_000
 _TOUCHES, _PREFETCHES, _MATCHES = 1, 2, 3
-"""The modes of a lookup in the block protocol, which select its side effect on the data node."""
+"""The lookup modes of the block protocol. Each has another side effect on the data node."""
 
 
 class SpaceCalls:
@@ -47,7 +47,6 @@ class SpaceCalls:
         self._block_bytes = binding.block_bytes
         self._observe = session.observe
         self.get_ms = _milliseconds("get_s", session.timeouts.get_s)
-        """The default deadline of reads, in milliseconds."""
         self._put_ms = _milliseconds("put_s", session.timeouts.put_s)
 
     def match(self, keys: Keys, prefetch: bool, deadline: float | None) -> Call[int]:

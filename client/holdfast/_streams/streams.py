@@ -82,7 +82,7 @@ class Streams:
         table_interval_ms: int | None = None,
         table_hold_ms: int | None = None,
     ) -> TopicInfo:
-        """Creates a topic. Raises AlreadyExists. `TopicInfo` describes the settings after `audit`.
+        """Creates a topic. Raises AlreadyExists. `TopicInfo` explains the other settings.
 
         Args:
             name: 1 to 249 letters, digits, ".", "_" and "-".
@@ -386,5 +386,6 @@ def _commit(
         group=group,
         partition=partition,
         offset=offset % (2 * OFFSET_END),
-        offset_metadata=metadata[: METADATA_BYTES_MAX + 1],  # Overlong text is still refused.
+        # Truncate to one character above the limit, so that the cluster refuses overlong text.
+        offset_metadata=metadata[: METADATA_BYTES_MAX + 1],
     )

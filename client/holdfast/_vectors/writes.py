@@ -19,7 +19,7 @@ _WAITING_MAX = 1024
 _BATCH_BYTES_MAX = 32 << 20
 _GATHER_S_MAX = 0.05
 _COMMIT_WAITS = 4
-"""A running commit is awaited for this many times `wait_s`, as it may wait for other writers."""
+"""A write waits this many times `wait_s` for its commit, which other writers may delay."""
 
 
 @dataclass(eq=False)
@@ -59,13 +59,13 @@ def merged(batch: Sequence[Write]) -> tuple[list[str], pa.Table | None]:
 
 
 class WriteQueue:
-    """A thread-safe queue of writes, whose first caller commits a batch for those behind it."""
+    """A thread-safe queue of writes. The first waiting caller commits a batch for the others."""
 
     def __init__(self, wait_s: float) -> None:
         self._wait_s = wait_s
         self._changed = Condition()
         self._waiting: deque[Write] = deque()
-        """A write stays queued until it is done, so only one commit runs at a time."""
+        """The writes in order. Each stays until it is done, so only one commit runs at a time."""
         self._expected, self._gather_until_s = 0, 0.0
 
     def submit(self, write: Write, commit: Callable[[list[Write]], None]) -> None:
@@ -104,7 +104,8 @@ class WriteQueue:
                 self._waiting.remove(write)
                 raise Busy(f"other writes have occupied the index for {self._wait_s:g} s: retry")
             # Wait briefly for the callers of the last commit, which tend to write again at once.
-            # They would otherwise form two alternating groups. A single caller never waits.
+            # Without the wait, callers split into two groups that commit in turn. A single caller
+            # never waits.
             gather_s = 0 if write.is_alone else self._gather_until_s - time.monotonic()
             self._changed.wait_for(lambda: len(self._waiting) >= self._expected, gather_s)
             return self._take(write)
@@ -130,7 +131,7 @@ class WriteQueue:
         except HoldfastError as failure:
             error = failure
         finally:
-            # A single write may cause a permanent error, such as a full quota. Retry each alone.
+            # One write, such as one over the quota, can fail the whole batch. So retry each alone.
             is_split = error is not None and not error.retryable and len(batch) > 1
             with self._changed:
                 now_s, self._expected = time.monotonic(), len(self._waiting)

@@ -33,11 +33,11 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.streams_pb2 import TopicRecord
 
 _WAIT_S_MAX = 20.0
-"""The longest single long poll. Longer waits take several, to notice a hung metadata node."""
+"""The longest single long poll. Longer waits poll repeatedly, so that a hung node is noticed."""
 _WAITING_READS_MAX = 256
 """The most concurrent long polls, each with its own connection. Further readers poll in batches."""
 OWN_SUBTREE_LEASE: ContextVar[int] = ContextVar("own_lease", default=0)
-"""The id of the caller's subtree lease, which the operations of this context do not recall."""
+"""The id of the caller's subtree lease. Operations that carry it do not recall that lease."""
 
 
 class Namespace(LocalSite):
@@ -50,12 +50,13 @@ class Namespace(LocalSite):
         super().__init__(session)
         self._spaces: dict[int, Space] = {}
         self._fitted_numbers: dict[tuple[int, int], int] = {}
-        """Numbers of fitted spaces, by (number of the space of size class 0, size class)."""
+        """The numbers of the spaces for the non-standard size classes, by (number of the space of
+        size class 0, size class)."""
         self.spares = Spares()
         self.router = Router(self)
         self._waiting_reads = BoundedSemaphore(_WAITING_READS_MAX)
         self.running_calls = Slots(1024)
-        """Limits the asyncio calls running on one loop. It suffices to fill the batches."""
+        """Limits the asyncio calls running on one loop. The limit is enough for full batches."""
         self.large_transfers = Slots(64)
         """Limits the asyncio calls that move much data, to stay within the default `Limits`."""
         self._opening = Slots(4)
@@ -71,7 +72,6 @@ class Namespace(LocalSite):
         return self.router.write_all(_with_caller(operations))
 
     def read_all(self, operations: Sequence[ns.ReadOperation]) -> list[Outcome]:
-        """Returns the result or error of each read."""
         self.session.check_usable()
         return self.router.read_all(_with_caller(operations))
 
@@ -92,11 +92,9 @@ class Namespace(LocalSite):
         return self.slice_leases if home is None else home.slice_leases
 
     def write(self, operation: ns.WriteOperation) -> ns.OperationResult:
-        """Applies one change, or raises its error."""
         return checked(self.write_all([operation])[0])
 
     def read(self, operation: ns.ReadOperation) -> ns.OperationResult:
-        """Returns the result of one read, or raises its error."""
         return checked(self.read_all([operation])[0])
 
     def pages(self, query: ns.ReadOperation) -> Iterator[ns.OperationResult]:
@@ -116,7 +114,8 @@ class Namespace(LocalSite):
             if result.changes or result.more or monotonic() >= end_s:
                 return result
             query.position = result.position
-            with interruptible():  # This sleeps only if the metadata node responded early.
+            # The sleep is positive only if the metadata node responded early.
+            with interruptible():
                 sleep(min(began_s + POLL_S, end_s) - monotonic())
 
     def read_waiting(self, query: ns.ReadOperation, wait_s: float) -> ns.OperationResult:

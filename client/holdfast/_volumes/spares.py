@@ -1,7 +1,7 @@
 """Slices that are allocated ahead, so that a run of small writes takes one round trip each.
 
-The commit of small writes asks for as many spare slices as they have used. The stock therefore
-grows to the number of writes in progress, and garbage collection takes what is left of it.
+Each commit of small writes requests as many spare slices as the writes have used. So the stock
+grows to the number of concurrent writes. Unused spare slices are garbage-collected.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import NamedTuple
 from holdfast_proto import namespace_pb2 as ns
 
 SPARE_BYTES_MAX = 256 << 10
-"""A larger write allocates its own slices, so that it can be refused before its upload."""
+"""The largest write that uses spares. Larger ones allocate, and can be refused before upload."""
 _RUN_S = 0.25
 """A small write requests spare slices only if it follows the previous one within this time."""
 _STOCK_MAX = 1024
@@ -65,7 +65,6 @@ class Spares:
         self._used_at_s = now_s
 
     def add(self, shapes: Sequence[Shape], result: ns.OperationResult, since_s: float) -> None:
-        """Stocks the slices of a `refill`."""
         with self._lock:
             if len(self._stock) > _STOCK_MAX:
                 self._stock.clear()

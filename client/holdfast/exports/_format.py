@@ -47,7 +47,7 @@ class State:
     snapshot: str
     snapshot_id: int
     position: int
-    """A change log position at or after the snapshot, used to detect changes lost in a restore."""
+    """A change log position at or after the snapshot. It reveals if a restore lost changes."""
     time_ms: int
     """When the snapshot was taken."""
     files: int
@@ -64,7 +64,6 @@ class State:
     """The numbers of the other states that are kept, in ascending order."""
 
     def encode(self) -> bytes:
-        """Returns the content of the state's file."""
         values = {"version": VERSION, **asdict(self)}
         return json.dumps(values | {"sha256": _checksum(values)}, indent=1).encode() + b"\n"
 

@@ -37,7 +37,8 @@ _BATCH_BYTES = REQUESTS_MAX * PIECE_BYTES_MAX
 _ITEM_BYTES = 32 << 10
 """The overhead that each entry or piece adds to the size of a batch."""
 _S3_ETAG = re.compile(r"[0-9a-f]{32}(-\d+)?")
-"""The ETags that an import keeps. Others are counters, which the new volume could issue again."""
+"""Matches the S3 ETags, which an import keeps. Other ETags are counters, and are not kept because
+the new volume could issue the same value for other content."""
 
 
 def list_states(url: str, report: Callable[[str], None] = lambda _: None) -> list[State]:
@@ -213,7 +214,7 @@ def _checked(content: bytes | Corrupt) -> bytes:
 
 
 class _Restore:
-    """Writes entries in path order. A file gets its mtime last, which marks it as complete."""
+    """Writes entries in path order. A file's mtime is set last, to mark the file as complete."""
 
     def __init__(self, volume: Volume, linked: set[int], temporary_name: str) -> None:
         self._volume, self._linked, self._temporary_name = volume, linked, temporary_name
@@ -223,7 +224,8 @@ class _Restore:
         """The implicit directory that the next entry must create, or "" if there is none."""
 
     def plan(self, entries: list[Entry], *, is_resumed: bool) -> list[Entry]:
-        """Returns the entries that are left to write, with further names of a file as links."""
+        """Returns the entries that are left to write. A file's second and later names become
+        links."""
         steps = [self._as_link(entry) for entry in entries]
         if not is_resumed:
             return steps
@@ -267,7 +269,7 @@ class _Restore:
     def _write_directory(self, entry: Entry, contents: Iterator[bytes]) -> None:
         if entry.get("implicit") or not entry["path"]:
             return
-        # A temporary file creates the parents as implicit directories, which `mkdir` would not.
+        # Create the parents through a temporary file, because `mkdir` would make them explicit.
         temporaries = [self._empty_parent + self._temporary_name] if self._empty_parent else []
         for path in temporaries:
             self._add(self._operation(_Kind.PUT, path))
@@ -359,7 +361,8 @@ def _apply_settings(volume: Volume, state: State) -> None:
         audit=max(info.audit, settings["audit"], key=strictness),
     )
     properties = settings["properties"] | {UNFINISHED_IMPORT: None}
-    if volume.name != state.volume:  # Like a clone, a volume of another name is private.
+    # As with a clone, a volume that is imported under another name does not get the ACL.
+    if volume.name != state.volume:
         properties.pop(ACL, None)
     # Lifecycle rules are imported disabled, because they could delete the restored files at once.
     rules = [LifecycleRule(**rule | {"disabled": True}) for rule in settings["lifecycle"]]

@@ -121,8 +121,8 @@ class HoldfastFileSystem(AbstractFileSystem):
     def _expand_to_delete(self, path: Any, **options: Any) -> dict[str, bool]:
         """Expands patterns, and maps each path to whether it was named literally.
 
-        It follows only the links that the caller has named. A file behind any other link keeps its
-        path through that link, so a delete does not find it.
+        It resolves only the links in the literal part of a path. A file that a pattern reaches
+        through another link keeps the unresolved path, so the delete cannot remove it.
         """
         given = self._strip_protocol(path if isinstance(path, list) else [path])
         heads = self._resolved(_MAGIC.split(it)[0].rpartition("/")[0] + "/" for it in given)
@@ -168,7 +168,7 @@ class HoldfastFileSystem(AbstractFileSystem):
         return self._call(path, path_info)
 
     def _type(self, path: str) -> str | None:
-        """Returns a path's type, or None if it is missing. Unlike fsspec, raises in an outage."""
+        """Returns a path's type or None. Unlike fsspec's version, it raises in an outage."""
         try:
             return str(self.info(path)["type"])
         except OSError as error:
@@ -291,7 +291,8 @@ class HoldfastFileSystem(AbstractFileSystem):
         _raise_first(self._call_batch(values, put).values())
 
     def get_file(self, rpath: str, lpath: Any, *args: Any, **kwargs: Any) -> None:
-        """Downloads a file. `info` first rejects "..", with which fsspec could write anywhere."""
+        """Downloads a file. It calls `info` first to reject a path with "..", which could make
+        fsspec write outside the target folder."""
         self.info(rpath)
         super().get_file(rpath, lpath, *args, **kwargs)
 
@@ -328,7 +329,7 @@ class HoldfastFileSystem(AbstractFileSystem):
         self.makedirs(path)
 
     def makedirs(self, path: str, exist_ok: bool = False) -> None:
-        """Creates directories, but never a volume: libraries call this even for mistyped URLs."""
+        """Creates directories, but not a volume, so that a mistyped URL does not create one."""
         path = self._strip_protocol(path)
         if exist_ok:
             path = self._resolved([f"{path}/"])[f"{path}/"]

@@ -21,10 +21,11 @@ from holdfast_proto import sites_pb2 as pb
 
 _BYTES_MAX = 256 << 20
 _ENTRY_BYTES = 400
-"""What Python needs for an entry, beyond its content."""
+"""The memory overhead of one cache entry in Python."""
 _REPLY_BYTES_MAX = 4 << 20
 _RECORD_S = 4.0
-"""How long a volume's record is cached. It shows free quota, which no read lease covers."""
+"""How long a volume's record is cached. It needs a time limit because it includes the free quota,
+which can change without a recall of the read lease."""
 _Kind = ns.ReadOperation
 _CACHED_KINDS = (_Kind.STAT, _Kind.OPEN, _Kind.LIST, _Kind.VERSIONS, _Kind.CHANGES, _Kind.RESOLVE)
 _Key = tuple[int, bytes, bytes]
@@ -66,7 +67,8 @@ class ReadCache:
         """Answers a batch of reads, and asks the home for what is not known."""
         operations, scope = list(call.read.operations), _scope(call)
         for operation in operations:
-            if operation.kind == _Kind.OPEN:  # One whole layout serves every range.
+            # Ask for the whole layout, so that one cache entry serves reads of every range.
+            if operation.kind == _Kind.OPEN:
                 operation.ClearField("range")
         keys = [(call.volume, scope, _without_client(each)) for each in operations]
         results = [self._valid(peer, key) for key in keys]
@@ -97,7 +99,6 @@ class ReadCache:
         return answer
 
     def describe(self, peer: Peer, call: pb.SiteCall) -> pb.SiteReply:
-        """Returns the record of a volume or snapshot."""
         name = call.describe.name
         key = (call.volume, b"", f"{call.describe.id} {name}".encode())
         if (data := self._valid(peer, key)) is None:
@@ -164,7 +165,7 @@ class ReadCache:
 
 
 def _scope(call: pb.SiteCall) -> bytes:
-    """Returns the caller's read permissions as a cache key. The volume was checked earlier."""
+    """Returns the caller's read permissions as a cache key. Volume access is checked earlier."""
     actions = [
         a
         for a in (Action.READ, Action.LIST)

@@ -74,7 +74,8 @@ class AuditRetention:
     max_log_bytes: int
     """The size limit of one log (one tenant and category) in the metadata store."""
     max_total_bytes: int
-    """When all logs in the store exceed this size, those above an equal share stop growing."""
+    """Once all logs in the store together exceed this size, each log that takes more than an equal
+    share of it stops growing."""
     max_archive_bytes: int = 0
     """The size limit of one log on the data nodes. 0 stands for a share of the cluster's flash."""
 
@@ -122,7 +123,7 @@ class AuditReport:
     problems: list[str]
     """A message for each changed, missing or added record. It is empty if the logs are intact."""
     warnings: list[str]
-    """Records that were evicted early, and parts of the checkpoint that are too old to check."""
+    """Notices of records that were evicted early, and of checkpoint entries too old to check."""
     checkpoint: str
     """The heads of the logs as JSON. Keep it outside the cluster, for the next verification."""
 

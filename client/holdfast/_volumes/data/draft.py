@@ -29,7 +29,6 @@ class Draft:
         self.size = 0
 
     def write(self, offset: int, data: Any) -> int:
-        """Writes data at an offset, and returns its length."""
         if offset != self._run_end:
             self._end_run()
             self._run_start = self._run_end = offset
@@ -40,13 +39,11 @@ class Draft:
         return nbytes
 
     def truncate(self, size: int) -> None:
-        """Shortens the content, or extends it with zeros."""
         check_size(size)
         self._end_run()
         self._extents, self.size = clip(self._extents, 0, size), size
 
     def read(self, start: int, end: int) -> bytearray:
-        """Returns a range that lies within the content."""
         self._end_run()
         sent, unsent = self._stream.contents()
         data, ranges = bytearray(end - start), []
@@ -85,7 +82,8 @@ class Draft:
 
     def _new_stream(self) -> Stream:
         put = ns.WriteOperation()
-        put.CopyFrom(self._put)  # A stream adds its pieces to the operation.
+        # Copy the operation, because each stream adds its own slices to it.
+        put.CopyFrom(self._put)
         return Stream(self._writer, put)
 
     def _end_run(self) -> None:

@@ -37,7 +37,7 @@ _CALL_CHUNKS_MAX = 512
 _CALLS_IN_FLIGHT = 4
 _LARGE_BYTES = 1 << 20
 _CALL_S_MIN = 10.0
-"""The least deadline of a call. It is long because the calls in flight share the bandwidth."""
+"""The minimum deadline of a call. It is long because the calls in flight share the bandwidth."""
 _BACKOFF = Backoff(0.01, 0.5)
 _DEFINITE_S = 1.5
 """How long a miss or a refusal is retried, in case a new cluster map or ticket arrives."""
@@ -46,7 +46,7 @@ _LOCATE_AFTER_S = 1.0
 _DONE = bytes([Status.HIT, Status.STORED, Status.PRESENT])
 _BUSY = bytes([Status.BUSY])
 _EVICTED = bytes.maketrans(bytes([Status.MISS, Status.CORRUPT]), _BUSY * 2)
-"""Maps misses to BUSY, so that a chunk that the site's cache has just evicted is refetched."""
+"""Maps MISS and CORRUPT to BUSY, so that a chunk evicted from the site's cache is fetched again."""
 _DEFINITE = frozenset([Status.MISS, Status.REFUSED, Status.FULL])
 
 
@@ -66,7 +66,6 @@ class _Call:
     """The numbers of the other spaces that were tried since the last backoff."""
 
     def narrowed(self, positions: Sequence[int]) -> _Call:
-        """Returns a copy of this call with only the chunks at `positions`."""
         keys, indices = [self.keys[at] for at in positions], [self.indices[at] for at in positions]
         return replace(self, keys=keys, indices=indices)
 
@@ -99,9 +98,8 @@ class Transfer:
         timeouts = namespace.session.timeouts
         self._stall_s = timeouts.file_s
         self.definite_s = _DEFINITE_S
-        """For how long a miss or a refusal is retried."""
         self.hints: dict[int, int] = {}
-        """For each size class, the space outside `spaces` in which a get last found chunks."""
+        """By size class, the space outside `spaces` where a get last found moved chunks."""
         self._call_s = min(self._stall_s, max(timeouts.put_s, timeouts.get_s, _CALL_S_MIN))
 
     def add(self, size_class: int, keys: Sequence[bytes], region: Region, offset: int) -> None:
@@ -148,7 +146,8 @@ class Transfer:
                 self._namespace.large_transfers.take_until_end()
         step = min(_CALL_CHUNKS_MAX, _CALL_BYTES // chunk_bytes)
         for first in range(0, len(keys), step):
-            # Calls of different size classes do not wait for each other: small files need many.
+            # The first call of each size class is exempt from the limit, because a batch of small
+            # files needs one call for each of many classes.
             has_class = any(call.size_class == size_class for call in self._calls)
             if has_class and len(self._calls) >= _CALLS_IN_FLIGHT:
                 self._finish_oldest()
@@ -159,7 +158,6 @@ class Transfer:
             self._start(self._calls[-1])
 
     def finish(self) -> None:
-        """Returns once every chunk has been moved."""
         while self._calls:
             self._finish_oldest()
 
@@ -178,7 +176,8 @@ class Transfer:
             call.space.block_bytes, call.indices, offset_bytes=call.offset
         )
         if isinstance(call.region, ArrayRegion):
-            # `Memory` has waited for the caller's stream, and this thread's may be another one.
+            # `Memory` has already waited for the caller's stream. Use the control stream, so that
+            # the call does not wait for this thread's stream, which may be a different one.
             segments = segments.on_stream(call.region.gpu._device.control)
         start = call.space.futures.put if self._is_put else call.space.futures.get
         try:
@@ -203,7 +202,7 @@ class Transfer:
             failed = [index for index, status in enumerate(raw) if status not in _DONE]
             statuses = {Status(raw[index]) for index in failed}
             if Status.REFUSED in statuses and self._namespace.session.watch.has_lapsed():
-                # Refusals after the ticket has lapsed are retried like an outage.
+                # If the ticket has expired, a refusal is temporary, so retry it like an outage.
                 statuses = statuses - {Status.REFUSED} | {Status.UNREACHABLE}
             if len(failed) < len(raw):
                 progressed_at_s, pauses = monotonic(), _BACKOFF.pauses()
@@ -216,7 +215,7 @@ class Transfer:
                     continue
             except HoldfastError:
                 if is_definite and stalled_s > self.definite_s:
-                    raise  # The lookup failed, so do not report the chunks as lost.
+                    raise  # The lookup of their spaces failed, so the chunks may not be lost.
             else:
                 if isinstance(call.space, NotFound) and not call.tried:
                     raise NotFound(call.space.message, **call.space.details)

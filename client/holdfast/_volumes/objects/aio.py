@@ -40,7 +40,8 @@ class ObjectsAio:
     async def get(
         self, key: str, version: str | None = None
     ) -> tuple[PinnedFile[ObjectInfo], bytes | None]:
-        """As `Objects.open`. An object of up to 256 KiB is returned closed, with its content."""
+        """As `Objects.open`, but also returns the content of an object of up to 256 KiB. The
+        returned file is then already closed. For a larger object, the content is None."""
         return await self._join(self._get, (key, version))  # type: ignore[no-any-return]
 
     async def put(self, put: ObjectPut) -> ObjectInfo:
@@ -53,7 +54,7 @@ class ObjectsAio:
 
     def _join(self, many: _Many, item: object) -> asyncio.Future[Any]:
         loop = asyncio.get_running_loop()
-        # A batch runs in its first caller's context, so only calls for one client share it.
+        # A batch runs in its first caller's context, so group the calls by client address.
         group = (loop, many, CLIENT_ADDRESS.get(), CLIENT_HOPS.get())
         if (calls := self._gathering.get(group)) is None or len(calls) == _ITEMS_MAX:
             calls = self._gathering[group] = []

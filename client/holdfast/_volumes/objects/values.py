@@ -26,7 +26,7 @@ class ObjectInfo(NamedTuple):
     size: int
     etag: str
     mtime_ns: int
-    """S3's Last-Modified: when the key got this content, whatever the file's own time says."""
+    """S3's Last-Modified: when the key got this content. It can differ from the file's mtime."""
     version: str
     """The version id, which is "null" unless versioning was enabled at the time of the write."""
     is_latest: bool
@@ -88,7 +88,7 @@ class ObjectPut(NamedTuple):
 
 
 class ObjectDelete(NamedTuple):
-    """What `Objects.delete_many` deletes. A key without any version meets every condition."""
+    """An item for `Objects.delete_many`. The conditions always hold for a key with no versions."""
 
     key: str
     version: str | None = None

@@ -42,7 +42,6 @@ class Deferring:
         self._etag_prefix = secrets.token_hex(6)
 
     def apply(self, operation: _Kind) -> FileStat | None:
-        """Defers a change of names or attributes."""
         nbytes = len(operation.source.encode()) if operation.kind == _SYMLINK else 0
         if not (self._is_possible(operation) and self._user.may_defer(nbytes)):
             return None
@@ -68,7 +67,8 @@ class Deferring:
         return self._update(operation, writes, locks, old, known.etag) if old else None
 
     def _is_possible(self, operation: _Kind) -> bool:
-        """Returns whether a change can be deferred. The cluster may refuse metadata as too big."""
+        """Returns whether a change can be deferred. A change of xattrs, metadata or tags cannot,
+        because the cluster may refuse those as too big."""
         update = operation.attributes
         if update.xattrs or update.removed_xattrs or update.set_metadata or update.set_tags:
             return False
@@ -82,7 +82,8 @@ class Deferring:
         old: bytes,
         old_etag: str | None,
     ) -> PinnedFile[FileStat] | None:
-        if len(writes) == 1 and writes[0].offset is None:  # A small append can then be inline.
+        # Turn a single append into a write at a fixed offset, which can be inline if it is small.
+        if len(writes) == 1 and writes[0].offset is None:
             writes = [writes[0]._replace(offset=len(old))]
         operation = _Kind()
         operation.CopyFrom(original)
@@ -156,7 +157,7 @@ class Deferring:
 
 
 def _set_times(operation: _Kind, chosen: editing.Chosen) -> None:
-    """Fixes a deferred change's times now, or the cluster would use the time of the commit."""
+    """Sets a deferred change's times now. Otherwise the cluster would use the commit time."""
     update = operation.attributes
     if (chosen.inode or operation.kind == _UPDATE) and not update.HasField("mtime_ns"):
         update.mtime_ns = chosen.ctime_ns

@@ -13,7 +13,8 @@ PAUSE_S_MIN = 0.5
 PAUSE_S_MAX = 15.0
 _BACKOFF = Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
 FAILURES_TO_OPEN = 3
-"""Consecutive unanswered calls that open the breaker. One may only mean that one node is down."""
+"""The breaker opens after this many unanswered calls in a row. A single one is not enough, because
+it may only mean that one node is down."""
 
 
 class CircuitBreaker:
@@ -96,7 +97,7 @@ class CircuitBreaker:
             if not certain and self._failures < FAILURES_TO_OPEN:
                 return
             if self._failing and not self._trying:
-                return  # The call began before the outage, so it must not extend the pause.
+                return  # This call began before the breaker opened, so keep the current pause.
             began, self._failing = not self._failing, True
             self._trying = False
             self._trials = 0 if began else self._trials + 1

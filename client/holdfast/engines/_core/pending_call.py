@@ -23,9 +23,7 @@ class Outcome:
     good: npt.NDArray[np.bool_]
     """For each key, whether it was found, loaded or stored."""
     reasons: Mapping[str, int]
-    """The reasons why keys failed, with counts."""
     seconds: float
-    """The duration of the call."""
 
     @property
     def prefix(self) -> int:
@@ -68,7 +66,6 @@ class PendingCall:
 
     @property
     def keys(self) -> int:
-        """The number of keys in the call."""
         return self._keys
 
     def done(self) -> bool:

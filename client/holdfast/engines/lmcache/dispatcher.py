@@ -74,13 +74,11 @@ class Call:
 
     @property
     def nbytes(self) -> int:
-        """The call's payload in bytes."""
         if not self.batch.kind.moves_bytes:
             return 0
         return len(self.indices) * self.shelf.size.object_bytes
 
     def names(self) -> list[ObjectName]:
-        """Returns the valid names of the call's objects."""
         named = [self.batch.names[index] for index in self.indices]
         return [name for name in named if name is not None]
 
@@ -101,8 +99,8 @@ class Call:
         return region, handle.put(keys, segments, self.first_position * size.parts)
 
     def touch(self, places: Sequence[int]) -> None:
-        """Marks the objects that a lookup found as used. LMCache loads only those that are not in
-        its own memory, and it does so at once, so a prefetch would only add reads."""
+        """Marks the objects that a lookup found as used. It does not prefetch them, because LMCache
+        at once loads those that it needs, and prefetching the rest would waste reads."""
         names, parts = self.names(), self.shelf.size.parts
         self.shelf.handle.touch([names[at].part(it, parts) for at in places for it in range(parts)])
 
@@ -153,7 +151,6 @@ class Dispatcher:
             self._refuse_inbox()
 
     def wake(self) -> None:
-        """Makes the thread check the waiting batches again."""
         self._inbox.put(None)
 
     def close(self) -> None:
@@ -309,7 +306,7 @@ class Dispatcher:
         call.batch.good(call.indices[place] for place in places)
         if call.batch.kind is Kind.LOOKUP and places:
             call.touch(places)
-        # A successful delete does not prove that the object was in this space.
+        # A delete also succeeds for a missing object, so it does not reveal the object's size.
         if call.batch.kind is not Kind.DELETE:
             names = call.names()
             for name in {names[place].family: names[place] for place in places}.values():

@@ -62,7 +62,6 @@ class HoldfastPlugin:
         """
         settings = LmcacheSettings.of(params)
         self.counters = Counters()
-        """The totals of blocks, outages and refused objects since the start."""
         self.shapes = ShardShapes()
         """The tensor shapes, which only `HoldfastAdapter` receives; a `native_plugin` gets none."""
         self._settings = settings
@@ -102,7 +101,6 @@ class HoldfastPlugin:
         return self._submit(Kind.SAVE, keys, memoryviews, self._settings.save_deadline_ms)
 
     def submit_batch_exists(self, keys: Sequence[str]) -> int:
-        """Starts looking up which objects are stored."""
         return self._submit(Kind.LOOKUP, keys, (), self._settings.lookup_deadline_ms)
 
     def submit_batch_delete(self, keys: Sequence[str]) -> int:
@@ -187,7 +185,8 @@ class HoldfastPlugin:
     def _refuse(self, batch: Batch, why: str) -> None:
         self.counters.add(f"objects_refused/{why}", len(batch.names))
         with self._lock:
-            self._waiting += len(batch.names)  # `_completed` subtracts it, as for any batch.
+            # Count the batch as waiting, because `_completed` subtracts every batch.
+            self._waiting += len(batch.names)
         batch.failed(why, len(batch.names))
         batch.ended()
 

@@ -16,7 +16,7 @@ from holdfast.errors import HoldfastError
 from holdfast_kvstore.runtime.lru import LruCache
 
 LISTING_AGE_S_MAX = 5.0
-"""The maximum age of the cached list of spaces, from which lookups learn unknown object sizes."""
+"""How long the list of spaces is cached. Lookups find unknown object sizes in its names."""
 SPACES_MAX = 256
 FAMILIES_MAX = 16_384
 _SIZES_OF_A_FAMILY_MAX = 4
@@ -67,7 +67,6 @@ class Spaces:
             return self._shelf(model, object_bytes)
 
     def learn(self, name: ObjectName, object_bytes: int) -> None:
-        """Records that an object of `name`'s family has this size."""
         with self._lock:
             known = self._families.peek(name.family) or ()
             if not known or known[0] != object_bytes:
@@ -76,7 +75,8 @@ class Spaces:
             self._families.put(name.family, known)
 
     def may_hold(self, name: ObjectName) -> list[Shelf] | None:
-        """Returns the spaces that may hold the object, or None until `changed` is called."""
+        """Returns the spaces that may hold the object. While the tenant's spaces are being listed,
+        it returns None, and the caller asks again after `changed` is called."""
         with self._lock:
             sizes = self._families.peek(name.family)
             if sizes is None:

@@ -28,11 +28,9 @@ class Span:
     address: int
     nbytes: int
     owner: Any
-    """The tensor that keeps the memory allocated."""
 
     @property
     def end(self) -> int:
-        """The address after the last byte."""
         return self.address + self.nbytes
 
     @property
@@ -70,7 +68,6 @@ class PageLayout:
 
     @property
     def page_bytes(self) -> int:
-        """Bytes of one page over all its pieces."""
         return sum(piece.nbytes for piece in self.pieces)
 
     @property

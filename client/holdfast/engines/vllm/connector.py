@@ -194,18 +194,15 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         return KVCacheAccess.LEGACY_IPC
 
     def get_kv_connector_stats(self) -> HoldfastStats | None:
-        """Returns the counter increments since the last call."""
         increments = self._counters.take_increments()
         return HoldfastStats(data=increments) if increments else None
 
     @classmethod
     def build_kv_connector_stats(cls, data: dict[str, Any] | None = None) -> HoldfastStats:
-        """Wraps the counters of another process."""
         return HoldfastStats(data=data or {})
 
     @classmethod
     def build_prom_metrics(cls, *arguments: Any) -> HoldfastPromMetrics:
-        """Registers the counters with the engine's metrics endpoint."""
         return HoldfastPromMetrics(*arguments)
 
     def shutdown(self) -> None:
@@ -224,8 +221,8 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         if self._scheduler is None:
             return
         self._scheduler.bind(gpu_block_pool)
-        # An engine that zeroes freed blocks may do so before the workers can cancel their saves. In
-        # such an engine, a reset does not release the blocks that are being saved.
+        # An engine that zeroes freed blocks could do so before the workers have cancelled their
+        # saves. So in such an engine, a reset does not release the blocks that are being saved.
         zeroes = self._kv_cache_config.needs_kv_cache_zeroing
         release = None if zeroes else self._scheduler.release_all
         try:
@@ -234,7 +231,6 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             self._refuse(str(error))
 
     def set_xfer_handshake_metadata_pp_aware(self, metadata: Any) -> None:
-        """Receives the handshakes of all workers."""
         if self._scheduler is None or self._layout is None:
             return
         workers = _ask_workers() if self._nested else list(metadata.values())
@@ -249,7 +245,6 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @_timed
     def on_new_request(self, request: Any) -> None:
-        """Starts looking up the request's blocks."""
         if self._scheduler is not None:
             self._scheduler.arrived(request)
 
@@ -269,13 +264,11 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @_timed
     def update_state_after_alloc(self, request: Any, blocks: Any, num_external_tokens: int) -> None:
-        """Records the destinations of the blocks to load."""
         if self._scheduler is not None and num_external_tokens:
             self._scheduler.allocated(request, blocks.get_block_ids(), num_external_tokens)
 
     @_timed
     def build_connector_meta(self, scheduler_output: Any) -> HoldfastMetadata:
-        """Returns the workers' loads and saves for this step."""
         if self._scheduler is None:
             return HoldfastMetadata(None)
         assert self._kv_cache_manager is not None
@@ -290,7 +283,6 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @_timed
     def update_connector_output(self, connector_output: Any) -> None:
-        """Processes the workers' reports."""
         reported = connector_output.kv_connector_worker_meta
         if self._scheduler is not None:
             self._scheduler.heard(None if reported is None else reported.report)
@@ -320,13 +312,12 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         return self._scheduler is not None and self._scheduler.frees_blocks_soon()
 
     def reset_cache(self) -> bool | None:
-        """Switches to keys from the weights in memory, because a reset may follow an update."""
+        """Stops using the current keys, because a reset may follow an update of the weights."""
         if self._scheduler is not None:
             self._scheduler.reset()
         return True
 
     def take_events(self) -> Iterable[Any]:
-        """Returns the KV events since the last call, if the engine publishes events."""
         if self._scheduler is None:
             return ()
         stored = self._scheduler.take_stored()
@@ -373,8 +364,8 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             self._worker.restore()
 
     def get_handshake_metadata(self) -> HoldfastShards | None:
-        """Returns this worker's KV shards, or None under a MultiConnector. There, NixlConnector
-        needs the only handshake, so the scheduler side queries the workers instead."""
+        """Returns this worker's KV shards, or None under a MultiConnector. That forwards only one
+        handshake, which NixlConnector needs, so the scheduler side queries the workers instead."""
         return None if self._nested else self._shards
 
     @_timed
@@ -406,7 +397,6 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @_timed
     def get_transfer_results(self, finished_req_ids: set[str]) -> KVConnectorTransferResults:
-        """Returns the loads that have completed."""
         if self._worker is None:
             return KVConnectorTransferResults()
         self._received = self._worker.receive(finished_req_ids)
@@ -430,7 +420,6 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @_timed
     def build_connector_worker_meta(self) -> HoldfastWorkerMetadata | None:
-        """Returns this worker's report for the scheduler side."""
         return None if self._worker is None else HoldfastWorkerMetadata(self._worker.report())
 
     def _step(self) -> Step | None:

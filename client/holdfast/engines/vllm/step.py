@@ -24,7 +24,6 @@ class Blocks:
     """The position of the first block in its prefix."""
 
     def part(self, begin: int, end: int) -> Blocks:
-        """Returns the blocks from index `begin` up to `end`."""
         keys, ids = self.keys[begin:end], self.ids[begin:end]
         return Blocks(self.group, keys, ids, self.first_position + begin)
 
@@ -98,7 +97,6 @@ class Saved:
     """Whether the save was dropped because its bytes may be wrong."""
 
     def join(self, other: Saved) -> None:
-        """Merges other workers' outcome of the same save into this one."""
         self.workers += other.workers
         self.kept = tuple(map(min, self.kept, other.kept))
         self.poisoned = self.poisoned or other.poisoned
@@ -125,10 +123,9 @@ class Report:
     """For each worker that was asked, the step that asked and the digest of its weights (None if
     they could not be read)."""
     changed_adapters: set[str] = field(default_factory=set)
-    """Paths whose files are not the adapter that a worker loaded."""
+    """The paths of adapters whose files differ from what a worker has loaded."""
 
     def join(self, other: Report) -> None:
-        """Adds the report of other workers."""
         self.step = max(self.step, other.step)
         for number, saved in other.saved.items():
             if number in self.saved:

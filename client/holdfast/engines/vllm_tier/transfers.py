@@ -27,7 +27,6 @@ class Piece:
 
     keys: list[bytes]
     rows: npt.NDArray[np.int64]
-    """The row index of each key."""
     first_position: int = 0
     """The position of the first block in its prefix. The others follow it."""
 
@@ -38,7 +37,6 @@ class JobEnd:
 
     job: int
     good: tuple[bytes, ...]
-    """Keys whose blocks were stored or loaded."""
     bad: tuple[bytes, ...]
     seconds: float
     """The time from the job's submission until its end was noticed."""
@@ -119,7 +117,6 @@ class Transfers:
 
     @property
     def idle(self) -> bool:
-        """Whether no job is running or waiting."""
         return not self._jobs
 
     def add(self, number: int, pieces: Sequence[Piece], left_out: Sequence[bytes] = ()) -> None:

@@ -90,7 +90,7 @@ class DeviceMemory:
         """Registers the storages with the `Gpu`. NICs pin them at first use or `preregister`."""
         if self._planes:
             return
-        # A block above the size limit is always moved in smaller parts, so ignore its size.
+        # Leave out blocks above the size limit, because they are always moved in smaller parts.
         sizes = map(self.block_bytes, self._pages)
         largest = max((it for it in sizes if it <= LIMITS.block_bytes_max), default=1)
         self.regions = [self._gpu.register(storage, largest) for storage in self._storages]
@@ -134,7 +134,8 @@ class DeviceMove:
         if direct_blocks and self._uncounted.acquire(blocking=False):
             self._counters.add(f"{self._what}_blocks_direct", direct_blocks)
         waited_s = max((report.stream_wait_s for report in reports), default=0.0)
-        # Exclude the wait for the engine's earlier work, which recomputing would also incur.
+        # Do not count the wait for the engine's earlier GPU work as load time, because recomputing
+        # the blocks would have to wait for it too.
         return replace(outcome, seconds=max(0.0, outcome.seconds - waited_s))
 
 

@@ -22,9 +22,9 @@ READ_AHEAD_BYTES = 256 << 20
 _READERS = 4
 _BATCH_BYTES = 32 << 20
 _CHUNK_BYTES = 1 << 20
-"""Reads are aligned to this chunk size, because whole chunks go straight into the buffer."""
+"""Reads are aligned to this chunk size, because whole chunks are read without a copy."""
 _COPIED_BYTES_MAX = 1 << 20
-"""Smaller tensors are copied, so that a model that keeps one does not keep its batch's buffer."""
+"""Smaller tensors are copied, so that a model that keeps one does not keep a whole buffer alive."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,8 @@ class _BufferPool:
         else:
             # Pages that are never touched take no memory.
             buffer = np.empty(max(nbytes, self._bytes_min), np.uint8)
-        # Through a memoryview, so that numpy makes this array the base of its slices.
+        # Go through a memoryview, so that NumPy makes `array`, not `buffer`, the base of its
+        # slices. The finalizer then runs only when all slices are gone.
         array = np.frombuffer(buffer.data[:nbytes], np.uint8)
         weakref.finalize(array, self._free.append, buffer)
         return array
@@ -91,7 +92,6 @@ class TensorReader:
         self._batch_bytes = min(_BATCH_BYTES, read_ahead_bytes // _READERS)
         self._batches: list[_Batch] = []
         self.nbytes = 0
-        """The size of all wanted tensors."""
         for file in files:
             wanted = [tensor for tensor in model.header(file).tensors if is_wanted(tensor.name)]
             self._batches += _batches(file, wanted, self._batch_bytes)

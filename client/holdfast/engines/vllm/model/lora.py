@@ -14,7 +14,8 @@ from holdfast_kvstore.runtime.lru import LruCache
 
 _REQUESTS_MAX = 4_096
 _PATHS_MAX = 4_096
-"""The most adapter paths remembered. Engines keep fewer, so they too reread a forgotten one."""
+"""The most adapter paths to remember. Forgetting one is safe: an engine keeps fewer adapters, so it
+will also read that adapter's files again."""
 
 Stamp = tuple[tuple[str, int, int, int], ...]
 """The name, size, inode and ctime of each file."""
@@ -25,7 +26,7 @@ class _Seen(NamedTuple):
 
     stamp: Stamp
     digest: bytes | None
-    """None once the files have changed, because the engine may then use either version."""
+    """The files' digest, or None once they have changed: the engine may use either version."""
 
 
 class Adapters:
@@ -69,7 +70,6 @@ class Adapters:
         )
 
     def forget(self, request: str) -> None:
-        """Drops the digest of a request that has ended."""
         asked = self._asked.pop(request)
         if asked is not None:
             asked.cancel()

@@ -22,7 +22,6 @@ class BoundaryState(NamedTuple):
 
     group: int
     block: int
-    """The number of the engine's block that holds the state."""
     tokens: int
     """The length of the prefix."""
 
@@ -96,14 +95,13 @@ class Record:
     loading: int = 0
     """The number of tokens being loaded, or 0 once a worker has reported the load."""
     load_failed: bool = False
-    """Whether a load of this request has failed."""
     loads: bool = True
     """Whether cache hits may still be offered to the engine for this request."""
     scheduled: bool = False
     """Whether a step has computed part of the request since its last load began. Until then, a
     worker may still be loading into blocks that the engine counts as computed."""
     stopped: bool = False
-    """Whether saving has stopped, because blocks after a missing one could never be used."""
+    """Whether saving has stopped. It stops at a missing block, as later ones would be useless."""
     stores: bool = True
     """False if the request opted out of storing."""
     hints: Hints = field(default_factory=Hints)

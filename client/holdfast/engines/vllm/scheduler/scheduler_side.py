@@ -37,8 +37,8 @@ BlockTable = Sequence[Sequence[int]]
 _LOOKUP_S = 5.0
 """A lookup result that is older than this is refreshed before it is used."""
 _QUEUEING_S = 0.002
-"""How long `may_load` waits for a lookup. vLLM asks only once for each new request, and a wrong yes
-delays the loads of later requests."""
+"""How long `may_load` waits for a lookup. It waits because vLLM asks only once per request, and
+answering True for a request without hits delays the loads of later requests."""
 _FAILED_S = 30.0
 _FAILED_MAX = 65_536
 _STORED_S = 300.0
@@ -71,9 +71,9 @@ class SchedulerSide:
         # Synchronous loads are unsafe with several workers. If one worker's load failed, the others
         # would still store KV that was computed from its bad blocks.
         self._asynchronous = settings.load == "async" or not is_plain(groups) or workers > 1
-        # A step needs at least one token to compute, so a hit may have to leave out the last one.
-        # After an asynchronous load, vLLM drops that token itself, but only after allocating blocks
-        # for the next token. Only with full attention are those all the blocks that it needs.
+        # A step must compute at least one token, so a hit may have to leave out the last token.
+        # After an asynchronous load, vLLM leaves it out itself, but it has by then allocated blocks
+        # for the token after it. Those blocks suffice only if all groups have full attention.
         self._last_token_is_left = not self._asynchronous or any(
             group.kind != "full" for group in groups
         )
@@ -121,7 +121,6 @@ class SchedulerSide:
         self._holds.bind(pool)
 
     def arrived(self, request: EngineRequest) -> None:
-        """Starts tracking a new request, and looks up its blocks."""
         record = Record(request, self._clock())
         record.hashes_max = self._hashing.hashes_max(request)
         parameters = getattr(request, "kv_transfer_params", None)
@@ -136,14 +135,14 @@ class SchedulerSide:
         the lookup is pending), and whether the load is asynchronous."""
         if self._keys.delays(self._step + 1):
             return None, False
-        # Record this even for a miss, because another connector may fill the request's blocks.
+        # Note the use even for a miss, since another connector may fill the request's blocks.
         self._keys.used(self._step + 1)
         record = self._records.get(request.request_id)
         if record is None or skips_reading(request):
             return 0, False
         if record.load_failed and record.offered is not None:
-            # The engine had no room for the last offer. vLLM counts the blocks of the failed load
-            # against the next one, so a long prompt would wait forever.
+            # After a failed load, the engine had no room for the next offer. Stop offering: vLLM
+            # still counts the failed load's blocks as used, so a long prompt would wait forever.
             record.loads = False
         record.offered = None
         if not record.loads:
@@ -281,7 +280,6 @@ class SchedulerSide:
         self._sessions.advance()
 
     def take_stored(self) -> list[tuple[EngineRequest, Blocks]]:
-        """Returns the blocks that were stored since the last call, with their requests."""
         stored = list(self._newly_stored)
         self._newly_stored.clear()
         return stored
@@ -307,12 +305,10 @@ class SchedulerSide:
         self._sessions.advance()
 
     def close(self) -> None:
-        """Stops the background threads."""
         self._adapters.close()
         self._sessions.close()
 
     def emptied(self) -> None:
-        """Records that the engine has emptied its own prefix cache."""
         self._keys.emptied()
 
     def reset(self) -> None:
@@ -330,13 +326,14 @@ class SchedulerSide:
         self._stored.clear()
         self._failed.clear()
         for record in self._records.values():
-            # A running request's new blocks would still depend on KV from the old weights.
+            # Stop saving a running request, whose new blocks depend on KV from the old weights.
             record.stopped = True
             record.lookup = record.offered = None
 
     def _poisoned(self) -> None:
         """Starts a new epoch after a forward pass ran on blocks that failed to load. Unsent saves
-        may hold its results, so they are dropped; workers would trust them in the new epoch."""
+        are dropped, because they may hold its bad output and workers would store them in the new
+        epoch."""
         self._epoch += 1
         if dropped := self._holds.drop_unsent():
             self._counters.add("save_blocks_dropped/after_failed_load", dropped)
@@ -376,7 +373,7 @@ class SchedulerSide:
             self._warmer.asked(record)
 
     def _ends_at(self, record: Record, computed: int) -> bool:
-        """Returns whether a lookup is pointless, because the next block recently failed to load."""
+        """Returns whether the next block recently failed to load, which makes a lookup useless."""
         for group in self._groups:
             if group.kind == "full":
                 place = computed // group.block_tokens

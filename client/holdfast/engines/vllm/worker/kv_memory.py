@@ -46,7 +46,6 @@ class KvMemory(Protocol):
     """The memory of the KV cache. `HostMemory` and `DeviceMemory` implement it."""
 
     regions: list[Region]
-    """The registered regions that its transfers use."""
     gpu: int | None
     """The number of the GPU that holds the cache, or None for host memory."""
 
@@ -86,7 +85,6 @@ class Page:
 
     @property
     def nbytes(self) -> int:
-        """The page's size for one block."""
         return self.runs * self.run_bytes
 
 
@@ -249,7 +247,6 @@ class Pieces:
             return all_started and len(self._over) == len(self._started)
 
     def outcome(self) -> Outcome:
-        """Waits for all calls, and returns their combined outcome."""
         place = 0
         while True:
             with self._lock:

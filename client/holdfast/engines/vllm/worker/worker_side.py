@@ -49,7 +49,7 @@ class _Saving:
     """For each `Blocks` of the save, one transfer per KV shard that this worker stores."""
 
     def done(self) -> bool:
-        # Poll every transfer without short-circuiting, as polling starts deferred ones and retries.
+        # Poll every transfer, without short-circuiting, because polling is what starts them.
         return all([moving.done() for shards in self.moving for moving in shards])  # noqa: C419
 
     def cancel(self) -> None:
@@ -69,7 +69,6 @@ class WorkerSide:
     ) -> None:
         """`shards` are this worker's KV shards of all groups."""
         self.adapters = LoadedAdapters()
-        """The digests of the LoRA adapters that the engine has loaded."""
         self.pins: AdapterPins | None = None
         """Keeps LoRA adapters in memory for loaded requests. None if the engine serves none."""
         self.digest_weights: Callable[[], bytes] | None = None
@@ -158,7 +157,6 @@ class WorkerSide:
         return received
 
     def report(self) -> Report:
-        """Returns the events since the last report, for the scheduler side."""
         for saving in list(self._saving):
             if saving.done():
                 self._saving.remove(saving)
@@ -176,7 +174,6 @@ class WorkerSide:
         self._memory.unregister()
 
     def restore(self) -> None:
-        """Registers the KV cache again after the engine has woken."""
         if self._is_asleep:
             self._memory.restore()
             self._connection.will_use(self._memory.regions)
@@ -247,7 +244,7 @@ class WorkerSide:
         return [self._moving(self._memory.load, *each, part) for each in self._handles[part.group]]
 
     def _save(self, part: Blocks) -> list[Moving]:
-        # During an outage, waiting for the space would hold the blocks for nothing.
+        # Do not wait for the space during an outage, which would only keep the blocks held.
         move = partial(self._moving, self._memory.save, waits=not self._connection.breaker.failing)
         return [
             Retried(partial(move, shard, handle), part, handle.save_s)
@@ -273,7 +270,8 @@ class WorkerSide:
         return Deferred(handle, start, self._connection.settings.lookup_deadline_ms / 1000)
 
     def _end_load(self, loading: _Loading, epoch: int | None) -> None:
-        """Reports a load's outcome. `epoch` is its step's for a synchronous load, or else None."""
+        """Reports a load's outcome. `epoch` is the step's epoch, or None for an asynchronous
+        load."""
         lost: list[tuple[int, bytes]] = []
         invalid: set[int] = set()
         seconds = 0.0
