@@ -31,7 +31,7 @@ def _print_error(message: str) -> None:
 def main() -> None:
     """Runs the command that `sys.argv` names and exits with its status."""
     if isinstance(sys.stdout, io.TextIOWrapper):
-        # Under an ASCII locale a non-ASCII host name is escaped instead of ending the command.
+        # Escape what an ASCII locale cannot encode, such as a host name, instead of failing.
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
         _root_command()(prog_name="holdfast")

@@ -18,7 +18,8 @@ from holdfast_kvstore.runtime.progress import START_S_MAX
 
 LOCK_FILE = "up.lock"
 _START_DEADLINE_S = 2 * START_S_MAX
-"""Longer than the deadlines of the startup steps, so that their more specific errors come first."""
+"""The parent's wait for the cluster to start. It is longer than the deadlines of the startup steps,
+so that the user sees their more specific errors first."""
 _FLOCK = struct.Struct("hhqqi4x")
 """Linux's `struct flock`: type, whence, start, length and process id."""
 
@@ -65,9 +66,10 @@ def _wait_until_ready(child: int, readable: int) -> int:
 
 
 def hold_lock(directory: Path) -> int:
-    """Marks this process as the directory's `holdfast up` until it closes the returned descriptor.
+    """Locks the directory's lock file, and returns the descriptor that holds the lock.
 
-    Unlike a file with a process id, a lock cannot outlive its process and point at another one.
+    The lock tells other commands which process runs `holdfast up` there. A PID file could outlive
+    its process and then name an unrelated one, but a lock cannot.
     """
     descriptor = os.open(directory / LOCK_FILE, os.O_RDWR | os.O_CREAT, 0o600)
     fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -78,7 +80,8 @@ class UpProcess:
     """The `holdfast up` of a directory, as another process sees it. Close it after use."""
 
     def __init__(self, directory: Path) -> None:
-        # The file stays open, because a temporary directory is deleted before the process exits.
+        # Keep the lock file open. A temporary cluster deletes its directory before its process
+        # exits, and the file could then no longer be opened by name.
         self._descriptor: int | None = None
         with contextlib.suppress(FileNotFoundError):
             self._descriptor = os.open(directory / LOCK_FILE, os.O_RDONLY)

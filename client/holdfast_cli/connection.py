@@ -78,7 +78,8 @@ class ConnectionOptions:
 
     @property
     def acts_as_operator(self) -> bool:
-        """Whether the cluster secret has to stand in for the tenant's missing API key."""
+        """Whether the command must use the cluster secret, because the tenant has no key or
+        role."""
         has_key = bool(self.key) and self.key_tenant in ("", self.tenant)
         return bool(self.secret) and not has_key and not self.identity()
 
@@ -125,7 +126,7 @@ class ConnectionOptions:
             self.required("tenant")
         # Only a reference is accepted, because other users can see a command line.
         key = None if identity else load_api_key(self.required("key"))
-        # An access key identifies its tenant, which need not be that of the context file.
+        # An access key identifies its own tenant, so the context file's tenant is ignored for it.
         needs_tenant = self.is_tenant_given or (key is not None and not split_token(key))
         opened = connect(
             address,
@@ -145,7 +146,7 @@ class ConnectionOptions:
 
     @contextmanager
     def _explaining_errors(self) -> Iterator[None]:
-        """Names the option or file to correct when the cluster cannot be reached."""
+        """Rewrites connection errors in the block, so that they name the setting to correct."""
         try:
             yield
         except Unavailable as error:

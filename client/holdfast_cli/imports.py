@@ -14,8 +14,9 @@ _THREADS = "OPENBLAS_NUM_THREADS"
 def importing() -> Iterator[None]:
     """Speeds up the block's imports: it pauses garbage collection, and gives numpy one thread.
 
-    Modules are never garbage. numpy would start a spinning thread on each core, although no command
-    multiplies matrices. The variable is restored afterwards, so workers do not inherit it.
+    Collections during imports are wasted, because modules stay alive. By default, numpy starts a
+    spinning thread on each core, although no command multiplies matrices. OPENBLAS_NUM_THREADS is
+    restored afterwards, so that worker processes do not inherit the limit.
     """
     is_chosen = _THREADS in os.environ
     os.environ.setdefault(_THREADS, "1")

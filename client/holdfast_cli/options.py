@@ -18,9 +18,9 @@ CONNECTION_PANEL = "Connection options (before or after the command)"
 
 
 class GroupWithGlobalOptions(TyperGroup):
-    """Lets the connection options stand before or after the name of a command.
+    """The top-level command group. It accepts connection options before or after the command.
 
-    The outermost group. A command's own option wins over a global one of the same name.
+    If a command has its own option with the name of a global one, its own option is used.
     """
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:

@@ -1,9 +1,10 @@
 """The counts behind a tenant's hit rate curve, which data nodes send and the leader adds up.
 
-The counts of a tenant or a space are one vector. Its layout is part of the protocol:
+The counts of a tenant are one vector. Those of a space are only its first four values. The layout
+is part of the protocol:
 
-    0 to 3      blocks read, blocks stored, bytes served, bytes read from flash; a space ends here
-    4 to 6      references, their estimate from the sample, and those that were sampled
+    0 to 3      blocks read, blocks stored, bytes served, bytes read from flash
+    4 to 6      block references: all, their number as estimated from the sample, and those sampled
     7 + i       blocks that were evicted up to 2**i seconds after their last use, for i < 32
     39 + i      references with a reuse distance of up to 2**(20 + i / 8) bytes, for i < 320
 """
@@ -43,21 +44,21 @@ class RecentCounts:
 
     def __init__(self) -> None:
         self._sums: dict[Owner, tuple[float, Counts]] = {}
-        """The time of each owner's last addition, and its sum at that time."""
+        """For each tenant or space: the time of its last addition, and its sum at that time."""
         self._swept_s = -math.inf
 
     def __iter__(self) -> Iterator[Owner]:
-        """Yields the owners in the order in which they were first added."""
+        """Yields the tenants and spaces in the order in which they were first added."""
         return iter(list(self._sums))
 
     def get(self, owner: Owner, now_s: float) -> Counts:
-        """Returns an owner's sum, which is zero for an unknown one."""
+        """Returns the sum of a tenant or space, which is zero for an unknown one."""
         if (found := self._sums.get(owner)) is None:
             return no_counts(owner)
         return found[1] * math.exp((found[0] - now_s) / WINDOW_S)
 
     def add(self, owner: Owner, counts: Counts, now_s: float) -> None:
-        """Adds to an owner's sum. Owners that have been idle for a day are forgotten."""
+        """Adds to the sum of a tenant or space. Sums that have been idle for a day are dropped."""
         self._sums[owner] = now_s, self.get(owner, now_s) + counts
         if now_s - self._swept_s > WINDOW_S:
             self._swept_s = now_s

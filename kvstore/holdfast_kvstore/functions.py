@@ -1,4 +1,4 @@
-"""How clients, workers and the leader's metrics recognize a function, and count its lost events."""
+"""Topic properties that identify a function, and the count of the events that it has lost."""
 
 from __future__ import annotations
 
@@ -7,12 +7,13 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 FUNCTION_PROPERTY = "holdfast.function"
-"""Marks the topic of a function's events, and holds the function's name."""
+"""The property that marks a topic as holding a function's events. Its value is the function
+name."""
 SOURCE_PROPERTY = "holdfast.function.topic"
 """The property that names the source topic, if the function also reads one."""
 BASELINE_PROPERTY = "holdfast.function.baseline"
-"""The property that repeats the source topic's name once the function has an offset in each of its
-partitions. A partition without an offset is then new, so every record that it dropped is lost."""
+"""Set to the source topic's name once the function has committed an offset in every partition. A
+partition without an offset must then be newer, so all records dropped from it count as lost."""
 _METADATA = re.compile(r"lost=([0-9]{1,18})\0?")
 """The metadata of a committed offset. confluent-kafka appends its C string's terminating NUL."""
 
@@ -47,7 +48,7 @@ def first_progress(properties: Mapping[str, str], start_offset: int) -> Progress
 
 
 def used_offsets(start: int, end: int, restore_gaps: Sequence[int]) -> int:
-    """Returns how many offsets from `start` to before `end` were given to records."""
+    """Counts the offsets from `start` up to `end`, without those that a restore skipped."""
     gaps = zip(restore_gaps[::2], restore_gaps[1::2], strict=True)
     skipped = sum(max(0, min(end, gap_end) - max(start, gap_start)) for gap_start, gap_end in gaps)
     return max(0, end - start) - skipped

@@ -10,7 +10,8 @@ from holdfast_cli.output.nodes import maintenance_lines
 
 _SUBJECT = "durable capacity"
 _NEARLY_ALL_CONNECTIONS = 0.75
-"""A node refuses a single tenant's connections at 82 % of its limit at the earliest."""
+"""The share of its connection limit at which a node is reported. It is below 82 %, the lowest share
+at which a node starts to refuse a single tenant's connections."""
 _RAISE_CONNECTIONS = (
     "raise the node's limit of open files (LimitNOFILE=), from which the default follows, or set a "
     "higher serving.connections_max; or lower the clients' connections_per_node"

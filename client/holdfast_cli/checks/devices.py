@@ -89,7 +89,7 @@ def check_fuse() -> list[Finding]:
 def check_gpu(root: Path = Path("/"), rdma_device: str = "") -> list[Finding]:
     """Reports each GPU's RDMA ports and tests GPUDirect, if NVIDIA's driver is loaded.
 
-    `root` is the directory that contains `dev`, and `rdma_device` is the argument of `connect`.
+    `root` is the directory that contains `dev`. `rdma_device` means the same as in `connect`.
     """
     if not (root / "dev/nvidiactl").exists():
         return []

@@ -45,7 +45,6 @@ class Service:
 
     @property
     def address(self) -> str:
-        """The `host:port` at which others reach the daemon."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property

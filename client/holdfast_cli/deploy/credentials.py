@@ -46,7 +46,6 @@ class Credentials:
         self._signing_secret = Secret(first)
         self._key = self._parse_key("ca.key", folder.kept("ca.key", _new_key))
         self.ca_pem = as_utf8(folder.kept("ca.pem", self._new_authority))
-        """The CA's certificate."""
         self._authority = self._parse_certificate("ca.pem", self.ca_pem)
         if self._authority.public_key() != self._key.public_key():
             raise ConfigInvalid(f"{path.with_name('ca.key')} is not the key of ca.pem beside it")
@@ -55,7 +54,6 @@ class Credentials:
             raise ConfigInvalid(f"{path.with_name('ca.pem')} expired on {self.ca_expiry:%Y-%m-%d}")
 
     def metrics_token(self) -> bytes:
-        """Returns the contents of the file with the bearer token for Prometheus."""
         return self._folder.kept("metrics.token", _new_secret)
 
     def encryption_key(self, role: str) -> bytes:
@@ -63,8 +61,8 @@ class Credentials:
         return self._folder.kept(f"{role}-encryption.key", _new_secret)
 
     def gateway_token(self, name: str) -> bytes:
-        """Returns the gateway token called `name`. It is renewed as a certificate is, and also
-        when the cluster secret has been rotated."""
+        """Returns the gateway token called `name`. A new one is issued with `renew`, when the old
+        one is close to expiry, or when the cluster secret has been rotated."""
         file, now_s = f"tokens/{name}.token", int(self._now.timestamp())
         kept = self._folder.read(file)
         if kept is not None and not self._renew:

@@ -26,7 +26,8 @@ from holdfast_kvstore.settings.units import parse_size
 def with_a_node_for_each_drive(services: Sequence[Service], folder: OutputFolder) -> list[Service]:
     """Returns the services with one data node for each drive of a host. Raises ConfigInvalid.
 
-    A drive's number determines its node's identity and ports, so the folder keeps it permanently.
+    Each drive gets a number, which determines its node's identity and ports. The numbers must never
+    change, so they are saved in the output folder.
     """
     result: list[Service] = []
     known: dict[str, dict[str, int]] = folder.state.setdefault("drives", {})
@@ -59,7 +60,8 @@ def _keep_single_drive(node: Service, numbers: dict[str, int]) -> None:
 
 
 def _present_drive(host: str, folder: OutputFolder) -> dict[str, int]:
-    """Returns {drive: 0} for a host set up by 0.2.0, whose drive is only in its datanode.toml."""
+    """Returns {drive: 0} for a host that release 0.2.0 set up, and otherwise {}. That release saved
+    no drive numbers, so the drive is read from the host's datanode.toml."""
     name = f"hosts/{folder_name(host)}/{DATANODE}.toml"
     if not (folder.path / name).exists():
         if name in folder.state.get("written", {}):
@@ -160,7 +162,7 @@ def _port(first: int, number: int) -> int:
 
 
 def _check_ports(services: Sequence[Service], hosts: Container[str]) -> None:
-    """Checks that no two daemons of a host with drives use one port, also for their metrics."""
+    """Checks that no two daemons on one of `hosts` use the same port. Metrics ports count too."""
     users: dict[tuple[str, str], Service] = {}
     for service in (it for it in services if it.host in hosts):
         metrics = (setting(service.settings, it) for it in ("metrics.listen", "metrics_listen"))

@@ -37,7 +37,6 @@ class ScheduledExport:
 
     @property
     def timer(self) -> str:
-        """The name of the systemd timer unit to enable."""
         return f"holdfast-export@{self.name}.timer"
 
     @property

@@ -48,11 +48,9 @@ class OutputFolder:
         return content
 
     def read(self, name: str) -> bytes | None:
-        """Returns a private file, or None if it does not exist."""
         return self._private.get(name) or _read(self.path / PRIVATE / name)
 
     def store(self, name: str, content: bytes) -> None:
-        """Creates or replaces a private file."""
         self._private[name] = content
 
     def commit(self, derived: Mapping[str, bytes]) -> list[str]:
@@ -75,7 +73,8 @@ class OutputFolder:
             changed.append(name)
         for name, content in self._private.items():
             write_private_file(self.path / PRIVATE / name, content)
-        # If this run is interrupted, the next one must recognize both versions of each file.
+        # Save each file's old and new digest first. If this run is interrupted, the next one then
+        # accepts either version, and does not mistake it for an edit by hand.
         digests = {name: [_digest(content)] for name, content in derived.items()}
         self._save({n: written.get(n, []) + digests.get(n, []) for n in {*written, *digests}})
         for name in changed:

@@ -59,7 +59,8 @@ class HostFolders:
         metanodes = [service for service in services if service.role == METANODE]
         self._members = [node.address for node in metanodes]
         self._membership = membership_settings(metanodes, folder.state)
-        # Keep the first value, which only bootstrap uses, so that a new node changes no other host.
+        # `planned_nodes` keeps its value from the first run. Only bootstrap uses it, and an update
+        # would change the files of the metadata hosts whenever a data node is added.
         datanodes = sum(service.role == DATANODE for service in services)
         self._planned_nodes: int = folder.state.setdefault("planned_nodes", max(4, datanodes))
 
@@ -185,7 +186,8 @@ def _storage_drop_in(settings: Settings) -> bytes:
 
 
 def _secret_drop_in(template: str) -> bytes:
-    """Returns a systemd drop-in that resets InaccessiblePaths=, and omits the cluster secret."""
+    """Returns a systemd drop-in that lets a service read the cluster secret. It repeats the
+    template's InaccessiblePaths= without the secret's path."""
     hidden = [line for line in template.splitlines() if line.startswith("InaccessiblePaths=")]
     lines = ["[Service]", "InaccessiblePaths=", *hidden, ""]
     return (HEADER + "\n".join(lines).replace(f"-{_ETC}/secret ", "")).encode()

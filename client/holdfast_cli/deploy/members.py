@@ -30,7 +30,8 @@ def membership_settings(nodes: Sequence[Service], state: dict[str, Any]) -> dict
         if known[str(number)]["initial"]
     ]
     added = [node.address for node in nodes if not known[str(ids[node.host])]["initial"]]
-    # An initial member that lost its disk must also ask the members that were added later.
+    # The initial members also get the addresses of the members that were added later. One that has
+    # lost its disk must ask those too whether the cluster exists already.
     later = {"join": added} if added else {}
     settings = {}
     for node in nodes:
@@ -42,7 +43,7 @@ def membership_settings(nodes: Sequence[Service], state: dict[str, Any]) -> dict
 
 
 def _assign_ids(nodes: Sequence[Service], known: dict[str, dict[str, Any]]) -> dict[str, int]:
-    # If a host has had several ids, the listed one wins, or else the highest.
+    # If a host has had several ids, use the one from the last run, or else the highest.
     by_age = sorted(known.items(), key=lambda item: (item[1]["listed"], int(item[0])))
     former = {member["host"]: int(number) for number, member in by_age}
     ids: dict[str, int] = {}

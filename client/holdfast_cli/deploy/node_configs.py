@@ -70,7 +70,8 @@ def datanode_settings(node: Service, members: Sequence[str]) -> Settings:
         "tls": {"certificate": "datanode.pem", "key": "datanode.key"},
     }
     settings = merged(generated, _own_settings(node))
-    # Give a flash device a dummy size, because this machine cannot see that the path is a device.
+    # Validate with a dummy size for a flash device. The device exists only on the node's host, so
+    # here its path would be taken for a file, which needs a size.
     _check(
         merged({"flash": {"size_mib": 64}}, settings) if has_flash_device(settings) else settings,
         datanode.load_config,
@@ -82,7 +83,7 @@ def listen_address(service: Service) -> str:
     """Returns the address to bind: the host's own if it is an IP address, and otherwise all."""
     if is_ip_address(service.host) and not service.settings.get("rails"):
         return service.address
-    # On the host itself, its name often resolves to a loopback address.
+    # Do not bind a host name, because on the host itself it often resolves to a loopback address.
     return f"{'[::]' if ':' in service.host else '0.0.0.0'}:{service.port}"
 
 

@@ -65,7 +65,8 @@ class Aliases:
         return [tree, *(replace(tree, path=point) for point in below)]
 
     def _canonical(self, location: Location, volume: Volume | None) -> str:
-        """Returns the URL if the location is in `volume`, and otherwise a name that is unique."""
+        """Returns a name by which locations can be compared. A location in `volume` gets its
+        holdfast:// URL, even if it is reached through a mount or the S3 gateway."""
         if location.bucket and volume and location.bucket.volume_id == volume.global_id:
             return str(Location(volume, location.path))
         if not location.is_local:
@@ -116,7 +117,8 @@ def _mount_table() -> list[_Mount]:
 
 
 def _shows(mount: _Mount, volume: Volume) -> bool:
-    """Returns whether the mount is of `volume`, and not of a namesake. In doubt, returns True."""
+    """Returns whether the mount shows `volume`, and not another volume with the same name. Returns
+    True if that cannot be determined."""
     try:
         with os.scandir(mount.point) as entries:
             inodes = {it.name: it.inode() for it in islice(entries, _COMPARED_ENTRIES)}

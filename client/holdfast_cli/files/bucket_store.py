@@ -22,9 +22,9 @@ from holdfast_cli.files.store import CHUNK_BYTES, HEADERS, FileError, IsExcluded
 from holdfast_kvstore.objects.s3_attributes import HEADER_NAME, decode_header, encode_header
 
 _SOURCE_TIME = "holdfastmtime"
-"""Metadata with the time of an object's source, because an object's own time cannot be set.
+"""The metadata key that stores the source file's mtime, as an object's own cannot be set.
 
-Azure allows no "-" in the name, and some proxies drop headers that have a "_".
+The key has no separator: Azure allows no "-" in it, and some proxies drop headers with a "_".
 """
 _REQUESTS_PER_BATCH = 4
 _LISTINGS_AHEAD = 8
@@ -61,7 +61,7 @@ class BucketStore:
         return Item(path and f"{path}/", "directory", mtime_ns=mtime_ns)
 
     def source_time_ns(self, path: str) -> int | None:
-        """Returns the time of the file that an object is a copy of, if that is known."""
+        """Returns the mtime of the file that an object was copied from, if the copy stored it."""
         text = self._bucket.attributes(self._root + path).get(_SOURCE_TIME, "")
         return int(text) if re.fullmatch(r"-?\d{1,19}", text) else None
 

@@ -37,7 +37,7 @@ def changed(
 
 
 def is_copied(source: Store, destination: Store, new: Item, old: Item | None) -> bool:
-    """Returns whether `old` is a copy of `new`, or the reverse. In doubt, it returns False."""
+    """Returns whether the destination's entry `old` matches the source's `new`. False if unsure."""
     if new.kind == "directory" and isinstance(destination, BucketStore):
         return True
     if old is None or (old.kind, old.size) != (new.kind, new.size):
@@ -50,7 +50,7 @@ def is_copied(source: Store, destination: Store, new: Item, old: Item | None) ->
                 new.mtime_ns == destination.source_time_ns(old.path)
             )
         assert isinstance(source, BucketStore), "one end is a bucket"
-        # The stored source time is only a hint, because a rewritten object may keep its metadata.
+        # A rewritten object may keep its old metadata, so the ETag must confirm the stored mtime.
         return not has_other_content(new, old) or (
             old.mtime_ns == source.source_time_ns(new.path)
             and matches_etag(new.etag, destination.read(old))

@@ -50,7 +50,7 @@ class Destination:
         self._taken.add(target.path)
 
     def holds(self, source: Location, item: Item) -> bool:
-        """Returns whether `source` is in the destination, where a later copy could replace it."""
+        """Returns whether `source` is in the destination, where another source could replace it."""
         if not self._has_several_sources:
             return False
         if source.volume is None:
@@ -90,7 +90,8 @@ def copy_source(
     recursive: bool,
     follow: bool = False,
 ) -> None:
-    """Adds a file or a tree to `transfer`. A `recursive` copy keeps links, unless `follow`."""
+    """Adds a file or a tree to `transfer`. With `recursive`, symbolic links are copied as links,
+    unless `follow` is set."""
     name, target = source.name, destination.target_of(source)
     if name and destination.exclusions.matches(name):
         return
@@ -134,7 +135,7 @@ def copy_standard_input(transfer: Transfer, destination: Destination) -> None:
 
 
 def move_source(transfer: Transfer, source: Location, destination: Destination) -> None:
-    """Renames within a volume, and otherwise adds the source to a `transfer` that moves."""
+    """Moves one source: by a rename within a volume, or else by adding it to `transfer`."""
     source.check_writable()
     if source.volume is not None:
         source = replace(source, path=path_to_remove(source.volume, source.path))
@@ -198,12 +199,13 @@ def _copy_tree(
 
 
 def _resumes(transfer: Transfer, source: Store, destination: Store) -> bool:
-    """Returns whether a file that an earlier run has copied is skipped, rather than refused."""
+    """Returns whether files that an earlier run copied are skipped instead of causing an error."""
     return not transfer.overwrite and bucket_sync.has_bucket(source, destination)
 
 
 def _visible(store: Store, exclusions: Exclusions) -> Iterator[Item]:
-    """Lists a destination, ignoring errors. The copy does not overwrite unlisted files either."""
+    """Lists a destination, and ignores errors. That is safe because this copy never overwrites, so
+    a file that the listing misses is not harmed."""
     with suppress(PermissionDenied):
         yield from exclusions.walk(store, lambda _name, _error: None)
 

@@ -24,7 +24,7 @@ def in_real_directory(volume: Volume, path: str, *, to_write: bool = False) -> s
 
 
 def path_to_remove(volume: Volume, path: str) -> str:
-    """Returns the path that `rm` or `mv` removes: a final link itself, never its target."""
+    """Returns the path that `rm` or `mv` removes. For a symbolic link, that is the link itself."""
     real = in_real_directory(volume, path.removesuffix("/"), to_write=True)
     if not path.endswith("/"):
         return real

@@ -58,7 +58,7 @@ class LocalStore:
                 pending += self._children(item.path, on_error, is_excluded)
 
     def _children(self, directory: str, on_error: OnError, is_excluded: IsExcluded) -> list[Item]:
-        """Returns the entries of a directory, the last one first."""
+        """Returns a directory's entries in reverse order, because `walk` pops them from the end."""
         items = []
         try:
             names = [child.name for child in (self._root / directory).iterdir()]
@@ -134,7 +134,8 @@ class LocalStore:
         assert item.mode is not None, "every file has a mode"
         *parents, name = _components(item.path)
         with self._opened(parents) as directory:
-            # O_PATH needs no permission on the file, but only /proc can change the mode through it.
+            # Open with O_PATH, which needs no permission on the file. fchmod refuses such a
+            # descriptor, so the mode is changed through /proc/self/fd.
             file = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)
         try:
             if not stat.S_ISREG(os.fstat(file).st_mode):
@@ -144,7 +145,7 @@ class LocalStore:
             os.close(file)
 
     def begin_directory(self, item: Item) -> None:
-        # Create the directory with its final restrictions, so that its entries are never exposed.
+        # Set the final group and other bits now, so that entries are not exposed during the copy.
         mode = _PERMISSIONS if item.mode is None else item.mode & _PERMISSIONS | stat.S_IRWXU
         if not item.path:
             self._create_root(mode)

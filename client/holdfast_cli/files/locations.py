@@ -33,7 +33,7 @@ class Location:
     durable: bool = False
     """Whether local writes are synced."""
     guard: NameGuard | None = None
-    """The guard of a location in a volume. All locations derived from one argument share it."""
+    """Set for a location in a volume. All locations derived from one argument share one guard."""
     bucket: Bucket | None = None
     checksums: bool = True
     """Whether what is read from a bucket is checked against its ETag."""
@@ -51,7 +51,6 @@ class Location:
 
     @property
     def is_local(self) -> bool:
-        """Whether it is a path on this machine."""
         return self.volume is None and self.bucket is None
 
     def __str__(self) -> str:
@@ -71,7 +70,6 @@ class Location:
         return self.path if self.path[-1:] in ("", "/") else f"{self.path}/"
 
     def child(self, name: str) -> Location:
-        """Returns an entry of this directory."""
         return replace(self, path=self.prefix + name)
 
     def followed(self, *, to_write: bool = False) -> Location:
@@ -88,7 +86,8 @@ class Location:
         return replace(self, path=path)
 
     def as_destination(self) -> Location:
-        """Returns where a copy to this path goes. A final link is followed only to a directory.
+        """Returns where a copy to this path goes. If the path is a link to a directory, that is the
+        directory. Any other link is not followed.
 
         Raises NotADirectory if a file is in the way, and the errors of `followed`.
         """
@@ -115,7 +114,7 @@ class Location:
         return self._store(self.prefix)
 
     def parent(self) -> Store:
-        """Returns the store in which this location has the path `name`."""
+        """Returns the store of the directory that contains this location."""
         return self._store(self.path.removesuffix(self.name))
 
     def _store(self, root: str) -> Store:
@@ -134,9 +133,9 @@ class Location:
         return item
 
     def existing(self, *, follow: bool = True) -> Item | None:
-        """Describes a destination. Returns None if it is missing, or the key may only write.
+        """Returns the entry here, or None if it is missing or the access key may not stat it.
 
-        `follow` applies to local links.
+        `follow` applies only to local symbolic links.
         """
         try:
             return self.stat(follow=follow and self.volume is None)
@@ -144,7 +143,6 @@ class Location:
             return None
 
     def is_in_volume_of(self, other: Location) -> bool:
-        """Returns whether both are in the same volume."""
         return bool(self.volume and other.volume and self.volume.name == other.volume.name)
 
     def check_may_go_to(self, destination: Location) -> None:

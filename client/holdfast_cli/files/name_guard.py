@@ -1,4 +1,4 @@
-"""Keeps a command from leaving a file and a directory of one name in a volume.
+"""Keeps a command from creating a file and a directory with the same name in a volume.
 
 A volume allows both, as S3 does, but a mount or a local copy can show only one of them.
 """
@@ -27,7 +27,7 @@ _Found = dict[str, Entry | HoldfastError]
 class NameGuard:
     """Checks one command's writes against the volume and against each other. Thread-safe.
 
-    It cannot see what the key may not stat, or what another client creates after the check.
+    It misses paths that the access key may not stat, and those created later by other clients.
     """
 
     def __init__(self, volume: Volume) -> None:
@@ -39,7 +39,7 @@ class NameGuard:
         self._directories: set[str] = set()
         """The directories that the command writes into, without their final "/"."""
         self._was_missing: dict[str, bool] = {}
-        """For each directory that no file conflicts with, whether it was missing when checked."""
+        """The parent directories that have passed the check, and whether each was missing then."""
 
     def check(self, path: str) -> None:
         """Raises NotADirectory if a file is in the way of a directory's path."""
@@ -85,7 +85,8 @@ class NameGuard:
         return None
 
     def _queries(self, path: str) -> list[str]:
-        """Returns the paths to stat. A final "/" finds a directory that a file would hide."""
+        """Returns the paths to stat before writing `path`: its unchecked parents, which must not be
+        files, and `path` plus "/", which must not be a directory."""
         queries = [name for name in _parents(path) if name not in self._was_missing]
         directory, _, name = path.rpartition("/")
         if name and not self._was_missing.get(directory):
@@ -116,13 +117,14 @@ def _is_a_directory() -> IsADirectory:
 
 
 def _failure(outcome: Entry | HoldfastError | None) -> HoldfastError | None:
-    """Returns the error of a stat that the cluster could not carry out."""
+    """Returns the error of a failed stat. NotFound and PermissionDenied are not failures."""
     if isinstance(outcome, HoldfastError) and not isinstance(outcome, NotFound | PermissionDenied):
         return outcome
     return None
 
 
 def _parents(path: str) -> list[str]:
-    """Returns "a" and "a/b" for "a/b/c" or "a/b/". No file can have the empty name in "a//b"."""
+    """Returns a path's parent directories, such as "a" and "a/b" for "a/b/c" or "a/b/". It skips
+    the parent "a/" of "a//b", because no file can have that name."""
     names = (path[:end] for end, character in enumerate(path) if character == "/")
     return [name for name in names if name and not name.endswith("/")]

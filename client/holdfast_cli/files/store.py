@@ -70,7 +70,7 @@ class Item:
     target: str = ""
     etag: str = ""
     linked_path: str = ""
-    """For a symbolic link in a volume that was followed, the file's path from the volume's root."""
+    """If the item is a followed symbolic link in a volume: its target's path in the volume."""
     metadata: Mapping[str, str] | None = field(default=None, compare=False)
     """User metadata. Like `headers`, it is set only in a copy from or to a bucket."""
     headers: Mapping[str, str] | None = field(default=None, compare=False)

@@ -48,7 +48,6 @@ class Failures:
         """Whether the remaining files would fail as well."""
 
     def add(self, name: str, error: FileError) -> None:
-        """Reports that the file `name` failed."""
         if isinstance(error, HoldfastError):
             reason, code = error.message, exit_code_of(error)
             is_timeout = error.retryable or isinstance(error, OutcomeUnknown)
@@ -98,7 +97,8 @@ class Copy(NamedTuple):
     destination: Store
     path: str
     is_in_moved_tree: bool = False
-    """If set, the copy never overwrites, because `mv` does not replace a non-empty directory."""
+    """Whether the entry is in a directory that `mv` moves. Such a copy never overwrites, because
+    `mv` does not replace a non-empty directory."""
 
     @property
     def result(self) -> Item:
@@ -136,7 +136,7 @@ class Transfer:
         self.files = self.copied_bytes = self.changed_modes = 0
 
     def add(self, copy: Copy) -> None:
-        """Queues a copy, blocking while the queue is full. It adds no entries of a directory."""
+        """Queues a copy, and blocks while the queue is full. A directory's content is not added."""
         item = copy.item
         if self.failures.is_fatal:
             self.failures.exit_if_any()
@@ -160,7 +160,6 @@ class Transfer:
         self.submit(partial(self._copy_mode, copy))
 
     def submit(self, task: Callable[[], None]) -> None:
-        """Runs a task on a worker."""
         self._wait_until_at_most(2 * self._jobs)
         self._running.add(self._workers.submit(task))
 
@@ -273,7 +272,8 @@ class Transfer:
                     raise
 
     def _finish_directories(self) -> None:
-        """Finishes the directories deepest first, because a change updates the parent's time."""
+        """Sets the directories' attributes, and for a move removes the source directories. The
+        deepest come first, because a change in a directory updates the time of its parent."""
 
         def depth(copy: Copy) -> int:
             return copy.item.path.count("/")

@@ -57,7 +57,8 @@ class VolumeStore:
         return _item(entry.path[len(self.root) :], entry)
 
     def checked_target(self, path: str) -> str:
-        """Returns a link's target, after checking that it is safe in a copy of this directory."""
+        """Returns a link's target. Raises PermissionDenied if, in a copy of this directory, the
+        link could lead to paths that its creator was not allowed to use."""
         return self.volume.posix.stat(FileRef(self.root + path)).checked_target(self.root)
 
     def walk(self, on_error: OnError, is_excluded: IsExcluded) -> Iterator[Item]:
@@ -71,7 +72,7 @@ class VolumeStore:
         previous = ""
         for entry in self.volume.list(self.root, recursive=True):
             path = entry.path[len(self.root) :]
-            # The listing leaves out the directories that exist only because they have entries.
+            # Yield the implicit parent directories too, which the volume's listing leaves out.
             end = path.find("/") + 1
             while 0 < end < len(path):
                 if not previous.startswith(path[:end]):
@@ -113,7 +114,7 @@ class VolumeStore:
     def _file(self, item: Item, path: str, chunks: Iterable[bytes], overwrite: bool) -> None:
         opened = self.volume.open(path, "wb" if overwrite else "xb", attributes=_kept(item))
         file = cast(WritableFile, opened)
-        file.save_state.silence()  # The command reports the error itself.
+        file.save_state.silence()  # The command reports a failed save itself.
         with file:
             file.writelines(chunks)
 

@@ -75,8 +75,8 @@ class FittingTable:
         return line
 
     def _others(self, row: Sequence[Text], leading: int, width: int) -> Iterator[Text]:
-        """Yields the cells that did not fit, as "name: value", with as many on a line as fit. The
-        terminal wraps an overlong cell itself, so that it can be copied whole."""
+        """Yields lines of "name: value" for the cells that did not fit the table. A cell that is
+        wider than the terminal gets no line break, so that the user can copy it in one piece."""
         line = Text(_INDENT)
         for name, cell in zip(self._columns[leading:], row[leading:], strict=True):
             if not cell.plain:

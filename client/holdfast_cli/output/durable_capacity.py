@@ -28,7 +28,6 @@ class CapacityWarning:
 
     @property
     def line(self) -> Text:
-        """The warning as one colored line."""
         color = "red" if self.refuses_puts else "yellow"
         return styled("warning:", color, f" {self.found}; {self.advice}")
 
@@ -98,7 +97,7 @@ def _warnings(node: pb.NodeInfo, chunk_bytes: int) -> Iterator[CapacityWarning]:
             _ADD_CAPACITY,
             refuses_puts=False,
         )
-    # This happens if the node joined or was reconfigured after the space was created.
+    # A node's limit can be too low if it joined or was reconfigured after the space was created.
     if 0 < load.durable_block_bytes_max < chunk_bytes:
         yield CapacityWarning(
             f"node {node.id} stores blocks of at most {load.durable_block_bytes_max} bytes, and a "
@@ -114,7 +113,7 @@ def _is_low(node: pb.NodeInfo) -> bool:
 
 
 def _present(found: _Listing) -> list[pb.NodeInfo]:
-    """Returns the nodes that are not marked out, because the reports of those are stale."""
+    """Returns the nodes that are not marked out. The load report of a node that is out is stale."""
     return [node for node in found.nodes if node.state != pb.NODE_STATE_OUT]
 
 

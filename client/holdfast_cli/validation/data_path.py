@@ -14,7 +14,8 @@ VOLUME = "validate"
 
 
 def mirrored(nodes: Sequence[pb.NodeInfo]) -> str:
-    """Returns the redundancy for the checks. A wider scheme would permanently widen all groups."""
+    """Returns the redundancy scheme for the checks. It has at most two replicas, because a scheme
+    with more would permanently raise the number of owners of every placement group."""
     return "mirror:2" if len({node.host for node in nodes}) > 1 else "single"
 
 

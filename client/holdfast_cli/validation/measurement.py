@@ -29,7 +29,7 @@ _COMPARED = {
     "durable_put_p50_ms": "durable put latency",
 }
 _NOISE_MS = 0.25
-"""A smaller difference in latency can come from scheduling alone."""
+"""Latency differences below this are ignored, because scheduling alone can cause them."""
 
 
 @dataclass(slots=True)
@@ -44,7 +44,7 @@ class NodeSamples:
     error: str = ""
 
     def summary(self) -> dict[str, float | None]:
-        """Returns the medians, and the tail of the latency. What was not measured is None."""
+        """Returns the medians, and the p99 of the get latency. A value without samples is None."""
         gets = sorted(self.get_s)
         return {
             "put_bytes_per_s": _median(self.put_bytes_per_s),
@@ -109,7 +109,7 @@ class NodeMeter:
 
 
 class _Probe:
-    """A space without redundancy, and for each node up to `count` keys that it owns."""
+    """A test space without redundancy, with up to `count` keys that are placed on each node."""
 
     def __init__(
         self, cluster: Cluster, stack: ExitStack, name: str, block_bytes: int, count: int
@@ -132,7 +132,7 @@ class _Probe:
         self._target = stack.enter_context(self._space.allocate(count * block_bytes))
 
     def find_keys(self, nodes: Sequence[int]) -> list[int]:
-        """Stores random keys to learn their owners. Returns the nodes that got none."""
+        """Finds keys for each node by putting random ones. Returns the nodes that got no key."""
         batch = _SEARCH_BATCH if self._count == 1 else 2 * self._count
         timeouts = 0
         for _ in range(_SEARCH_ROUNDS * len(nodes)):
@@ -148,7 +148,7 @@ class _Probe:
                 self._space.delete(stored)
             lacking = {node for node in nodes if len(self.keys[node]) < self._count}
             timeouts += result.count_of(Status.TIMED_OUT) + result.count_of(Status.UNKNOWN) > 0
-            # Each further round could wait a whole deadline for a node that has failed.
+            # Stop once only failed nodes lack keys, as each further round could time out on them.
             failed = set(self._cluster.node_errors()) if timeouts else set()
             if lacking <= failed or timeouts >= _SEARCH_ROUNDS:
                 break

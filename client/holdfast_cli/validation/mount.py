@@ -32,7 +32,7 @@ def exercise_mount(tenant: ScratchTenant, volume: Volume) -> Finding:
     volume.put("to-mount", content)
     with ExitStack() as stack:
         log = stack.enter_context(tempfile.TemporaryFile("w+", errors="replace"))
-        # TemporaryDirectory's cleanup would delete files in a mount that is still attached.
+        # Avoid TemporaryDirectory: if the unmount failed, it would delete the volume's files.
         folder = Path(tempfile.mkdtemp(prefix="holdfast-validate-"))
         stack.callback(folder.rmdir)
         process = _start(tenant, volume, folder, log.fileno())

@@ -51,7 +51,6 @@ class Report:
 
     @property
     def is_accepted(self) -> bool:
-        """Whether no check found a problem."""
         return all(finding.level is not Level.PROBLEM for finding in self.findings)
 
 
@@ -105,13 +104,14 @@ class Validation:
             except HoldfastError as error:
                 found = f"tenant {name} could not be deleted: {error.message}"
                 advice = "run `holdfast validate --clean-up`"
-                # Print this now, because a signal suppresses the report.
+                # Print the problem now too, because no report is printed after a stop signal.
                 inform(f"{found}; {advice}")
                 self._add(problem("clean-up", found, advice))
 
     def _exercise(self, tenant: ScratchTenant, owners: list[pb.NodeInfo]) -> None:
         redundancy = data_path.mirrored(owners)
-        # A durable space would take the groups away from the nodes without flash.
+        # Skip the durable checks if a node lacks flash. Creating a durable space would move all
+        # placement groups off that node.
         without_flash = sum(not node.takes_durable for node in owners)
         volume = None
         with tenant.connect() as cluster:

@@ -32,7 +32,6 @@ class ScratchTenant:
         return self.connection.deadline_s
 
     def connect(self, transport: Transport = "auto") -> Cluster:
-        """Returns a new client of the tenant."""
         seconds = self.deadline_s
         return connect(
             self.connection.address,
@@ -80,6 +79,6 @@ def remove_tenant(connection: ConnectionOptions, admin: AdminClient, name: str, 
                 admin.delete_tenant(name)
                 return
             except FailedPrecondition:
-                # An interrupted call can still create a space or a volume.
+                # Retry, because an interrupted call may have created a space or volume meanwhile.
                 if not attempts_left:
                     raise

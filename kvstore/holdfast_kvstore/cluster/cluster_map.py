@@ -197,7 +197,6 @@ class ClusterMap:
 
     @property
     def group_count(self) -> int:
-        """Number of placement groups."""
         return int(self.owners.shape[0])
 
     @property
@@ -266,7 +265,8 @@ class ClusterMap:
         return int((self.previous != HOLE).any(axis=1).sum())
 
     def loads(self) -> npt.NDArray[np.int64]:
-        """Returns a table whose entry [w, n] counts the groups with n in the first w + 1 owners."""
+        """Returns how many groups each node owns. Entry [w, n] counts the groups that have node `n`
+        among their first w + 1 owners."""
         columns = [
             np.bincount(column[column != HOLE], minlength=len(self.nodes))
             for column in self.owners.T

@@ -34,7 +34,6 @@ _PREFIX = struct.Struct("<4sHHI")
 _CHECK = struct.Struct("<I")
 _MAGIC = b"HFCM"
 MAP_VERSION = 1
-"""Version of the form that `encode_map` writes."""
 _SLOT = np.dtype("<u2")
 _GROUP = np.dtype("<u4")
 _NO_SLOT = 0xFFFF
@@ -208,7 +207,7 @@ def _slots(raw: np.ndarray[Any, Any], width: int) -> Int32Array:
 
 
 def diff_maps(before: bytes, after: bytes) -> bytes:
-    """Returns the delta, or no bytes if the whole map must be sent or is no larger.
+    """Returns the delta between two maps, or b"" if none is possible or it would not be smaller.
 
     Watchers get a delta in place of the newer map. It is a MessagePack array:
 

@@ -26,6 +26,7 @@ def install_map(client: Client, cluster_map: ClusterMap) -> None:
 def install_node_ca(client: Client, pem: bytes) -> None:
     """Makes `client` verify the data nodes that require TLS with these certificates, if any."""
     if pem:
-        # Ignore a CA that only gRPC can parse. The error is reported once a node requires TLS.
+        # The native client may refuse a CA that gRPC accepts. That matters only if a data node
+        # requires TLS, so the error is reported when such a node is contacted.
         with contextlib.suppress(ValueError):
             client.set_node_ca(pem)

@@ -24,10 +24,11 @@ Health = Literal["healthy", "degraded", "lost"]
 
 @dataclass(frozen=True, slots=True)
 class Survival:
-    """The fault tolerance of the worst group. `*_now` omits nodes that are down or lack chunks."""
+    """The fault tolerance of the placement group that is worst off. The `*_now` fields do not count
+    owners that are down or are still missing chunks."""
 
     placed: int
-    """How many of the owners that the redundancy scheme needs have been assigned."""
+    """The number of owners that the group has, up to the number that the scheme needs."""
     hosts: int
     """The number of arbitrary hosts that can fail without the loss of a block."""
     hosts_now: int
@@ -41,14 +42,15 @@ class Survival:
 def survival_of(
     map_: ClusterMap, redundancy: Redundancy, lacking: Collection[int] = ()
 ) -> Survival:
-    """Returns the fault tolerance of a scheme. `lacking` lists the nodes that rebuild chunks."""
+    """Returns a scheme's fault tolerance. `lacking` lists the nodes still rebuilding chunks."""
     owners = map_.owners[:, : redundancy.owners]
     placed = int((owners != HOLE).sum(axis=1).min())
     is_up = np.array([node.is_asked for node in map_.nodes] + [False])
     up = np.where(is_up[owners], owners, HOLE).astype(np.int32)
     lacks = np.array([node.id in lacking for node in map_.nodes] + [False])
     whole = np.where(lacks[owners], HOLE, up).astype(np.int32)
-    # An owner that replaces an absent node has nothing until its move has ended.
+    # Do not count a new owner that replaces an unreachable node: it has no data until its move
+    # ends.
     replaced = map_.previous[:, : redundancy.owners]
     is_replacing = (replaced != HOLE) & ~is_up[replaced]
     whole[is_replacing & absent(owners, replaced)] = HOLE
@@ -65,7 +67,8 @@ def survival_of(
 
 
 def _numbered(labels: list[object]) -> _Int64Array:
-    """Returns a number for each label, equal for equal labels, followed by -1 for `HOLE`."""
+    """Numbers the distinct labels, and returns each label's number. A final -1 is appended, so that
+    indexing the result with `HOLE` (-1) gives -1."""
     numbers: dict[object, int] = {}
     found = [numbers.setdefault(label, len(numbers)) for label in labels]
     return np.array([*found, -1], dtype=np.int64)
@@ -90,7 +93,8 @@ def _least(domains: _Int64Array, data: int) -> int:
 
 
 def data_health(survivals: Iterable[meta_pb2.Survival], scan: ScanSummary) -> Health:
-    """Combines the placement, which shows a failed node at once, with what the last scan found."""
+    """Returns the data's health. It uses both the last scan and the current fault tolerance,
+    because only the latter shows a node's failure at once."""
     if scan.lost_files:
         return "lost"
     is_short = any(

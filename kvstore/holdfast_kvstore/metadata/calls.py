@@ -29,7 +29,7 @@ class Method(Generic[Reply]):
     """The method's full gRPC name."""
     reply: type[Reply]
     is_read: bool = False
-    """Whether a follower may serve it for a busy leader. If so, its request has `wait_ms`."""
+    """Whether a follower can serve it when the leader is busy. Such a request has `wait_ms`."""
 
 
 class Credential(Protocol):
@@ -71,7 +71,6 @@ class TlsPems:
     """Where `trusted` was read, for error messages."""
 
     def grpc_credentials(self) -> grpc.ChannelCredentials:
-        """Returns the certificates and the key as gRPC channel credentials."""
         return grpc.ssl_channel_credentials(self.trusted, self.private_key, self.certificate)
 
     def context(self) -> ssl.SSLContext:

@@ -56,10 +56,10 @@ _PROBE = "/grpc.health.v1.Health/Check"
 
 
 GATE = ForkGate()
-"""Keeps this process out of gRPC while it forks.
+"""Makes a fork wait until no thread of this process is inside gRPC.
 
-gRPC makes a forked child usable only if no thread is inside it at the moment of the fork. Otherwise
-the child's first call aborts it. So a fork ends long streams, and waits until calls have ended.
+If a thread is inside gRPC at the moment of the fork, the child aborts at its first gRPC call. A
+fork therefore cancels long-lived streams, and waits until the calls in progress have ended.
 """
 GATE.register()
 
@@ -193,8 +193,8 @@ class GrpcWatch(Iterator[Reply]):
     def close(self) -> None:
         """Cancels the stream and frees it. No thread may still iterate over it."""
         self.cancel()
-        # gRPC frees a single-threaded stream, and its connection, only after all its events have
-        # been consumed. After a cancel, no public method consumes them.
+        # gRPC frees a single-threaded stream and its connection only once all its events are
+        # consumed. No public method does that after a cancel, so private ones are used.
         call: Any = self._call
         with contextlib.suppress(AttributeError), GATE.inside():
             while call._state.due:

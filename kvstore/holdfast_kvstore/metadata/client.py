@@ -46,7 +46,7 @@ RETRIED = (Unavailable, DeadlineExceeded, OutcomeUnknown)
 _BACKOFF = Backoff(0.02, 0.5, jitter=0.5)
 _CLIENT_ID_BYTES = 16
 _GRPC_S = 30.0
-"""How long to use gRPC for a member that lacks the framed protocol, before trying it again."""
+"""How long to use gRPC for a member without the framed protocol, before retrying that protocol."""
 _GRPC_WAIT_MS_MAX = 1_000
 """The limit on a read's `wait_ms` over gRPC, because a fork waits for every gRPC call to end."""
 _SIGNS_OF_TLS = (NEEDS_TLS, "Socket closed")
@@ -121,7 +121,8 @@ class MetadataClient:
         return _Numbered(self._numberings, request)
 
     def numbered_read(self, request: Any) -> AbstractContextManager[None]:
-        """Numbers a read, so that a retry adds no second audit record. `call` does this itself."""
+        """Like `numbered`, but for a read, so that a retry adds no second audit record. `call`
+        numbers reads by itself."""
         return _Numbered(self._read_numberings, request)
 
     def change(self, method: Method[Reply], request: Message, deadline_s: float) -> Reply:
@@ -155,8 +156,8 @@ class MetadataClient:
             if self._is_closed or (cancelled is not None and cancelled.is_set()):
                 raise Closed("the cluster object is closed: connect again")
             address = self.members.reader(now_s) if method.is_read else self.members.current()
-            # The first attempts are short, so that a hung member does not use up the deadline. The
-            # limit then doubles, because a retry starts over and a slow call must finish.
+            # The first attempts are short, so that a hung member does not use up the deadline.
+            # After repeated timeouts the limit doubles, so that a slow call can still finish.
             limit_s = self._attempt_s * 2 ** max(0, timeouts.get(address, 0) - 1)
             if wait_s:
                 request.wait_ms = round(1000 * max(0.0, wait_end_s - now_s))
@@ -169,7 +170,8 @@ class MetadataClient:
                 raise Closed(CLOSED_MEANWHILE)
             is_timeout = isinstance(failure, DeadlineExceeded)
             timeouts[address] = timeouts.get(address, 0) + is_timeout
-            if last is None or not is_timeout:  # A timeout explains less than an earlier error.
+            # Keep an earlier error: it says more than a timeout.
+            if last is None or not is_timeout:
                 last = failure
             if is_unknown_issuer(failure.message):
                 untrusted.add(address)

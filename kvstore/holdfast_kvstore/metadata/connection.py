@@ -30,7 +30,7 @@ NEEDS_TLS = "it accepts only TLS"
 _MAY_END_CONNECTION = {
     it.code for it in (Unauthenticated, InvalidArgument, Unsupported, Unavailable)
 }
-"""The errors after which a member may take no further call on the connection."""
+"""The errors after which the member might close the connection, so it is not reused."""
 _RECEIVE_BYTES = 64 << 10
 """More than a TLS record, so that no data stays in the TLS buffer, where `poll` cannot see it."""
 
@@ -72,12 +72,12 @@ class Connection:
             raise self._lost(error) from None
 
     def send_call(self, credential: Credential, method: str, request: bytes, end_s: float) -> None:
-        """Starts a call."""
         self.is_reusable = False
         data = frames.call_frame(method, request, end_s - monotonic())
         if (headers := credential.headers(frames.SIGNED_NAME, b"")) != self._headers:
             self._headers, named = headers, dict(headers)
-            if SIGNATURE_HEADER in named:  # The member verifies only the first signature.
+            # Resend the connection's first signature, as the member verifies no later one.
+            if SIGNATURE_HEADER in named:
                 named[SIGNATURE_HEADER] = self._signature = (
                     self._signature or named[SIGNATURE_HEADER]
                 )

@@ -19,7 +19,8 @@ from holdfast_kvstore.text import shortened
 PLAIN_PREFACE = b"HOLDFAST FRAMES/1 RAW\r\n\r\n"
 TLS_PREFACE = b"HOLDFAST FRAMES/1 TLS\r\n\r\n"
 PREFACE_BYTES = 25
-"""Longer than the HTTP/2 preface, so that a proxy refuses it at once instead of waiting."""
+"""The length of a preface. It exceeds that of the HTTP/2 preface, so that an HTTP/2 proxy refuses
+the connection at once instead of waiting for more bytes."""
 SIGNED_NAME = "/holdfast.v1.Frames/Connect"
 """The method name under which a whole connection is signed, with an empty body."""
 FRAME_BYTES_MAX = 64 << 20
@@ -27,7 +28,8 @@ HEADERS_BYTES_MAX = 16 << 10
 IDLE_S_MAX = 300.0
 """The server closes a connection that has had no call for this long."""
 
-# A gRPC client drops a status with more than 8 KiB of metadata, and errors quote their input.
+# Error texts are shortened, because they may quote long input, and a gRPC client drops a status
+# that has more than 8 KiB of metadata.
 _MESSAGE_BYTES_MAX = 3_600
 _DETAIL_BYTES_MAX = 1_200
 _HEAD = struct.Struct(">IB")

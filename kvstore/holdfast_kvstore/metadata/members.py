@@ -10,7 +10,7 @@ from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.runtime.randomness import RANDOM
 
 MEMBERS_MAX = 64
-"""The number of addresses to keep. A cluster has at most 5 members, so the rest are former ones."""
+"""The most addresses to keep. A cluster has at most 5 members, but former ones stay listed too."""
 REDRAW_S = 3.0
 """The minimum time between two random choices of the member that serves reads."""
 QUIET_S = 30.0
@@ -75,7 +75,7 @@ class Members:
                 self._next = (self._next + 1) % len(self._addresses)
 
     def prefer(self, address: str) -> None:
-        """Makes `address` the current member, or advances to the next if it cannot be added."""
+        """Makes `address` current. If it is invalid or the list is full, tries the next member."""
         self.learn([address])
         with self._lock:
             if address in self._addresses:
@@ -84,7 +84,7 @@ class Members:
                 self._next = (self._next + 1) % len(self._addresses)
 
     def learn(self, addresses: Iterable[str]) -> None:
-        """Adds the new ones of the addresses that the cluster reported, up to `MEMBERS_MAX` in all.
+        """Adds the addresses that are not known yet, up to `MEMBERS_MAX` in all.
 
         An address that is not `host:port` is ignored, so that one misconfigured member does not
         keep callers from the others.

@@ -17,7 +17,8 @@ _IDLE_MAX = 16
 """The idle connections that are kept for each member."""
 _IDLE_S_MAX = 60.0
 _STREAM_GRACE_S = 0.25
-"""The wait past a stream's deadline for the member to end it, which keeps the connection usable."""
+"""How long to wait past a stream's deadline for the member to end the stream. If the member does,
+the connection can be reused."""
 
 
 class Pool:
@@ -47,7 +48,7 @@ class Pool:
             except HoldfastError:
                 if is_new or not connection.is_lost:
                     raise
-                self._close_idle(address)  # The member has probably closed them all.
+                self._close_idle(address)  # Its other idle connections are probably closed too.
             finally:
                 self.give_back(connection)
 

@@ -1,5 +1,5 @@
-"""The rules of file operations, over a small interface of rows.
+"""The logic of file operations, written against a small interface of key-value rows.
 
-The metadata node applies them to its store. A mount that holds a delegation applies the same ones
-to the rows that it has cached, and so gets the result that the cluster will get later.
+The metadata node runs it on its store. A mount that holds a delegation (a subtree lease that lets
+it defer changes) runs it on cached rows, and so gets the result that the cluster will get later.
 """

@@ -14,7 +14,7 @@ from holdfast_kvstore.namespace.tree import DIRECTORY, FILE, Node, Tree, inode_k
 from holdfast_proto import namespace_pb2 as ns
 
 MOVES_LEVEL = 9
-"""The feature level from which inodes record when they moved, and how far their links may lead."""
+"""The feature level from which inodes store the time of their last move, and link limits."""
 INODES_LEVEL = 10
 """The feature level from which a moved inode can be found by number, and mounts supply
 timestamps."""
@@ -38,15 +38,16 @@ def _empty_inode(kind: ns.InodeKind.ValueType, now_ms: int) -> bytes:
 
 
 def bytes_freed(inode: ns.Inode) -> int:
-    """Returns by how much usage falls when one name of `inode` is removed."""
+    """Returns the bytes of quota that removing one name of `inode` frees: 0 unless it is the
+    last."""
     return size_of(inode) if inode.links == 1 else 0
 
 
 class Editor:
     """Edits the rows of a tree. `save` must be called at the end.
 
-    It keeps no usage, versions or change log. The metadata node's editor adds those, by overriding
-    the first group of methods. `rows` are those of `tree`, and `level` is the cluster's.
+    It keeps no usage, versions or change log. The metadata node's subclass adds those by overriding
+    the hooks below. `rows` holds the rows of `tree`, and `level` is the cluster's feature level.
     """
 
     def __init__(self, tree: Tree, rows: WritableRows, now_ms: int, level: int) -> None:
@@ -56,11 +57,11 @@ class Editor:
         self.now_ms = now_ms
         self.level = level
         self.confines_links = False
-        """Whether to store how far symbolic links may lead, which needs the whole tree."""
+        """Whether to store link limits (see `links`). That needs access to the whole tree."""
         self.changed_at_ns = 0
         """During a change that a mount deferred: the time at which the mount made it."""
         self.named_at_ns = 0
-        """During a deferred change: the parent directory's new time, if it is earlier than that."""
+        """During a deferred change: the parent directory's new mtime, if before `changed_at_ns`."""
         self.granted_inode = 0
         """During a deferred change: the number that its mount gave the new inode."""
         self.chosen_etag = ""
@@ -85,7 +86,7 @@ class Editor:
                 self.rows.put(inode_key(number), inode.SerializeToString(deterministic=True))
         self.tree.unsaved.clear()
 
-    # ------------------------------------------------------------------------ what a cluster adds
+    # -------------------------------------------------------------- hooks for the metadata node
 
     def check_quotas(self, nbytes: int, files: int) -> None:
         """Raises QuotaExceeded unless the volume and its tenant have room for this much more."""
@@ -94,7 +95,7 @@ class Editor:
         """Adds to the usage of the volume and its tenant, whatever their quotas."""
 
     def record(self, kind: str, node: Node, source: str = "") -> None:
-        """Appends to the change log. `node` is as the change left it, or as a delete found it."""
+        """Appends to the change log. `node` is the state after the change, or before a delete."""
 
     def next_etag(self) -> str:
         """Returns the ETag of the content that the next change writes. It is never reused."""
@@ -105,7 +106,7 @@ class Editor:
         return False
 
     def begin_version(self, key: bytes, replaced: Node | None) -> int:
-        """Archives `replaced` if it is retained. Returns the number of the version that follows."""
+        """Keeps `replaced` as an old version if it is retained. Returns the new version number."""
         return 0
 
     def add_orphan(self, number: int) -> None:
@@ -123,7 +124,6 @@ class Editor:
         return Node(path, number, inode)
 
     def update(self, number: int, inode: ns.Inode) -> None:
-        """Stores a changed inode."""
         if self.changed_at_ns:
             inode.ctime_ns = self.changed_at_ns
         self.tree.unsaved.pop(number, None)
@@ -161,7 +161,7 @@ class Editor:
     def detach(self, path: bytes, *, keep_parent: bool = False) -> None:
         """Removes a name, and the implicit directories that this leaves empty.
 
-        With `keep_parent`, such a directory stops being implicit instead, as POSIX expects.
+        With `keep_parent`, an emptied parent stays as an explicit directory, as POSIX expects.
         """
         while True:
             parent_path, name = split(path)
@@ -198,9 +198,10 @@ class Editor:
             self.tree.unsaved[parent] = inode
 
     def note_arrival(self, node: Node, source: tuple[int, bytes]) -> None:
-        """Records an inode's location after a rename or hard link from `source`, (parent, name).
+        """Records an inode's new location after a rename or hard link.
 
-        The first location is kept, so that a comparison with an older state finds the rename.
+        `source` is the (parent, name) that it came from. The inode's original location stays
+        recorded too, so that a diff against an older state can recognize the rename.
         """
         location = node.inode.location
         first = next(((it.parent, it.name) for it in location.others), source)
@@ -216,7 +217,7 @@ class Editor:
         self.note_location(node)
 
     def note_departure(self, path: bytes) -> tuple[int, bytes]:
-        """Records the locations of a path's directories. Returns the path's (parent, name)."""
+        """Records the location of each directory above `path`. Returns its (parent, name)."""
         self.note_location(Node(path, 0, inode := ns.Inode()))
         return inode.location.parent, inode.location.name
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from holdfast_kvstore.namespace.rows import ENTRY, LONG_ENTRY, Rows, WritableRows
 
 PART_BYTES = 448
-"""The longest name that is one row."""
+"""The longest name that fits in one row. A longer name is cut into parts of this size."""
 _MARKER = b"\0"
 
 

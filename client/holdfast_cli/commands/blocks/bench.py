@@ -90,7 +90,6 @@ app.command("gpu")(gpu)
 
 @dataclass(frozen=True, slots=True)
 class _Result:
-    """The measurements of one kind of call."""
 
     call: str
     bytes_per_s: float | None

@@ -24,7 +24,8 @@ _BLOCK_BYTES = 1 << 20
 _KEY_BYTES = 16
 _LAYERS = 32
 _BUSY_FILLS = 32
-"""Kernels queued before each call, so that one which ignores the CUDA stream gets wrong bytes."""
+"""The number of kernels that are queued on the CUDA stream before each call. A call that does not
+wait for the stream then transfers wrong bytes, which the benchmark detects."""
 _DEADLINE_S = 120.0
 _TORCH_TYPES = ("bfloat16", "float8_e4m3fn")
 
@@ -65,7 +66,7 @@ def gpu(
 
 
 def _paths(index: int, rdma_device: str) -> list[bool]:
-    """Returns the values of `direct` to test: True only if GPUDirect works, and always False."""
+    """Returns the values of `direct` to test: [True, False] if GPUDirect works, else [False]."""
     with Gpu(index, staging_bytes=_BLOCK_BYTES) as opened:
         try:
             inform(f"GPUDirect RDMA works, through {opened.check_direct(rdma_device)}")
@@ -90,7 +91,8 @@ class _Row:
 
 
 class _RoundTrips:
-    """The cases on one array. Each runs first on a busy CUDA stream, and is then timed alone."""
+    """The benchmark cases for one GPU array. Each case first runs while the CUDA stream is busy, to
+    check its bytes. It then runs on an idle stream, to measure its speed."""
 
     def __init__(self, cluster: Cluster, opened: Gpu, blocks: int, redundancy: str) -> None:
         import cupy
@@ -125,7 +127,7 @@ class _RoundTrips:
         return Segments.paged(planes, range(self._blocks)[::-1])
 
     def _torch_tensors(self) -> Iterator[tuple[str, Any]]:
-        """Yields the array as PyTorch tensors, with the array's CUDA stream current in PyTorch."""
+        """Yields the array as PyTorch tensors. Meanwhile, PyTorch uses the array's CUDA stream."""
         if importlib.util.find_spec("torch") is None:
             return
         import torch

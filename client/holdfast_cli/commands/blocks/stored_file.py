@@ -58,7 +58,6 @@ class StoredFile:
         self.batch = max(1, BATCH_BYTES // space.block_bytes)
 
     def keys(self, first: int, count: int) -> list[bytes]:
-        """Returns the keys of `count` blocks, starting at block `first`."""
         return [f"{self._name}#{index}".encode() for index in range(first, first + count)]
 
     def blocks_of(self, nbytes: int) -> int:
@@ -96,8 +95,11 @@ class StoredFile:
                 yield Stored(first + count, stored, present, nbytes)
 
     def _same_file(self, region: Region, first: int, there: Sequence[int], head: bytes) -> int:
-        """Counts the stored blocks at the offsets `there` from block `first`. Raises AlreadyExists
-        if the header of one differs from `head`. Overwrites the region."""
+        """Checks that existing blocks belong to this file, and returns how many were found.
+
+        `there` holds their indices, relative to block `first`. The blocks are read into `region`.
+        Raises AlreadyExists if a block's header differs from `head`.
+        """
         if not there:
             return 0
         keys = [self.keys(first + index, 1)[0] for index in there]

@@ -49,7 +49,7 @@ def create(
 
 @app.command("list")
 def list_backups(context: typer.Context, as_json: AsJson = False) -> None:
-    """List the kept backups, with the deleted data that each holds.
+    """List the kept backups, and how much deleted data is retained for each.
 
     Example: [bold]holdfast backup list[/]
     """
@@ -70,7 +70,7 @@ def release(
     context: typer.Context,
     backup: Annotated[int, typer.Argument(help="The backup's id.", min=1, max=2**63)],
 ) -> None:
-    """Stop keeping the data that a backup refers to. Its file then restores only in part.
+    """Stop keeping the data that a backup refers to. A restore from it may then lack data.
 
     Example: [bold]holdfast backup release 3[/]
     """

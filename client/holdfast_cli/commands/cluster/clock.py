@@ -21,7 +21,7 @@ def confirm(
 ) -> None:
     """Confirm that this machine's clock is right, and make the cluster use that time.
 
-    Whatever has expired by then is deleted. If the metadata's time is ahead, it is set back.
+    Everything that has expired by that time is deleted. A cluster time that is ahead is set back.
 
     Example: [bold]holdfast clock confirm[/]
     """

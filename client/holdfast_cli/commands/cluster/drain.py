@@ -91,7 +91,7 @@ def left_on(nodes: Sequence[pb.NodeInfo], node: int) -> int | None:
             if found.state in (pb.NODE_STATE_UP, pb.NODE_STATE_DOWN):
                 raise FailedPrecondition(f"the drain of node {node} was cancelled")
             held = max(found.groups + found.groups_to_move, 1 if found.load.blocks else 0)
-            # Only a load report shows that a node has no blocks, unless the node is marked out.
+            # Without a load report, the block count is unknown. A node that is out needs none.
             is_known = found.HasField("load") or found.state == pb.NODE_STATE_OUT
             return held if held or is_known else None
     raise NotFound(f"node {node} was removed during the drain")

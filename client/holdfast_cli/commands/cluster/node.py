@@ -140,10 +140,10 @@ def split_groups(
     context: typer.Context,
     factor: Annotated[int, typer.Argument(help="Number of parts for each placement group.", min=2)],
 ) -> None:
-    """Split the placement groups, for more data nodes than planned. This cannot be undone.
+    """Split the placement groups of a cluster that outgrew its plan. This cannot be undone.
 
-    No blocks move, but nodes that join later get more even shares. A new cluster has 100
-    groups for each planned node.
+    No blocks move, but nodes that join later get more even shares. A new cluster has 100 groups for
+    each planned node.
 
     Example: [bold]holdfast node split-groups 2[/]
     """

@@ -35,6 +35,7 @@ def _become(module: str, config: Path) -> None:
     try:
         runpy.run_module(module, run_name="__main__", alter_sys=True)
     except OSError:
-        # `main` would report an OSError as a usage error, after which systemd does not restart.
+        # Exit here with status 1. The CLI's `main` would turn an OSError into the status of a usage
+        # error, and systemd does not restart a daemon that exits with that status.
         traceback.print_exc()
         sys.exit(ExitCode.FAILED)

@@ -87,7 +87,7 @@ def _access_key(cluster: Cluster, path: Path) -> tuple[str, str]:
     """Returns the id and secret of the key in `path`. Creates one if it is missing or revoked."""
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     with os.fdopen(descriptor, "r+", encoding="ascii", errors="replace") as file:
-        # The wait is bounded, because the lock's holder makes only calls with a deadline.
+        # This cannot block forever: the lock's holder makes only calls that have a deadline.
         fcntl.flock(file, fcntl.LOCK_EX)
         kept = split_token(file.read().strip())
         if kept is not None and any(key.id == kept[0] for key in cluster.keys.list()):

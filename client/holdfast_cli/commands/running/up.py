@@ -151,7 +151,7 @@ def _run(
 
     def report(step: str) -> None:
         nonlocal is_first_step
-        # By its first step, the cluster has checked that no other one uses the directory.
+        # Take the lock only now, when the cluster has checked that its directory is not in use.
         if is_first_step:
             is_first_step = False
             cleanup.callback(os.close, hold_lock(cluster.directory))
@@ -216,7 +216,8 @@ def store_context(context: Context, path: Path) -> None:
 class ContextFile:
     """The context file, which lets commands reach a running local cluster without options.
 
-    Another cluster's context is kept in a backup file meanwhile, so that it survives a crash.
+    If the file held another cluster's context, that context is saved in a backup file while the
+    local cluster runs. It is therefore not lost if this process crashes.
     """
 
     def __init__(self, path: Path) -> None:
@@ -242,9 +243,10 @@ class ContextFile:
         return found if replaces else None
 
     def restore(self, keep: bool) -> None:
-        """Restores the replaced context, or else deletes the file unless `keep` is set.
+        """Puts back the context that `write` replaced. If none, deletes the file unless `keep`.
 
-        If the file has been changed since, it stays, and so does a backup that is still usable.
+        A file that someone has changed since `write` is left alone. Its backup is then kept too,
+        unless the backup's cluster has been deleted.
         """
         backup = self.backup if self.backup is not None and self.backup.exists() else None
         if backup is not None and not _is_usable(self._replaced):
@@ -266,6 +268,6 @@ class ContextFile:
 
 
 def _is_usable(context: Context) -> bool:
-    """Whether a context is not empty, and names no file that was deleted with its cluster."""
+    """Whether a context is not empty, and the key and secret files that it names still exist."""
     named = (one[5:] for one in (context.key, context.secret) if one.startswith("file:"))
     return context != Context() and all(Path(path).exists() for path in named)

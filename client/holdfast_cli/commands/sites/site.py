@@ -56,7 +56,8 @@ def token(
 ) -> None:
     """Print a secret token with which one other site can pair with this one.
 
-    --label gives that site its labels here. What it says about itself does not count.
+    --label sets the labels that this site records for the other one. The labels that the other site
+    gives itself are ignored.
 
     Example: [bold]holdfast site token > eu.token[/]
     """
@@ -117,7 +118,7 @@ def list_sites(context: typer.Context, as_json: AsJson = False) -> None:
 
 @app.command("update")
 def update(context: typer.Context, name: Name, gateway: Gateway = "", label: Labels = None) -> None:
-    """Change the address or labels that this site has for itself or a peer. NAME= removes a label.
+    """Change the recorded address or labels of this site or a peer. --label NAME= removes a label.
 
     Example: [bold]holdfast site update us --label region=us-east[/]
     """
@@ -141,7 +142,7 @@ def remove(context: typer.Context, name: Name, force: Force = False) -> None:
 
 @app.command("forget")
 def forget(context: typer.Context, name: Name) -> None:
-    """End the purges that wait for a removed site. You vouch that its copies are gone.
+    """Confirm that a removed site's copies are gone, so that purges stop waiting for it.
 
     Example: [bold]holdfast site forget us[/]
     """

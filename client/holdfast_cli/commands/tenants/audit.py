@@ -67,7 +67,7 @@ def _time(help_text: str) -> Any:
 
 @contextmanager
 def _audit_log(context: typer.Context) -> Iterator[tuple[AuditLog, str]]:
-    """Yields the log, and the tenant that an operator has asked for."""
+    """Yields the audit log, and the tenant that an operator selected, or "" if there is none."""
     connection = connection_of(context)
     is_key_given = context.find_root().params.get("key") is not None
     if connection.secret and not is_key_given and not connection.identity():
@@ -280,7 +280,7 @@ def settings(
     ] = None,
     as_json: AsJson = False,
 ) -> None:
-    """Show what your tenant records. The tenant's own API key can change it.
+    """Show or change your tenant's audit settings. A change needs the tenant's own API key.
 
     Example: [bold]holdfast audit settings --default-level writes --statements[/]
     """

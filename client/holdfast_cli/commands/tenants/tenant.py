@@ -166,7 +166,7 @@ def limits(
         ),
     ] = None,
 ) -> None:
-    """Show or set the limits on what a tenant really uses in the whole cluster.
+    """Show or set a tenant's cluster-wide limits on flash (with redundancy) and metadata.
 
     Data above a lowered limit stays. A limit that is left out is not changed.
 
@@ -255,8 +255,8 @@ def list_tenants(context: typer.Context, as_json: AsJson = False) -> None:
     """List tenants with their quota and usage.
 
     Usage is the memory and flash that a tenant's blocks occupy on all data nodes, including
-    replicas and parity. The volume size is that of the files, without redundancy. Stored and
-    metadata are what `tenant limits` restricts.
+    replicas and parity. The volume size is that of the files, without redundancy. The columns
+    "stored" and "metadata" show the amounts that `tenant limits` restricts.
 
     Example: [bold]holdfast tenant list[/]
     """

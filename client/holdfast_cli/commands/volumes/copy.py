@@ -214,7 +214,7 @@ def sync(
 def _locations(
     context: typer.Context, arguments: list[str], ignore_checksum: bool
 ) -> Iterator[Locations]:
-    """Connects to the cluster, unless the command names only buckets and local paths."""
+    """Yields the parser of the arguments. It connects to the cluster only if one names a volume."""
     with ExitStack() as stack:
         cluster = cache(lambda: stack.enter_context(connection_of(context).cluster()))
         if any(is_url(text) and not is_bucket_url(text) for text in arguments):

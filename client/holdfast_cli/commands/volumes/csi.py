@@ -38,7 +38,7 @@ ReadyFile = Annotated[
 
 @app.command("controller")
 def controller(context: typer.Context, socket: Socket, driver_name: DriverName = _DRIVER) -> None:
-    """Create, expand, snapshot and delete the volumes of claims, with the tenant's own API key.
+    """Create, expand, snapshot and delete Kubernetes volumes. It needs the tenant's own API key.
 
     Example: [bold]holdfast csi controller --socket /csi/csi.sock[/]
     """
@@ -56,7 +56,7 @@ def node(
     node_name: Annotated[str, typer.Option(help="The name of this node in Kubernetes.")],
     driver_name: DriverName = _DRIVER,
 ) -> None:
-    """Serve the kubelet, with the tenant's own API key. Mounts go on when it stops.
+    """Serve the kubelet. It needs the tenant's own API key. Mounts keep working when it stops.
 
     Example: [bold]holdfast csi node --socket csi.sock --mounter mounter.sock --node-name gpu-1[/]
     """

@@ -76,7 +76,7 @@ def ls(
 
 
 def _named_entry(volume: Volume, path: str, *, follow: bool) -> Entry:
-    """Returns the entry at `path`. With `follow`, a final link is resolved unless that fails."""
+    """Returns the entry at `path`. With `follow`, returns a link's target if it is accessible."""
     entry = volume.stat(in_real_directory(volume, path))
     if follow and entry.kind == "symlink":
         with contextlib.suppress(NotFound, PermissionDenied):
@@ -85,9 +85,10 @@ def _named_entry(volume: Volume, path: str, *, follow: bool) -> Entry:
 
 
 def _listing(volume: Volume, path: str, top: Entry, recursive: bool) -> tuple[str, Iterator[Entry]]:
-    """Returns a directory's path and its entries, or a file's directory and the file.
+    """Returns the directory and the entries that `ls` shows. A file is its own only entry.
 
-    `top` is the resolved entry of `path`. Returned paths are spelled like `path`, with its links.
+    `top` is the entry that `path` resolves to. The returned paths start with `path` as the user
+    wrote it, even if it leads through symbolic links.
     """
     if not top.is_dir:
         return path[: path.rfind("/") + 1], iter([replace(top, path=path)])

@@ -172,13 +172,15 @@ def _serve(
 ) -> None:
     from holdfast_gateways.fuse.daemon import serve  # Only this command needs it.
 
-    # A first connection with the short --deadline reports a wrong address or key quickly.
+    # Connect twice. The first connection has the short --deadline, so it reports a wrong address or
+    # key quickly. The second serves the mount, and has these longer timeouts.
     patient = Timeouts(metadata_s=timeout_s, file_s=timeout_s)
     with connection.cluster(protocol="mount") as cluster:
         prefix = _open_source(cluster, name, config.prefix, create, config.read_only)
     with connection.cluster(timeouts=patient, protocol="mount") as cluster:
         volume = cluster.volume(name)
-        os.chdir("/")  # The working directory would keep its file system busy.
+        # Leave the working directory, so that its file system can still be unmounted.
+        os.chdir("/")
         serve(volume, dataclasses.replace(config, prefix=prefix), on_ready)
         # Exit without joining the threads, which may still serve open files of a detached mount.
         sys.stderr.flush()
@@ -210,7 +212,8 @@ def _prepared_log(log: Path | None) -> Path:
 
 
 def _check_not_covered(point: Path, log: Path | None) -> None:
-    """Refuses a mount point that would hide files that the server needs, which would deadlock."""
+    """Refuses a mount point that would hide the mount's own log, temporary files or Python. The
+    process would deadlock when it accessed them through its own mount."""
     needed = {
         "its log: pass --log": log,
         "its temporary files: set TMPDIR": Path(tempfile.gettempdir()),
@@ -232,7 +235,7 @@ def umount(
         bool, typer.Option("--force", help="Detach it, and fail the calls on its open files.")
     ] = False,
 ) -> None:
-    """Unmount a volume, also one whose process was killed.
+    """Unmount a volume, even if the process that served the mount was killed.
 
     Example: [bold]holdfast umount images[/]
     """
