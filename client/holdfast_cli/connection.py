@@ -46,7 +46,6 @@ class ConnectionOptions:
     ca_file: str
     deadline_s: float
     context_path: Path | None
-    """The context file, if the user named one."""
     address_from: Path | None = None
     """The context file, if the address came from it."""
     key_tenant: str = ""
@@ -78,8 +77,7 @@ class ConnectionOptions:
 
     @property
     def acts_as_operator(self) -> bool:
-        """Whether the command must use the cluster secret, because the tenant has no key or
-        role."""
+        """Whether the command must use the cluster secret, as the tenant has no key or role."""
         has_key = bool(self.key) and self.key_tenant in ("", self.tenant)
         return bool(self.secret) and not has_key and not self.identity()
 

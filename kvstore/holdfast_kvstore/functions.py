@@ -7,8 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 FUNCTION_PROPERTY = "holdfast.function"
-"""The property that marks a topic as holding a function's events. Its value is the function
-name."""
+"""The property that marks the topic of a function's events. Its value is the function's name."""
 SOURCE_PROPERTY = "holdfast.function.topic"
 """The property that names the source topic, if the function also reads one."""
 BASELINE_PROPERTY = "holdfast.function.baseline"

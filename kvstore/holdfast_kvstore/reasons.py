@@ -65,7 +65,8 @@ class Reason(StrEnum):
     WAIT = "wait"
     """Nothing was changed: send the call again in a moment."""
     ADOPT = "adopt"
-    """The data of a write may lie at the previous home: have it copied, and commit again."""
+    """The write's data may still be at the volume's previous home. Have it copied to the new home,
+    and then commit again."""
     LINK_FAILED = "link_failed"
     """The other site did not respond."""
     NOT_APPLIED = "not_applied"

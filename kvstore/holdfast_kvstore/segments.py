@@ -1,8 +1,8 @@
 """Segment lists: where the bytes of each block of a batch lie in registered memory.
 
-One block of a paged, per-layer KV layout is one key: each layer is a `Plane`. Block i is, in the
-order of the planes and for r in range(runs), the bytes
-[base + indices[i] * block_stride + r * run_stride, + run_bytes) of the plane's region.
+In a paged KV layout, a block spans all layers, and each layer is a `Plane`. Block i consists of the
+runs of each plane in turn. Run r has `run_bytes` bytes, and starts in the plane's region at base +
+indices[i] * block_stride + r * run_stride.
 """
 
 from __future__ import annotations

@@ -49,7 +49,6 @@ class Service:
 
     @property
     def stem(self) -> str:
-        """The name of the daemon's files, without a suffix."""
         if self.number:
             return f"{self.role}-{self.number}"
         return f"gateway-{self.role}" if self.role in GATEWAYS else self.role

@@ -40,7 +40,6 @@ class Credentials:
         self._renew = renew
         self._now = datetime.now(UTC)
         self.secret = folder.kept("secret", _new_secret)
-        """The contents of the cluster secret's file."""
         path = folder.path / PRIVATE / "secret"
         first = load_secret(f"file:{path}").reveal() if path.exists() else self.secret.strip()
         self._signing_secret = Secret(first)

@@ -21,7 +21,6 @@ class Inventory(ConfigSection):
     metanodes: tuple[str, ...] = ()
     datanodes: tuple[str, ...] = ()
     gateways: dict[str, tuple[str, ...]] = {}  # noqa: RUF012 (pydantic copies defaults)
-    """The addresses of the gateways, by protocol name."""
 
 
 def read_inventory(path: Path) -> Inventory:

@@ -125,7 +125,6 @@ class BucketStore:
         return item, self._bucket.verified(download) if self._checksums else download.chunks
 
     def open_small(self, items: Sequence[Item]) -> list[tuple[Item, bytes] | FileError]:
-        """Returns the current version and content of each object, or its error."""
 
         def fetch(item: Item) -> tuple[Item, bytes]:
             item, chunks = self.open(item)

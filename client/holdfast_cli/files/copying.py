@@ -39,7 +39,6 @@ class Destination:
         self._taken: set[str] = set()
 
     def target_of(self, source: Location) -> Location:
-        """Returns the location to which `source` is copied."""
         is_inside = self.is_directory and source.name
         return self.location.child(source.name) if is_inside else self.location
 
@@ -72,7 +71,6 @@ class Destination:
             )
 
     def file_copy(self, source: Location, item: Item, target: Location, *, move: bool) -> Copy:
-        """Returns the `Copy` that transfers one file or symbolic link to `target`."""
         if target.volume is None and self.kind == "file" and item.kind == "file" and not move:
             # Like cp, write to the file that a destination link points to.
             target = resolved(target)

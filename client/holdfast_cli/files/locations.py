@@ -110,7 +110,6 @@ class Location:
         return False
 
     def as_root(self) -> Store:
-        """Returns the store of this directory."""
         return self._store(self.prefix)
 
     def parent(self) -> Store:

@@ -70,7 +70,6 @@ class Failures:
                 print_error("giving up on the remaining files")
 
     def note_success(self) -> None:
-        """Resets the count of consecutive timeouts."""
         self._timeouts = 0
 
     @contextlib.contextmanager
@@ -102,12 +101,10 @@ class Copy(NamedTuple):
 
     @property
     def result(self) -> Item:
-        """The entry as it will be at the destination."""
         return replace(self.item, path=self.path)
 
     @property
     def name(self) -> str:
-        """The source and the destination, formatted for an error message."""
         return f"{self.source.name(self.item.path)} -> {self.destination.name(self.path)}"
 
 

@@ -29,7 +29,6 @@ _LOAD_FIELDS = [field.name for field in pb.NodeLoad.DESCRIPTOR.fields if field.m
 _LOAD_FIELDS.remove("version")
 
 Table = tuple[Sequence[str], list[tuple[object, ...]]]
-"""Column names and rows."""
 
 
 def member_rows(members: Sequence[pb.MemberStatus]) -> list[tuple[object, ...]]:

@@ -28,7 +28,6 @@ class ScratchTenant:
 
     @property
     def deadline_s(self) -> float:
-        """The timeout of every call."""
         return self.connection.deadline_s
 
     def connect(self, transport: Transport = "auto") -> Cluster:

@@ -60,7 +60,6 @@ class Node:
     weight: int = 1
     """The node's share of the groups, relative to the other nodes. With 0, it owns none."""
     capacity_bytes: int = 0
-    """The size of the node's arena."""
     state: NodeState = NodeState.UP
     takes_durable: bool = False
     """Whether the node has flash that accepts blocks of durable spaces."""

@@ -100,4 +100,3 @@ class Redundancy:
 
 
 SINGLE = Redundancy()
-"""The scheme with one copy and no redundancy."""

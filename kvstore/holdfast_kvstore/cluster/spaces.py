@@ -57,7 +57,6 @@ class SpaceSpec:
     name: str
     """The space's name, which is unique within its tenant."""
     tenant: str
-    """Name of the tenant that owns it."""
     tenant_number: int
     """The tenant's number, which is assigned through Raft and never reused. 1 to 2**32 - 1."""
     number: int
@@ -70,7 +69,6 @@ class SpaceSpec:
     priority: int = 0
     """Blocks of higher priority stay longer in a full arena. 0 to 255."""
     storage_class: str = CACHE
-    """One of `STORAGE_CLASSES`."""
     fingerprint: str = ""
     """Opaque text that identifies the model, layout and data type. Up to 1,024 bytes of UTF-8."""
     generation: int = 1

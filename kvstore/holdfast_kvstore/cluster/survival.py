@@ -49,8 +49,7 @@ def survival_of(
     up = np.where(is_up[owners], owners, HOLE).astype(np.int32)
     lacks = np.array([node.id in lacking for node in map_.nodes] + [False])
     whole = np.where(lacks[owners], HOLE, up).astype(np.int32)
-    # Do not count a new owner that replaces an unreachable node: it has no data until its move
-    # ends.
+    # Skip a new owner that replaces an unreachable node: it has no data until its move ends.
     replaced = map_.previous[:, : redundancy.owners]
     is_replacing = (replaced != HOLE) & ~is_up[replaced]
     whole[is_replacing & absent(owners, replaced)] = HOLE

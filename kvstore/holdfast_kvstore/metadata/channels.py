@@ -152,8 +152,6 @@ class Channels:
 
 
 class _Stream(Protocol[Reply_co]):
-    """The object that gRPC returns for a streaming call."""
-
     def __next__(self) -> Reply_co: ...
 
     def cancel(self) -> object: ...

@@ -37,11 +37,9 @@ class Members:
             raise InvalidArgument("no address of a metadata node was given")
 
     def current(self) -> str:
-        """The member to ask now."""
         return self._addresses[self._next]
 
     def reader(self, now_s: float) -> str:
-        """The member to ask for a read now."""
         reader = self._reader
         return reader if reader and now_s - self._busy_at_s < QUIET_S else self.current()
 

@@ -38,8 +38,7 @@ def _empty_inode(kind: ns.InodeKind.ValueType, now_ms: int) -> bytes:
 
 
 def bytes_freed(inode: ns.Inode) -> int:
-    """Returns the bytes of quota that removing one name of `inode` frees: 0 unless it is the
-    last."""
+    """Returns the bytes freed by removing one name of `inode`: 0 unless it is the last name."""
     return size_of(inode) if inode.links == 1 else 0
 
 

@@ -15,13 +15,13 @@ from holdfast_proto import namespace_pb2 as ns
 _S3_XATTR = "s3.content-type"
 """An extended attribute that every object stored by the S3 gateway has."""
 _CONTENT_METADATA = ("mtime", "md5chksum", "s3cmd-attrs", "md5", "sha1", "sha256", "checksum")
-"""The names under which sync tools and most programs keep the time or a hash of the content."""
+"""The user metadata keys in which sync tools commonly store a file's mtime or checksum."""
 _CONTENT_XATTRS = ("s3.content", "s3.content-encoding")
 """Where the S3 gateway keeps the checksums and the encoding of a file's bytes."""
 
 
 class Content(Protocol):
-    """A draft of one file's bytes: its layout in the cluster, or the bytes in a mount."""
+    """A file's content while it is edited: its extents in the cluster, or its bytes in a mount."""
 
     def cut(self, size: int) -> None:
         """Truncates the content to `size` bytes."""
@@ -100,7 +100,8 @@ def store_content(
 ) -> None:
     """Stores a file that was changed in place.
 
-    With versioning, the old content is kept if it came from a put, or is now wholly overwritten.
+    With versioning, the old content is kept as a version in two cases: it came from a put and has
+    not been edited since, or this change overwrites all of it.
     """
     inode, stored_bytes = node.inode, content.finish(size)
     inode.mtime_ns = inode.ctime_ns = editor.now_ms * 1_000_000
@@ -124,15 +125,15 @@ def store_content(
 
 
 def _ctime_ns(editor: Editor, given_ns: int) -> int:
-    """Returns a change's ctime. The mount's time wins, as a program may have seen it already."""
+    """Returns a change's ctime. A mount's `given_ns` is preferred: a program may have seen it."""
     return given_ns if given_ns and editor.level >= INODES_LEVEL else editor.now_ms * 1_000_000
 
 
 def _drop_description(inode: ns.Inode, is_replaced: bool) -> None:
-    """Removes the metadata that described the old content.
+    """Removes the metadata that described the old content, such as checksums.
 
-    All user metadata goes if the content was replaced or came from S3, whose clients keep checksums
-    in it under any name. Otherwise only the known names of times and checksums go.
+    All user metadata is removed if the content was replaced, or if it came from S3, whose clients
+    store checksums under any name. Otherwise only the names in `_CONTENT_METADATA` are removed.
     """
     if is_replaced or _S3_XATTR in inode.xattrs:
         inode.metadata.clear()

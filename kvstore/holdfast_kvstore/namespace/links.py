@@ -30,7 +30,8 @@ def limit_of(tree: Tree, node: Node) -> Limit:
 
 
 def describe_limit(tree: Tree, node: Node, reach: Limit, described: ns.Inode) -> None:
-    """Adds a link's limit to a response, unless it includes `reach`, the reader's own prefixes."""
+    """Adds a link's limit to a response. The limit is omitted if it permits all of `reach`, the
+    prefixes that the reader's own key can access."""
     described.ClearField("link_limit")
     limit = limit_of(tree, node)
     if limit is None:
@@ -78,7 +79,8 @@ def _common(first: Sequence[str], second: Sequence[str]) -> list[str]:
 
 
 def _renamed(limit: ns.LinkLimit, path: str | None) -> ns.LinkLimit:
-    """Replaces the limit's directory with its new `path`, so that links in it survive a rename."""
+    """Returns the limit with the old path of its directory replaced by the current `path`. Links in
+    that directory therefore keep working after it is renamed."""
     if path is None:
         return limit
     old = {limit.directory_path}

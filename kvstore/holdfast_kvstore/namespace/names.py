@@ -49,10 +49,10 @@ def create(editor: Editor, operation: ops.Create, creator: str = "") -> Node:
 
 
 def mkdir(editor: Editor, operation: ops.Mkdir, creator: str = "") -> Node:
-    """Creates a directory that stays when it is empty, and its missing parents.
+    """Creates an explicit directory, which stays when it is empty, and its missing parents.
 
-    Without `if_absent`, an existing directory is accepted, and stops being implicit. A path without
-    the final "/" is refused if a file has it.
+    Without `if_absent`, an existing directory is accepted, and becomes explicit. If the path has no
+    final "/" and a file has that path, it raises AlreadyExists.
     """
     path = encode_literal(operation.target.path)
     if not is_directory_path(path):
@@ -201,7 +201,7 @@ def find_deleted(editor: Editor, operation: ops.Delete) -> Node:
 
 
 def delete(editor: Editor, operation: ops.Delete, node: Node, entry: ns.NamedInode) -> None:
-    """Removes a node from `find_deleted`, and fills `entry` with it and its new link count."""
+    """Removes the node that `find_deleted` returned. `entry` gets it, with its new link count."""
     inode, is_posix = node.inode, operation.target.parent != 0
     editor.count(-bytes_freed(inode), -(not inode.implicit))
     editor.detach(node.path, keep_parent=is_posix)

@@ -1,4 +1,4 @@
-"""The tree seen as objects: every file, link and explicit directory is the object of its path.
+"""The S3 view of a tree: each file, link and explicit directory is an object, keyed by its path.
 
 A key that ends with "/" names a directory, whose inode then holds the object's content as well.
 """
@@ -42,7 +42,7 @@ def as_file(inode: ns.Inode) -> ns.Inode:
 class ObjectTimes:
     """Computes S3's Last-Modified time of keys. The tree must not change while this is in use.
 
-    That is when a key got its content. No caller can set it, so it never decreases for a key.
+    It is the time at which a key got its content. No caller can set it, so it never goes back.
     """
 
     def __init__(self, tree: Tree) -> None:
@@ -88,7 +88,8 @@ def set_object(editor: Editor, key: bytes, file: ns.Inode, replaced: Node | None
     """Makes `file` the object of `key` in place of `replaced`, and counts the usage."""
     freed = 0 if replaced is None else bytes_freed(replaced.inode)
     editor.count(file.size - freed, replaced is None)
-    if file.stored_at_ms != editor.now_ms:  # An older version becomes the current one.
+    # An old version is being restored, so Last-Modified must advance.
+    if file.stored_at_ms != editor.now_ms:
         note_move(editor, file)
     if not key.endswith(b"/"):
         return editor.create(key, file, replaced)

@@ -14,7 +14,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 @dataclass(slots=True)
 class Target:
-    """The path of an operation, and its preconditions. A guard of 0 is not checked."""
+    """The path of an operation, and its preconditions. A guard (expected inode) of 0 is ignored."""
 
     volume: int
     path: str
@@ -56,7 +56,7 @@ class Context:
     hops: int
     """The number of function calls that led to this change. It is copied into the change log."""
     other_volume: int
-    """A further volume that must be served at this site, or 0."""
+    """The id of a second volume that this site must serve, such as a copy's source, or 0."""
     lease: int
     """The id of the caller's lease on a subtree, or 0."""
 
@@ -114,7 +114,7 @@ class AcquireLease(Operation):
 
 @dataclass(slots=True)
 class ExtendLease(Operation):
-    """Extends the delegation `context.lease`, although it has been recalled."""
+    """Extends the delegation `context.lease`, even while it is being recalled."""
 
 
 @dataclass(slots=True)
@@ -186,7 +186,7 @@ class Copy(FromSource):
 
 @dataclass(slots=True)
 class Delete(Operation):
-    """Deletes a file, a tree or a version. The conditions apply only to objects."""
+    """Deletes a file, a tree or a version. The `if_*` conditions apply only to objects."""
 
     recursive: bool
     if_size: int | None
@@ -367,7 +367,8 @@ class AppendRecords(OnTopic):
     contents: bytes
     """A packed `CONTENTS` for each batch. A client of an earlier release sends none."""
     pipelined: Sequence[int]
-    """The indexes of the batches that may follow an earlier one that has failed."""
+    """The indexes of the batches whose predecessor from the same producer might have failed. Such a
+    batch is refused if the cluster no longer has that producer's state."""
 
 
 @dataclass(slots=True)

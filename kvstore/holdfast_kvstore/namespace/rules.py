@@ -208,7 +208,8 @@ def store_file(
 ) -> Node:
     """Creates or replaces the file at the target's path. Raises before it changes anything.
 
-    `counted_bytes` already count toward the quota, and the caller is about to release them.
+    `counted_bytes` of the file are already charged to the quota, so the quota check leaves them
+    out. The caller must release that earlier charge.
     """
     path, etag = target.path.encode(), etag and checked_etag(etag)
     check_growth(editor, inode.size - counted_bytes, replaced)

@@ -20,7 +20,7 @@ Read = Callable[[_Message, Target, Context], _Operation]
 
 
 def translate(message: _Message, read: Read[ops.Operation]) -> ops.Operation:
-    """Returns the typed operation, which `read` completes with the fields of its kind."""
+    """Returns the typed operation for `message`. `read` adds the fields specific to its kind."""
     target = Target(
         message.volume,
         message.path,
@@ -39,7 +39,7 @@ def translate(message: _Message, read: Read[ops.Operation]) -> ops.Operation:
 
 
 def copy_paths_back(operation: ops.Operation, message: _Message) -> None:
-    """Copies the paths, which the permission check may have completed, back to `message`."""
+    """Copies the paths back to `message`, as the permission check may have added a final "/"."""
     message.path = operation.target.path
     if isinstance(operation, ops.FromSource):
         message.source = operation.source.path

@@ -26,11 +26,11 @@ class Node(NamedTuple):
 
     @property
     def quoted(self) -> str:
-        """The path, quoted for an error message."""
         return shortened(self.path.decode())
 
     def describe(self, entry: ns.NamedInode, *, with_content: bool = False) -> None:
-        """Fills in `entry` for a response. With content, the caller must expand paged extents."""
+        """Fills in `entry` for a response. With `with_content`, the caller must still load any
+        extents that are stored in separate pages."""
         entry.path = self.path.decode()
         entry.number = self.number
         inode = entry.inode
@@ -83,7 +83,6 @@ class Tree:
         """The paths to which the current read has followed symbolic links."""
 
     def reset_directories(self) -> None:
-        """Forgets the paths of all directories."""
         self.known_directories = {self._top_path: self._top}
 
     def inode(self, number: int) -> ns.Inode:

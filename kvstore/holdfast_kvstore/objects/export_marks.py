@@ -9,7 +9,7 @@ EXPORT_PREFIX = "holdfast.export."
 """The start of an export's property name, which continues with a hash of the export's URL."""
 UNFINISHED_IMPORT = "holdfast.import"
 LINK_LIMITS_LEVEL = 10
-"""The feature level from which a symbolic link can be created with a given limit."""
+"""The feature level from which the creator of a symbolic link can supply its link limit."""
 _MARK = re.compile(r"time_ms=([0-9]{1,18}) max_age_s=([0-9]{1,18})")
 
 
@@ -21,11 +21,10 @@ class ExportMark(NamedTuple):
     max_age_s: int
 
     def encode(self) -> str:
-        """Returns the value of the property."""
         return f"time_ms={self.time_ms} max_age_s={self.max_age_s}"
 
     @staticmethod
     def parse(text: str) -> ExportMark | None:
-        """Parses a property's value. Returns None if it is malformed, as tenants can write it."""
+        """Parses a property's value. Returns None if it is malformed: tenants can edit it."""
         found = _MARK.fullmatch(text)
         return ExportMark(int(found[1]), int(found[2])) if found else None

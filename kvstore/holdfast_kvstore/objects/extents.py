@@ -27,12 +27,10 @@ class FileExtent(NamedTuple):
 
     @property
     def end(self) -> int:
-        """The file offset just past the extent's last byte."""
         return self.offset + self.length
 
     @property
     def slice_bytes(self) -> int:
-        """The stored size of its slice."""
         return self.slice_chunks * CHUNK_BYTES[self.size_class]
 
     def chunk_keys(self) -> list[bytes]:
@@ -58,7 +56,7 @@ def slice_ids(data: bytes) -> set[bytes]:
 
 
 def has_fitted(data: bytes) -> bool:
-    """Returns whether packed file extents refer to a slice in one of `FITTED_CHUNK_BYTES`."""
+    """Returns whether any of the packed extents uses a chunk size from `FITTED_CHUNK_BYTES`."""
     return max(data[32 :: _RECORD.size], default=0) >= STANDARD_CLASSES
 
 

@@ -23,7 +23,7 @@ LIFECYCLE_RULES_MAX = 1000
 EXTENTS_MAX = 32_768
 """The extent limit of a file that is written as a whole, and of any file below feature level 9."""
 PAGED_EXTENTS_MAX = 300_000
-"""The extent limit of a file changed in place. Its layout must fit one message between sites."""
+"""The extent limit of a file changed in place. The extents must fit one message between sites."""
 LINKS_MAX = 65_000
 """The maximum number of hard links to one file."""
 PARTS_MAX = 10_000
@@ -57,6 +57,6 @@ GRANTED_INODES = 16_384
 ACCESS_KEYS_MAX = 100_000
 """The maximum number of access keys of one tenant."""
 DERIVED_KEY_PERIOD_MS = 1_800_000
-"""A derived key is reused for one such period, and expires at the end of the next."""
+"""A derived key is handed out during one period of this length, and expires after the next one."""
 DERIVED_KEYS_MAX = 1_000
 """The maximum number of keys that are derived from one access key in one period."""

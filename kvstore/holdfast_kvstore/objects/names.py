@@ -80,7 +80,7 @@ def encode_path(path: str) -> bytes:
 
 
 def is_valid_path(path: str) -> bool:
-    """Returns whether `encode_path` accepts it. Listings also have keys that only S3 can use."""
+    """Returns whether `encode_path` accepts a path. A key written through S3 may be refused."""
     try:
         encode_path(path)
     except InvalidArgument:

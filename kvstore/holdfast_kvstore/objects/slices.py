@@ -13,20 +13,20 @@ STANDARD_CHUNK_BYTES = (4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20)
 STANDARD_CLASSES = len(STANDARD_CHUNK_BYTES)
 _PAGE_BYTES = 4096
 FITTED_CHUNK_BYTES = tuple(4 * pages * _PAGE_BYTES - 512 for pages in (3, 5, 7, 8, 11))
-"""Chunk sizes whose erasure-coded shards end just short of a flash page, which leaves room for the
-trailer and for encryption. A shard of a standard chunk spills into one more page."""
+"""The "fitted" chunk sizes. Their erasure-coded shards end just before a flash page boundary, so
+the trailer and encryption need no extra page. With a standard size, each shard needs one."""
 FITTED_LEVEL = 9
-"""From this feature level on, a volume or topic with all standard sizes has the fitted ones too."""
+"""The feature level from which a volume or topic with all standard sizes also gets fitted ones."""
 CHUNK_BYTES = STANDARD_CHUNK_BYTES + FITTED_CHUNK_BYTES
 """The chunk size of each size class."""
 _FITTED_BYTES_MIN = 32 << 10
-"""A smaller slice would leave too much of a fitted chunk empty."""
+"""The smallest slice that uses fitted chunks. A smaller one would waste too much of a chunk."""
 _REPLICATED_BYTES_MAX = 16 << 10
 """Chunks up to this size are replicated: flash would round each of their shards up to a page."""
 SLICE_CHUNKS_MAX = 256
 SLICE_ID_BYTES = 16
 WRITE_SECRET_BYTES = 15
-"""Chosen so that the secret plus a one-byte chunk index has the size of a block id."""
+"""The size of a write secret. With a one-byte chunk index, it has the 16 bytes of a block id."""
 
 
 def slice_id_of(write_secret: bytes) -> bytes:
@@ -35,7 +35,7 @@ def slice_id_of(write_secret: bytes) -> bytes:
 
 
 def write_key(write_secret: bytes, index: int) -> bytes:
-    """Returns the secret key with which a chunk is put, in place of the key that readers use."""
+    """Returns the secret key for putting a chunk. Readers get the chunk by `chunk_key` instead."""
     return write_secret + bytes([index])
 
 
@@ -58,7 +58,8 @@ def chunk_redundancy(redundancy: Redundancy, chunk_bytes: int) -> Redundancy:
 
 
 def classes_with_fitted(listed: int) -> int:
-    """Returns how many size classes a volume or topic with `listed` spaces can use, with fitted."""
+    """Returns the number of usable size classes, including fitted ones, for a volume or topic that
+    has `listed` spaces. The fitted classes are usable only if it has all the standard ones."""
     return len(CHUNK_BYTES) if listed >= STANDARD_CLASSES else listed
 
 
@@ -92,7 +93,7 @@ def size_class_for(nbytes: int, classes: int, redundancy: str = "", readers: int
 def _chunk_costs(text: str) -> tuple[int, ...]:
     """Returns the bytes of flash for a chunk of each class, or nothing without erasure coding.
 
-    Each stored block counts half a page more, so that fewer chunks win a close comparison.
+    Half a page is added for each stored block, so that a near tie goes to fewer, larger chunks.
     """
     if not text or not (redundancy := Redundancy.parse(text)).is_erasure_coded:
         return ()

@@ -4,6 +4,10 @@ Each group ranks the nodes by weighted rendezvous hashing. A deterministic corre
 few groups as it can to bring each node's load to its share. A group's owners are in distinct racks
 if there are enough racks, otherwise on distinct hosts, and otherwise on distinct nodes. The same
 inputs give the same table. docs/decisions/0006-placement.md explains the design.
+
+A *row* lists the owners of one group. A *place* is an index in a row, and a *hole* is a place
+without an owner. A *prefix* is a row's first N owners. A node's *load* is its number of groups, its
+*goal* is the load that it should have, and its *slack* is the tolerated difference between the two.
 """
 
 from __future__ import annotations
@@ -58,7 +62,8 @@ def place(
 def _place_copies(
     domains: Domains, group_count: int, table_before: Int32Array | None, behind: Behind | None
 ) -> Int32Array:
-    """Places the first owners, which hold whole replicas, and balances every prefix of them."""
+    """Chooses each group's first three owners, which hold whole replicas. The nodes' loads are
+    balanced among the first owners, among the first two, and among all three."""
     before = None if table_before is None else table_before[:, : domains.width]
     rows = draw(domains, group_count) if before is None else before.copy()
     drop_invalid(domains, rows)
@@ -102,7 +107,7 @@ def _check(nodes: Sequence[Node], group_count: int, width: int, current: Int32Ar
 
 
 def _kept(domains: Domains, nodes: Sequence[Node], current: Int32Array) -> Int32Array:
-    """Translates the current table to the domains' indices, with holes for departed nodes."""
+    """Converts the current table to the node indices of `domains`. Former nodes become `HOLE`."""
     index_of = np.full(len(nodes) + 1, HOLE, dtype=np.int32)
     index_of[domains.slots] = np.arange(domains.node_count, dtype=np.int32)
     rows = np.full((len(current), domains.width), HOLE, dtype=np.int32)
@@ -140,13 +145,13 @@ def movement(before: Int32Array, after: Int32Array) -> Int64Array:
 
 
 def loads(owners: Int32Array, node_count: int) -> Int64Array:
-    """Returns int64[width, nodes]: the groups that have each node among the first w + 1 owners."""
+    """Returns int64[width, nodes]: in how many groups each node is among the first w + 1 owners."""
     columns = [np.bincount(column[column != HOLE], minlength=node_count) for column in owners.T]
     return np.cumsum(np.array(columns, dtype=np.int64), axis=0)
 
 
 def shares(nodes: Sequence[Node], group_count: int, width: int) -> FloatArray:
-    """Returns float64[width, nodes]: the ideal loads by weight, within the failure domains."""
+    """Returns float64[width, nodes]: the ideal `loads`, by weight, as failure domains allow."""
     found = np.zeros((width, len(nodes)))
     domains = Domains.of(nodes, width)
     if domains.node_count:

@@ -1,8 +1,8 @@
-"""The failure domains of the nodes that may own groups, and the rows that they allow.
+"""The racks and hosts of the nodes that may own groups, and the rules for valid lists of owners.
 
-A row is valid if its first `rack_places` nodes are in distinct racks, its first `host_places` are
-on distinct hosts, and all its nodes differ. Those counts are capped by the number of racks and
-hosts, so a small cluster falls back to hosts and then to nodes.
+A group's list of owners, its row, is valid if its first `rack_places` nodes are in distinct racks,
+its first `host_places` are on distinct hosts, and all its nodes differ. Those counts are capped by
+the number of racks and hosts, so a small cluster falls back to hosts and then to nodes.
 """
 
 from __future__ import annotations
@@ -26,9 +26,7 @@ class Domains:
     ids: npt.NDArray[np.uint64]
     weights: npt.NDArray[np.float64]
     racks: Int64Array
-    """int64[nodes]: number of the node's rack."""
     hosts: Int64Array
-    """int64[nodes]: number of the node's host."""
     slots: Int64Array
     """int64[nodes]: index of the node in the list that the caller gave."""
     width: int
@@ -38,7 +36,6 @@ class Domains:
 
     @classmethod
     def of(cls, nodes: Sequence[Node], width: int) -> Domains:
-        """Builds the domains of the nodes that own groups, for rows of `width` owners."""
         order = sorted((node.id, slot) for slot, node in enumerate(nodes) if node.owns)
         slots = [slot for _, slot in order]
         racks: dict[str, int] = {}
@@ -65,22 +62,24 @@ class Domains:
 
     @property
     def order_matters(self) -> bool:
-        """Whether reordering the nodes of a valid row can make it invalid."""
+        """Whether reordering a group's valid owners can violate the rack or host rules."""
         return 1 < self.rack_places < self.width or 1 < self.host_places < self.width
 
     @property
     def distinct_places(self) -> list[tuple[Int64Array, int]]:
-        """The nodes' racks and hosts, each with the number of places in which they must differ."""
+        """Two pairs: each node's rack, and how many leading owners must be in distinct racks; then
+        the same for hosts."""
         return [(self.racks, self.rack_places), (self.hosts, self.host_places)]
 
     def kind_at(self, place: int) -> Int64Array:
-        """Returns each node's rack, host or index: whichever must be new to a row at `place`."""
+        """Returns each node's failure domain for the owner at index `place`: its rack, its host, or
+        the node itself. That owner's domain must differ from those of all earlier owners."""
         if place < self.rack_places:
             return self.racks
         return self.hosts if place < self.host_places else np.arange(self.node_count)
 
     def are_valid_at(self, rows: Int32Array, places: Iterable[int]) -> BoolArray:
-        """Returns bool[n]: whether no owner at `places` conflicts with another of its row."""
+        """Returns bool[n]: whether each row's owners at the indexes `places` have no conflict."""
         valid = np.ones(len(rows), dtype=np.bool_)
         for place in places:
             valid &= ~self.conflicts(rows, place, rows[:, place].astype(np.int64))
@@ -106,7 +105,7 @@ class Domains:
         return found
 
     def free_of(self, row: Int32Array, place: int) -> BoolArray:
-        """Returns bool[nodes]: the nodes that may take `place` in this row."""
+        """Returns bool[nodes]: which nodes can be the owner at index `place` of this row."""
         free = np.ones(self.node_count, dtype=np.bool_)
         for other, node in enumerate(row.tolist()):
             if other == place or node == HOLE:
@@ -119,7 +118,7 @@ class Domains:
         return free
 
     def is_valid(self, row: list[int]) -> bool:
-        """Returns whether one row is valid, ignoring its holes."""
+        """Returns whether one group's owners obey the rack and host rules. `HOLE` is ignored."""
         for kind, places in (*self.distinct_places, (None, len(row))):
             head = [node for node in row[:places] if node != HOLE]
             distinct = set(head) if kind is None else {int(kind[node]) for node in head}

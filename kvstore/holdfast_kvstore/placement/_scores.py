@@ -21,7 +21,7 @@ _NODE_SALT = np.uint64(0xD1B54A32D192ED03)
 
 
 def _mix(values: npt.NDArray[np.uint64]) -> npt.NDArray[np.uint64]:
-    """SplitMix64's finaliser: each bit of the input changes half of the output's."""
+    """SplitMix64's finalizer: each input bit flips about half of the output bits."""
     mixed = values ^ (values >> np.uint64(30))
     mixed *= np.uint64(0xBF58476D1CE4E5B9)
     mixed ^= mixed >> np.uint64(27)
@@ -41,7 +41,7 @@ def scores(domains: Domains, groups: Int64Array, nodes: Int64Array) -> FloatArra
 
 
 def draw(domains: Domains, group_count: int) -> Int32Array:
-    """Returns int32[groups, width]: each group's most preferred nodes that form a valid row."""
+    """Returns int32[groups, width]: each group's best-scoring nodes that obey the domain rules."""
     rows = np.full((group_count, domains.width), HOLE, dtype=np.int32)
     nodes = np.arange(domains.node_count)
     at_once = max(1, _CELLS_AT_ONCE // domains.node_count)

@@ -18,7 +18,7 @@ _TIGHT = 1e-9
 
 
 def fill(total: float, weights: FloatArray, floors: FloatArray, caps: FloatArray) -> FloatArray:
-    """Returns clip(level * weights, floors, caps) at the level that makes the sum `total`."""
+    """Splits `total` in proportion to `weights`, with each part between its floor and its cap."""
     if total >= caps.sum():
         return caps.copy()
     low, high = 0.0, float((caps / weights).max())
@@ -83,7 +83,7 @@ def _divide(
     floors: FloatArray,
     caps: FloatArray,
 ) -> FloatArray:
-    """Divides each parent's total among its children."""
+    """Divides each rack's total among its hosts, or each host's total among its nodes."""
     found = np.zeros(len(weights))
     for total, mine in zip(totals.tolist(), _children(parents, len(totals)), strict=True):
         if len(mine) == 1:
@@ -94,10 +94,10 @@ def _divide(
 
 
 def whole_goals(domains: Domains, shares: FloatArray, loads: Int64Array) -> Int64Array:
-    """Rounds `shares` to int64[width, nodes] in the direction that moves the fewest groups.
+    """Rounds `shares` to whole groups, int64[width, nodes], so that the fewest groups move.
 
-    `loads` holds the nodes' current loads. A node's goal for a prefix never exceeds its goal for a
-    longer one, and a rack or host that must be in every group gets exactly that many.
+    `loads` holds the nodes' current loads. A node's goal for the first N owners never exceeds its
+    goal for N + 1. The goals in a rack or host that every group needs add up to its exact share.
     """
     group_count = round(float(shares[0].sum()))
     goals = np.zeros(shares.shape, dtype=np.int64)
@@ -108,15 +108,15 @@ def whole_goals(domains: Domains, shares: FloatArray, loads: Int64Array) -> Int6
         for mine in _tight_parts(domains, share, group_count):
             goals[width, mine] = _round(share[mine], load[mine], limit[mine], lean[mine])
         limit = goals[width]
-        # If a node loses a group in this prefix, one move should take it from shorter ones too.
+        # Round the next, smaller width in the same direction, so that one move serves both.
         lean = limit - load
     return goals
 
 
 def _tight_parts(domains: Domains, share: FloatArray, group_count: int) -> list[Int64Array]:
-    """Partitions the nodes into sets whose shares add up to a whole number of owners per group.
+    """Partitions the nodes into sets whose shares are rounded together, keeping each set's sum.
 
-    A host or rack at its cap or floor forms its own set, and all other nodes are rounded together.
+    A host or rack with a whole number of owners per group is one set. All other nodes form another.
     """
     parts = []
     left = np.ones(domains.node_count, dtype=np.bool_)

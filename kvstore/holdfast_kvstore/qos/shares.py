@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from holdfast_proto import meta_pb2 as pb
 
 _RESERVE = 0.01
-"""The part of a limit that is always divided evenly, so that an idle node can start serving."""
+"""The share of a limit that is always divided evenly, so that an idle node can start serving."""
 _GROWTH = 3
-"""A throttled node requests this multiple of its demand in addition. Throttling hides the real
-demand, because callers that wait for responses send no faster than they are served."""
+"""A throttled node asks for this multiple of its demand as extra room to grow. Its real demand is
+unknown, because callers that wait for responses send no faster than they are served."""
 _DEBT_S = 1.0
 """A backlog of requests counts as the rate that would clear it within this time."""
 
@@ -31,8 +31,8 @@ def demand_of(limit: int, rate: float, debt: float, *, was_throttled: bool) -> p
 def share_of(limit: int, own: pb.Demand, total: pb.Demand, nodes: int) -> int:
     """Returns a node's share of `limit`, or 0 for no limit. All nodes' shares add up to it.
 
-    Demand is met first, then growth, each in proportion if there is not enough. The rest is divided
-    evenly.
+    The limit first covers the nodes' demand, and then the extra room that throttled nodes ask for.
+    Either is scaled down in proportion if it does not fit. The rest is divided evenly.
     """
     if not limit:
         return 0

@@ -8,7 +8,7 @@ _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 
 
 def keep_freed_memory() -> None:
-    """Makes glibc reuse buffers of some MiB. Call it before threads are started.
+    """Makes glibc reuse freed buffers of several MiB. Call it before threads are started.
 
     By default it returns them to the kernel, which then clears and maps each page again for the
     next request. That costs more than copying the data. Other C libraries are left as they are.

@@ -19,7 +19,6 @@ class Backoff:
     first_s: float
     longest_s: float
     growth: float = 2.0
-    """The factor from one pause to the next."""
     jitter: float = 0.0
     """The largest share by which a pause is shortened at random, from 0 to 1."""
 
@@ -29,5 +28,4 @@ class Backoff:
         return pause_s * RANDOM.uniform(1 - self.jitter, 1) if self.jitter else pause_s
 
     def pauses(self) -> Iterator[float]:
-        """Returns the endless sequence of pauses, from the first."""
         return map(self.pause_s, count())

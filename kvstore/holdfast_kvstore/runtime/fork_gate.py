@@ -12,11 +12,12 @@ from threading import Condition
 FORK_S_MAX = 3.0
 """The default limit on a fork's wait, which is a little longer than one attempt of a call."""
 _ENTRY_FACTOR = 5
-"""A thread waits this many times longer than a fork, so that it never enters during the fork."""
+"""A thread waits to enter the gate for up to this multiple of `fork_s_max`. Its wait therefore
+outlasts the fork's own, and it does not enter during the fork."""
 
 
 class ForkGate:
-    """Delays a fork while other threads are inside, and new entries during a fork. Thread-safe.
+    """Keeps forks and `inside` blocks from overlapping: each waits for the other. Thread-safe.
 
     A fork waits for at most `fork_s_max` seconds.
     """
@@ -38,7 +39,7 @@ class ForkGate:
 
     @contextmanager
     def inside(self) -> Iterator[None]:
-        """Marks the block as unsafe for a fork. A first entry waits while another thread forks."""
+        """Marks the block as unsafe for a fork. Unless nested, it waits for a fork in progress."""
         me = threading.get_ident()
         with self._changed:
             self._changed.wait_for(
@@ -61,7 +62,6 @@ class ForkGate:
             self._streams[stream] = end
 
     def remove_stream(self, stream: object) -> None:
-        """Unregisters a stream that has ended."""
         with self._changed:
             self._streams.pop(stream, None)
 
@@ -81,7 +81,6 @@ class ForkGate:
             )
 
     def after_fork_in_parent(self) -> None:
-        """Lets threads enter again."""
         with self._changed:
             self._forker = None
             self._changed.notify_all()

@@ -1,4 +1,4 @@
-"""The contract of background work in every daemon, which `holdfast status --jobs` lists.
+"""Runs the background jobs of every daemon, which `holdfast status --jobs` lists.
 
 A job has a name, and works in bounded steps. A step returns the seconds until the next one, or None
 for the job's usual pause. The daemon's `Jobs` runs the steps, and records how they have ended:
@@ -6,7 +6,7 @@ for the job's usual pause. The daemon's `Jobs` runs the steps, and records how t
     jobs = Jobs()
     jobs.every("sweep", sweep, 60)            # on a thread of its own
     await jobs.repeat("renew", renew, 1.0)    # on the event loop
-    jobs.start(Scrubber())                    # a `Job` that is woken, or has figures
+    jobs.start(Scrubber())                    # a `Job`, which can be woken and report counters
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _ERROR_BYTES_MAX = 200
 
 
 class FatalJobError(Exception):
-    """The one kind of error that `Jobs.repeat` passes on, because the daemon must act on it."""
+    """An error that the daemon must act on. `Jobs.repeat` raises it instead of retrying."""
 
 
 _ENDS_JOB = (FatalJobError, asyncio.CancelledError, GeneratorExit, KeyboardInterrupt, SystemExit)
@@ -103,7 +103,6 @@ class Job(ABC):
     """A job for a thread, which calls `work` and `wait`. Any thread may call the other methods."""
 
     name: str
-    """The name that metrics, logs and `holdfast status` show."""
     retry_s: float | None = None
     """A fixed pause after an error, or None for exponential backoff."""
 
@@ -156,7 +155,6 @@ class JobThread:
         self._paused = threading.Event()
 
     def start(self) -> None:
-        """Begins the first step."""
         self._status.state = JobState.WAITING
         self._thread.start()
 
@@ -165,7 +163,6 @@ class JobThread:
         self._paused.set()
 
     def resume(self) -> None:
-        """Continues after `pause`."""
         self._paused.clear()
         self._job.wake()
 
@@ -178,7 +175,7 @@ class JobThread:
         return not self._thread.is_alive()
 
     def status(self) -> JobStatus:
-        """Returns a copy of the job's record, with its figures."""
+        """Returns a copy of the job's status, with its progress counters."""
         return replace(self._status, figures=self._job.status())
 
     def _run(self) -> None:
@@ -278,7 +275,6 @@ class Jobs:
                 _LOG.warning("job did not stop in time", job=thread.status().name)
 
     def statuses(self) -> list[JobStatus]:
-        """Returns the record of each job."""
         return [thread.status() for thread in self.threads] + list(self._on_loop.values())
 
     def report(self) -> list[JobReport]:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-# Import this now: Python refuses to after the main thread has ended, when a first use may come.
+# Import this module eagerly. A lazy export might first be used after the main thread has ended, and
+# by then Python refuses to import it.
 import concurrent.futures.thread  # noqa: F401
 import sys
 from collections.abc import Callable, Mapping

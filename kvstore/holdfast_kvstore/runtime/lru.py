@@ -43,7 +43,7 @@ class LruCache(Generic[Key, Value]):
         """Adds or replaces an entry. Returns the entries that were evicted to make room."""
         evicted = []
         with self._lock:
-            # The entry is replaced in place, because `peek` does not take the lock.
+            # Overwrite instead of deleting first, so that the lock-free `peek` never misses it.
             former, self._entries[key] = self._entries.get(key), (value, size)
             self._entries.move_to_end(key)
             self._size += size if former is None else size - former[1]
@@ -54,7 +54,6 @@ class LruCache(Generic[Key, Value]):
         return evicted
 
     def pop(self, key: Key) -> Value | None:
-        """Removes an entry, and returns its value or None."""
         with self._lock:
             value, size = self._entries.pop(key, (None, 0))
             self._size -= size

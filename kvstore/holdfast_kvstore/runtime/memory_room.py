@@ -8,9 +8,7 @@ from pathlib import Path
 
 MEMINFO = Path("/proc/meminfo")
 CONTROL_GROUPS = Path("/sys/fs/cgroup")
-"""Where control groups are mounted."""
 OWN_CONTROL_GROUPS = Path("/proc/self/cgroup")
-"""The file that lists this process's control groups."""
 
 
 def room_for_memory() -> int | None:
@@ -61,7 +59,7 @@ def group_folders(controller: str, mounted: Path, own: Path) -> Iterator[tuple[P
         if controllers and controller not in controllers.split(","):
             continue
         top, version = (mounted / controller, 1) if controllers else (mounted, 2)
-        # In a container, the path may be the host's, of which only the top folder exists here.
+        # In a container, `name` may be a path on the host. Only `top` then exists here.
         group = top / name.strip("/")
         for folder in (group, *group.parents):
             yield folder, version

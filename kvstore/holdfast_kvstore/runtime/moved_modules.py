@@ -217,7 +217,7 @@ MOVED = {
     for group, names in _GROUPS.items()
     for name in names.split()
 }
-"""The new name for each old one. The modules of a package move with it."""
+"""Maps each old module name to its new one. An entry for a package also covers its modules."""
 MOVED |= {
     f"{module.rpartition('.')[0]}.{name}": module
     for module, names in _MERGED.items()

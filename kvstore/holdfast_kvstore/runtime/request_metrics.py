@@ -11,7 +11,6 @@ from typing import Any
 from holdfast_kvstore.runtime.metrics import Histogram
 
 OK = "ok"
-"""The code of a request that succeeded."""
 OTHER = "(other)"
 """The label value of everything beyond a limit on series. No name can have this form."""
 _BOUNDS_S = (0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10)
@@ -34,7 +33,7 @@ class RequestMetrics:
         self._seconds: dict[str, float] = {}
 
     def observe(self, operation: str, code: str, seconds: float | None) -> None:
-        """Records a request. `seconds` is None if the caller decides how long it lasts."""
+        """Records a request. `seconds` is None if the client chooses its duration (a long poll)."""
         with self._lock:
             if (operation, code) not in self._requests and len(self._requests) >= _SERIES_MAX:
                 operation, code = OTHER, OK if code == OK else OTHER
@@ -48,7 +47,6 @@ class RequestMetrics:
             self._seconds[operation] += seconds
 
     def values(self) -> dict[str, Any]:
-        """Returns both metrics in the form that `families` takes."""
         with self._lock:
             requests = {(*self._labels, *key): count for key, count in self._requests.items()}
             durations = {

@@ -1,9 +1,9 @@
-"""File objects that are stored when they are closed, and keep a failed save from replacing a file.
+"""File objects that are stored when they are closed, but do not overwrite a file after a failure.
 
-Closing stores a file, but never replaces one while an exception that was raised since the opening
-is in flight. Wrappers such as `fsspec.open` and the writers of pandas close the file below them
-without passing their exception on, so `close` cannot tell them from a deliberate call in an
-`except` clause. A `with` block on the file itself knows how it ended, and stores all or nothing.
+`close` never replaces an existing file while an exception is being handled that was raised after
+the file was opened. Wrappers such as `fsspec.open` and pandas' writers close the file without
+passing on their exception, so `close` cannot tell that from a deliberate call in an `except`
+clause. A `with` block on the file itself knows whether it failed, and stores all or nothing.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class SaveState:
         """The type of the exception that was in flight at the end, or empty."""
 
     def end(self, *, has_succeeded: bool = False) -> None:
-        """Notes that the writer is done. Only the first call counts, which is the top layer's."""
+        """Records the end of writing. Only the first call, from the outermost wrapper, counts."""
         error = None if has_succeeded else sys.exception()
         if not self._has_ended and error is not None and error is not self._earlier:
             self.exception_name = type(error).__name__
@@ -52,7 +52,8 @@ class SaveState:
             _LOG.warning("%s %s", self._name, outcome)
 
     def warn_of_discard(self, reason: str) -> None:
-        """Logs that the file's new data was dropped: all of it, or the unflushed part in place."""
+        """Logs that new data was dropped. For a file edited in place, that is the unflushed
+        part."""
         self.warn(f"was closed without storing its new data, because {reason}")
 
 
@@ -118,7 +119,6 @@ class TextSave(Save, io.TextIOWrapper):
         self.save_state = buffer.save_state
 
     def discard(self) -> None:
-        """Closes the file without storing what is not stored yet."""
         self.buffer.discard()
 
     def _has_pending_change(self) -> bool:

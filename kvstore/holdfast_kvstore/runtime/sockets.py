@@ -32,9 +32,9 @@ class ConnectionLimits:
     """The limits on a server's connections, and their timeouts."""
 
     connections_max: int = 1024
-    """At the limit, a new connection replaces the one that was idle longest, or waits for one."""
+    """At this limit, a new connection replaces the longest-idle one, or waits until one is idle."""
     stall_s: float = 60.0
-    """How long a client may be idle, take for a request's head, or make no progress on a body."""
+    """The timeout for an idle client, for a request's head, and for a body without progress."""
     grace_s: float = 5.0
     """How long requests in progress may continue after `stop`."""
 
@@ -47,7 +47,7 @@ class Endpoint(Protocol):
         """`host:port`. Port 0 picks a free port."""
 
     def follow_key_pair(self, convert: Callable[[bytes, bytes], T]) -> Reloading[T] | None:
-        """Returns `convert` of the PEM private key and certificate chain, or None without TLS."""
+        """Returns `convert(key, chain)`, reloaded when the PEM files change. None without TLS."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +69,7 @@ class Connection(Protocol):
 
     @property
     def deadline_s(self) -> float:
-        """The connection's deadline. The idle one with the earliest is closed to make room."""
+        """The connection's deadline. To make room, the idle connection that is due first closes."""
 
     async def serve(self) -> None:
         """Handles requests until the connection ends."""
@@ -114,12 +114,10 @@ class SocketServer:
 
     @property
     def connections(self) -> int:
-        """The number of open connections."""
         return len(self._tasks)
 
     @property
     def is_tls(self) -> bool:
-        """Whether clients must use TLS."""
         return self._tls is not None
 
     def start(self, listening: socket.socket | None = None, *, shares_port: bool = False) -> str:

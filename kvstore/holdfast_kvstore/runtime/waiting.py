@@ -28,7 +28,7 @@ _IDLE_RUNNERS_MAX = 64
 
 
 class _Stalls:
-    """Measures for how long a loop has been blocked while it had calls."""
+    """Measures how long an event loop was blocked while `on_loop` calls were running on it."""
 
     def __init__(self) -> None:
         self.calls = 0
@@ -94,7 +94,7 @@ def current_loop() -> Loop | None:
 async def on_loop(call: Callable[[], Result]) -> Result:
     """Runs `call` on this loop, in a copy of the caller's context.
 
-    A cancellation takes effect when the call has ended, or waits within `interruptible`.
+    A cancellation is delayed until the call ends, or until it waits in an `interruptible` block.
     """
     from greenlet import getcurrent, greenlet  # Blocking callers never load it.
 
@@ -133,9 +133,9 @@ async def on_loop(call: Callable[[], Result]) -> Result:
 
 
 def _run_calls(calls: list[Any]) -> None:
-    """Runs the call in the list, replaces it with its outcome, and waits for the next list.
+    """A greenlet's main loop: replaces the call in `calls` with its outcome, then gets a new list.
 
-    The caller empties the list, so an idle greenlet keeps nothing alive.
+    The caller empties the list, so an idle greenlet keeps no object alive.
     """
     from greenlet import GreenletExit, getcurrent
 
@@ -173,7 +173,7 @@ def interruptible() -> Iterator[None]:
 
 
 class Signal:
-    """Wakes the caller that has created it, once. Any thread may set it."""
+    """A one-shot event that only its creator may wait for. Any thread may set it."""
 
     def __init__(self) -> None:
         self.is_set = False

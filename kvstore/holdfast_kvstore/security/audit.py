@@ -20,7 +20,8 @@ OUTCOMES = ("done", "failed", "denied")
 STATEMENT_ACTIONS = ("Query", "Update", "Ingest", "Plan")
 """The actions of SQL statements. "Plan" is for a statement that failed before it ran."""
 STATEMENT_CHARACTERS_SENT = 16 << 10
-"""How much of a statement is sent: more than a record keeps, so that masking sees whole secrets."""
+"""How much of a SQL statement is sent for auditing. It is more than a record keeps, so that a
+secret that crosses the record's limit arrives whole and can be masked."""
 PAGE_RECORDS_MAX = 1000
 REPORTED_MAX = 256
 """The maximum number of refusals in one report of a gateway or a data node."""

@@ -47,7 +47,6 @@ class TokenKind:
         return f"{claims}_{self._code(secret, claims)}"
 
     def is_well_formed(self, token: str) -> bool:
-        """Returns whether `token` has the form of this kind."""
         return (found := _TOKEN.fullmatch(token)) is not None and found[2] == self.name
 
     def verify(self, secret: Secret, token: str, now_s: int) -> str:

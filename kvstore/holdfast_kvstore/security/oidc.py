@@ -43,7 +43,7 @@ def _origin(url: str) -> tuple[str, str | None, int]:
 
 @dataclass(frozen=True, slots=True)
 class IssuerClient:
-    """An HTTP client of one issuer, also for `on_loop`. Raises Unavailable and ConfigInvalid."""
+    """An HTTP client of one issuer. It works under `on_loop`. Raises Unavailable, ConfigInvalid."""
 
     url: str
     ca_file: Path | None = None
@@ -59,14 +59,14 @@ class IssuerClient:
             ) from None
 
     def discover(self, headers: Mapping[str, str]) -> dict[str, Any]:
-        """Returns the issuer's discovery document."""
         document = self.get(f"{self.url.rstrip('/')}/.well-known/openid-configuration", headers)
         if (named := document.get("issuer")) != self.url:
             raise Unavailable(f"issuer {self.url} calls itself {named!r:.200}: use that URL")
         return document
 
     def own_endpoint(self, document: Mapping[str, Any], name: str, setting: str) -> str:
-        """Returns a discovered URL if it is on the issuer's host. Other hosts need `setting`."""
+        """Returns the URL `name` from a discovery document. Raises Unavailable unless it is on the
+        issuer's host and port, and then advises the operator to configure it in `setting`."""
         url = str(document.get(name, ""))
         with suppress(ValueError):
             if _origin(checked_url(url)) == _origin(self.url):

@@ -32,16 +32,14 @@ from holdfast_kvstore.text import as_utf8
 SECRET_BYTES_MIN = 16
 SECRET_BYTES_MAX = 4_096
 NONCE_BYTES = 16
-"""The size of the random nonce of each request."""
 SIGNATURE_HEADER = "holdfast-signature"
-"""The header that carries a request's credential."""
 CLOCK_HEADER = "holdfast-clock"
 """The header in which a data node reports its clock, in Unix milliseconds."""
 UPGRADE_GUIDE = 'see "Secret files with comments" in docs/operations/upgrading.md'
 _FILE_BYTES_MAX = 1 << 16
 _COMMENT = re.compile(r"([\s\0\ufeff\u200b]|\x1b\[[0-9;]*m)*(#|(;+|//+)(\s|$))")
-"""Invisible characters and terminal colors may precede the marker. `;` and `//` start a comment
-only before white space, because base64 text may start with `//`."""
+"""Matches a comment line in a secret file, even after invisible characters or terminal colors. `;`
+and `//` start a comment only before white space, because base64 text may start with `//`."""
 _CONTEXT = b"holdfast request credential v1"
 _FORM = re.compile(r"v1:(0|[1-9][0-9]{0,18}):([0-9a-f]{32}):([0-9a-f]{64})\Z")
 
@@ -61,8 +59,8 @@ class Secret:
         self.origin = origin
         """Where the secret was read: "file:PATH" or "env:NAME", or empty if that is unknown."""
         self.differs_from_first_line = False
-        """Whether earlier releases, which took the first line as it was, signed with a comment or a
-        byte order mark instead of this secret."""
+        """Whether the file starts with a comment or a byte order mark. Earlier releases used the
+        first line verbatim, so they signed with a different secret."""
 
     def reveal(self) -> bytes:
         """Returns the secret's bytes, which must never be logged or printed."""
@@ -159,8 +157,8 @@ class ReplayCache:
     def __init__(
         self, entries_max: int = 1 << 21, monotonic_s: Callable[[], int] | None = None
     ) -> None:
-        """`entries_max` must exceed the heartbeats that a large cluster sends in a nonce's life.
-        With `monotonic_s`, nonces expire by that clock, as the time given to `add` may jump."""
+        """`entries_max` must exceed a large cluster's heartbeats during one nonce lifetime. If
+        `monotonic_s` is given, nonces expire by it, because the time passed to `add` can jump."""
         if entries_max < 1:
             raise InvalidArgument(f"entries_max is {entries_max}, it must be at least 1")
         self._entries_max = entries_max

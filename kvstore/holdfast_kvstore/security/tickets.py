@@ -28,10 +28,8 @@ _VERSION_CACHE, _VERSION_DURABLE, _VERSION_RIGHTS = 1, 2, 3
 the lowest version that can express it, so an older node accepts only what it can enforce."""
 TICKET_VERSION_MAX = _VERSION_RIGHTS
 _NEEDS_WRITE_KEYS = 0x80
-"""The bit of `needs_write_keys` in the byte of the rights."""
 _SIGNATURE_BYTES = 64
 PUBLIC_KEY_BYTES = 32
-"""The size of an Ed25519 public key."""
 TICKET_BYTES = _CONTENT.size + _SIGNATURE_BYTES
 assert TICKET_BYTES == 140, "the native verifier expects 140 bytes"
 
@@ -52,11 +50,9 @@ class Rights(IntFlag):
 
     NONE = 0
     READ = 1
-    """Read blocks and test for them."""
     PUT = 2
     """Store new blocks, and pin blocks."""
     DELETE = 4
-    """Delete blocks."""
     ALL = READ | PUT | DELETE
 
 
@@ -66,7 +62,6 @@ class Ticket:
 
     kind: TicketKind
     cluster_id: bytes
-    """The cluster's 16-byte id."""
     issued_at_s: int
     """The time of issue, in Unix seconds."""
     expires_at_s: int
@@ -87,7 +82,8 @@ class Ticket:
     """In a space ticket, the operations that are allowed. In a tenant ticket, anything less than
     `ALL` forbids mapping the node's shared memory, which would expose all the tenant's blocks."""
     needs_write_keys: bool = False
-    """In a space ticket, whether puts must use secret write keys. This excludes `DELETE`."""
+    """In a space ticket, whether puts must use secret write keys. Such a ticket cannot also have
+    the right `DELETE`."""
 
 
 def public_key_bytes(private_key: Ed25519PrivateKey) -> bytes:

@@ -72,7 +72,7 @@ def resolve_path(config_path: Path, text: str) -> Path:
 def resolve_moved_path(
     config_path: Path, field: str, text: str, former_base: Path, marker: str = ""
 ) -> Path:
-    """Resolves a path like `resolve_path`, but keeps using a file where earlier releases looked.
+    """Like `resolve_path`, but falls back to the location that earlier releases used.
 
     Those releases did not expand `~`, and started a relative path at `former_base`. If only that
     location is in use, it is returned with a warning. For a data directory, `marker` is the file

@@ -22,7 +22,7 @@ NAMESPACE_HEADER = "holdfast-namespace"
 SCANNED_TRAILER = "holdfast-scanned-bytes"
 PREVIOUS_SNAPSHOT_KEY = "holdfast.previous_snapshot_id"
 UNDO_KEY = "holdfast.undo_statement"
-"""These two keys are in the schema metadata of the reply to a statement that has removed rows."""
+"""This key and the one above are in the reply's schema metadata if a statement removed rows."""
 _TYPE_PREFIX = "type.googleapis.com/arrow.flight.protocol.sql."
 _MESSAGE_BYTES = 2 << 20
 """Batches are split to about this size, because clients refuse messages above 4 or 16 MiB."""

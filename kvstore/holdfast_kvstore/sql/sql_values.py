@@ -16,7 +16,8 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
 _FORMULA = re.compile(r"(^|[;\t\r\n])(?=[^\S\t\r\n]*\"*[-=+@\uff0d\uff1d\uff0b\uff20])")
-"""Matches where a formula could begin, also after characters that a spreadsheet may split at."""
+"""Matches the start of a spreadsheet formula: at the start of a cell, or after a separator at which
+a spreadsheet might split the cell."""
 
 
 def rows_of(table: pa.Table) -> Iterator[tuple[Any, ...]]:

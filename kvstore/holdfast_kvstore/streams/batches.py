@@ -15,9 +15,7 @@ from holdfast_proto import streams_pb2 as pb
 Data = bytes | bytearray | memoryview
 HEADER = struct.Struct(">qiibIhiqqqhii")
 SUMMARY = struct.Struct("<IIIqqhi")
-"""The wire format of a `Summary`."""
 CONTENTS = struct.Struct("<q?")
-"""The wire format of `Contents`."""
 MAGIC = 2
 LENGTH_END = 12
 """The offset from which a batch's length field counts."""
@@ -31,7 +29,8 @@ LOG_APPEND_TIME, _TRANSACTIONAL = 0x08, 0x30
 _TIMESTAMP_MAX_START = 35
 _INSPECTED_BYTES_MAX = 16 << 20
 _INSPECTED_EXPANSION_MAX = 256
-"""These two limits bound the work of checking a batch by the bytes that its producer sends."""
+"""To check a batch, it is decompressed to at most this multiple of its size, and at most the size
+above. A small batch therefore cannot cause much work."""
 _FRAME = struct.Struct(">8xi45xi")
 
 
@@ -113,7 +112,7 @@ def is_compressed(batch: object) -> bool:
 
 
 def inspect(partition: int, batch: Data) -> tuple[Data, Summary, Contents]:
-    """Validates a batch and, unless they expand too far, its records.
+    """Validates a batch. Its records are checked too, unless they are too large to decompress.
 
     The returned batch is the one to store. It is a corrected copy if its largest timestamp was
     wrong or unset, or if it claimed LogAppendTime, which only a topic's setting can give it.
@@ -131,7 +130,8 @@ def inspect(partition: int, batch: Data) -> tuple[Data, Summary, Contents]:
     except RecordsTooLargeError:
         timestamp_min, timestamp_max, lacks_key = 2**63 - 1, summary.timestamp_max, False
         first_ms = Header._make(HEADER.unpack_from(batch)).first_timestamp
-        if timestamp_max < first_ms:  # Too low a maximum would hide it from time searches.
+        # Too low a maximum would hide the batch from searches by time.
+        if timestamp_max < first_ms:
             timestamp_max = max(first_ms, time.time_ns() // 1_000_000)
     except RecordsError as error:
         raise _invalid(f"is malformed: {error}") from None
@@ -149,8 +149,8 @@ def seal(batch: bytearray) -> None:
 
 def place(data: bytearray | memoryview, segment: pb.Segment) -> list[tuple[int, int]]:
     """Writes the offsets, and any LogAppendTime, into the stored batches of a topic segment.
-    Returns each batch's end position and end offset, or [] if the batches do not match the segment,
-    which a modified client can cause."""
+    Returns each batch's end position and end offset. Returns [] if the batches do not match the
+    segment's metadata, which can happen if a modified client wrote them."""
     time_ms = segment.appended_at_ms if segment.is_log_append_time else None
     try:
         return place_batches(

@@ -16,7 +16,7 @@ GROUPS_MAX = 10_000
 OFFSET_BYTES_MAX = 16 << 20
 """The size limit of the committed offsets of one topic, below feature level 10."""
 OFFSET_END = 1 << 63
-"""All offsets are below this. A larger committed value is a negative one in two's complement."""
+"""All offsets are below this. A committed value from here on encodes a negative number."""
 MEMBERSHIP_BYTES_MAX = 512 << 10
 TENANT_MEMBERSHIP_BYTES_MAX = 16 << 20
 MEMBERSHIP_MS = 300_000
@@ -42,7 +42,7 @@ FETCH_WAIT_MS_MAX = 5000
 
 _TOPIC_NAME = re.compile(r"[A-Za-z0-9._-]{1,249}")
 _GROUP_NAME = re.compile(r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
-"""This replaces `str.isprintable`, whose result depends on the version of Python."""
+"""Matches printable text. `str.isprintable` is avoided, as it varies between Python versions."""
 
 
 def check_topic_name(name: object) -> None:

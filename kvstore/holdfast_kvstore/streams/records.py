@@ -116,7 +116,7 @@ def first_since(data: Data, offset_min: int, timestamp_ms: int) -> tuple[int, in
                 for offset, time_ms in _times(view[start:end], header):
                     if offset >= offset_min and timestamp_ms <= time_ms <= header.timestamp_max:
                         return offset, time_ms
-                if header.offset < offset_min:  # The match was a record before `offset_min`.
+                if header.offset < offset_min:  # Only records before `offset_min` were late enough.
                     continue
         return max(header.offset, offset_min), header.timestamp_max
     return None

@@ -95,7 +95,7 @@ def given(settings: pb.TopicSettings) -> dict[str, Any]:
 
 
 def without_defaults(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the settings that differ from their defaults, which are those that a topic stores."""
+    """Returns the settings that differ from their defaults. A topic stores only those."""
     return {name: value for name, value in values.items() if value != SETTINGS[name].default}
 
 

@@ -90,7 +90,6 @@ app.command("gpu")(gpu)
 
 @dataclass(frozen=True, slots=True)
 class _Result:
-
     call: str
     bytes_per_s: float | None
     keys_per_s: float
@@ -110,8 +109,6 @@ class _Result:
 
 
 class _Measurement:
-    """One benchmark run over a set of random blocks."""
-
     def __init__(self, space: Space, blocks: int, batch: int, seconds: float) -> None:
         self._space = space
         self._batch = batch

@@ -28,7 +28,6 @@ SIZE_BYTES = 8
 DIGEST_BYTES = 16
 HEAD_BYTES = SIZE_BYTES + DIGEST_BYTES
 BATCH_BYTES = 32 << 20
-"""Memory for one batch of blocks."""
 
 
 @dataclass(frozen=True, slots=True)

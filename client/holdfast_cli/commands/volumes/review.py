@@ -145,7 +145,6 @@ def _described(change: Difference) -> str:
 
 
 def _print_as_json(found: Diff) -> None:
-    """Prints each difference as it arrives."""
     print(f'{{"state": {json.dumps(found.state)}, "differences": [', end="")
     for index, change in enumerate(found):
         print("," * bool(index), json.dumps(asdict(change), sort_keys=True), sep="\n  ", end="")

@@ -17,9 +17,9 @@ from holdfast_kvstore.placement._replicas.table import Table
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """One exchange of a chain: `taker` may replace `giver` at `place` in any of `groups`.
+    """One step of a chain: node `taker` can replace `giver` at index `place` in any of `groups`.
 
-    Every link of a chain has a different first group, so the chain can always be applied once.
+    The links of a chain differ in `groups[0]`, so the chain can always move at least one group.
     """
 
     groups: Int64Array
@@ -32,11 +32,11 @@ class Moves(Enum):
     """The owners that an exchange may replace."""
 
     OF_NEW_OWNERS = auto()
-    """Only owners that are new in their row, so that no additional data moves."""
+    """Only owners that this run has just assigned. They hold no data yet, so no more data moves."""
     OF_LAST_PLACE = auto()
-    """Only last owners, which keeps shorter prefixes intact. Only the first exchange moves data."""
+    """Only the last owner of a group, so that the loads of the earlier indexes do not change. Only
+    the first exchange of a chain may move additional data."""
     ANY = auto()
-    """Every owner may be replaced."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,8 +47,9 @@ class ChainSearch:
     moves: Moves
 
     def find(self, giving: BoolArray, needy: int, budget: int) -> tuple[list[Link], list[int]]:
-        """Returns a chain that gives `needy` a group from a `giving` node, and the nodes visited.
+        """Returns a chain that passes a group to node `needy`, and the nodes that were visited.
 
+        The chain ends at a node that is set in the mask `giving`, and is empty if none was found.
         The search is breadth first from `needy`, and visits at most `budget` nodes.
         """
         fresh = self.table.fresh()
@@ -70,7 +71,7 @@ class ChainSearch:
         return [], looked_at
 
     def _links(self, fresh: BoolArray, taker: int, used: list[np.int64]) -> list[Link]:
-        """Returns every exchange in which `taker` replaces another node, outside `used` rows."""
+        """Returns every way for `taker` to replace another owner, except in the groups `used`."""
         table = self.table
         last = table.domains.width - 1
         found = []
@@ -93,9 +94,9 @@ class ChainSearch:
         return found
 
     def apply(self, chain: list[Link], groups_max: int) -> None:
-        """Applies the chain up to `groups_max` times, as far as there are rows for it.
+        """Moves up to `groups_max` groups along the chain, or as many as every link allows.
 
-        No row takes part in two exchanges, so each exchange is still valid when it is applied.
+        No group is changed by two links, so one exchange cannot invalidate another.
         """
         used = np.array([link.groups[0] for link in chain])
         chosen = []
@@ -109,7 +110,7 @@ class ChainSearch:
 
 
 def _chain_to(link_of: dict[int, Link], giver: int) -> list[Link]:
-    """Returns the exchanges from the last giver back to the underloaded node."""
+    """Returns the links that lead from `giver` back to the node at which the search began."""
     chain: list[Link] = []
     while giver in link_of:
         chain.append(link_of[giver])

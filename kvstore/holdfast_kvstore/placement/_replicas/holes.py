@@ -1,8 +1,8 @@
 """Removes owners that left or that violate a failure domain, and fills the resulting holes.
 
-A new owner may take the index of the hole, or another index while the other owners shift by one.
-All choices move the same number of blocks, so the one is taken that gives the group to underloaded
-nodes in every prefix of the row.
+A new owner can take the index of the hole, or another index while the other owners shift by one.
+All these choices move the same number of blocks. The chosen one favors underloaded nodes among the
+first N owners, for every N.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from holdfast_kvstore.placement._replicas.table import Table
 from holdfast_kvstore.placement._scores import scores
 
 REORDERED_MAX = 5_000
-"""Rows are reordered only up to this many holes. With more, each hole is filled in place."""
+"""With more holes than this, each is filled in place, without reordering the group's owners."""
 _SET_WEIGHT = 100
 _DRIVEN_OUT_WEIGHT = 3
 
@@ -31,7 +31,7 @@ def drop_invalid(domains: Domains, rows: Int32Array) -> None:
 
 
 def fill_holes(table: Table) -> None:
-    """Gives every row as many owners as there can be."""
+    """Assigns an owner to each empty position of the table, if any node is allowed there."""
     holes = np.argwhere(table.rows == HOLE)
     reorder = len(holes) <= REORDERED_MAX
     holes_of_row = np.bincount(holes[:, 0], minlength=len(table.rows))
@@ -43,9 +43,9 @@ def fill_holes(table: Table) -> None:
 
 
 def _best_row(table: Table, group: int, hole: int, reorder: bool) -> Int32Array | None:
-    """Returns the row with its hole filled at the least cost, or None if no node fits.
+    """Returns a group's owners with index `hole` filled at the least cost. None if no node fits.
 
-    The rendezvous score breaks ties, and the search stops at the first order that costs nothing.
+    The rendezvous score breaks ties. The search stops at the first order of owners that costs 0.
     """
     row = table.rows[group]
     spare = table.spare
@@ -76,7 +76,7 @@ def _best_row(table: Table, group: int, hole: int, reorder: bool) -> Int32Array 
 
 
 def _orders(width: int, reorder: bool) -> list[tuple[int, ...]]:
-    """Returns the orders of a row's places to try, starting with the current order."""
+    """Returns the permutations of a group's owners to try, starting with the current order."""
     if not reorder:
         return [tuple(range(width))]
     return list(permutations(range(width)))
@@ -85,10 +85,11 @@ def _orders(width: int, reorder: bool) -> list[tuple[int, ...]]:
 def _cost(
     spare: Int64Array, row: Int32Array, moved: Int32Array, place: int, free: Int64Array
 ) -> Int64Array:
-    """Returns the cost of putting each of the `free` nodes at `place` of the row `moved`.
+    """Returns the cost of putting each of the `free` nodes at index `place` of `moved`.
 
-    In each prefix, a node costs something if it enters without a deficit or leaves without a
-    surplus. Only the new owner enters the whole row, and its deficit there weighs the most.
+    `moved` is `row` reordered. For each N, the cost rises if a node joins the first N owners
+    without being underloaded, or leaves them without being overloaded. The largest penalty is for a
+    new owner that already has enough groups in total.
     """
     cost = np.zeros(len(free), dtype=np.int64)
     for prefix in range(len(row)):
@@ -100,6 +101,6 @@ def _cost(
             weight = _SET_WEIGHT if prefix == len(row) - 1 else 2
             cost += weight * (spare[prefix, free] >= 0)
         else:
-            # A node with a deficit in this prefix is better kept for a row where it enters it.
+            # A node that is underloaded at this earlier index is better saved for another group.
             cost += spare[prefix, free] < 0
     return cost

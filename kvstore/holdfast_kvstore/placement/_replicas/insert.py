@@ -1,9 +1,9 @@
-"""Inserts underloaded nodes into rows so that one move improves every prefix.
+"""Inserts underloaded nodes into groups, so that one move improves the balance at every index.
 
-A node that enters a row displaces the owner at that index. The displaced owner moves back and
-displaces a later one, and the owner displaced from the last index leaves the row. Each prefix that
-contains the new node thus loses exactly one owner. An insertion is accepted only if each of those
-owners can spare a group in that prefix, so that no data has to move twice.
+A node that enters a group displaces the owner at that index. That owner either takes a later index
+and displaces the owner there, or leaves the group. For each N that includes the new node, exactly
+one node thus drops out of the first N owners. An insertion is accepted only if each such node has
+too many groups for that N, so that no data has to move twice.
 """
 
 from __future__ import annotations
@@ -19,18 +19,20 @@ from holdfast_kvstore.placement._replicas.table import Table
 from holdfast_kvstore.placement._scores import scores
 
 PASSES_MAX = 8
-"""The maximum number of rounds for one node. Each takes the rows that earlier ones had to skip."""
+"""The most rounds of insertion for one node. Each retries the groups that the last one skipped."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Variant:
-    """A way to insert a node at `place`. `settles` marks the later places whose owners shift."""
+    """One way to insert a node at index `place`. For each later index, `settles` says whether the
+    displaced owner takes that index and displaces the owner there."""
 
     place: int
     settles: tuple[bool, ...]
 
     def losers(self, rows: Int32Array) -> Int32Array:
-        """Returns int32[groups, width - place]: the node that leaves each affected prefix."""
+        """Returns int32[groups, width - place]: the node that drops out of the first N owners, for
+        each N above `place`."""
         bumped = rows[:, self.place]
         found = [bumped]
         for behind, settles in enumerate(self.settles, start=self.place + 1):
@@ -39,7 +41,6 @@ class _Variant:
         return np.stack(found, axis=1)
 
     def applied(self, rows: Int32Array, node: int) -> Int32Array:
-        """Returns the rows after `node` has been inserted."""
         after = rows.copy()
         after[:, self.place] = node
         bumped = rows[:, self.place]
@@ -51,9 +52,9 @@ class _Variant:
 
 
 def insert_needy(table: Table, slacks: Int64Array) -> None:
-    """Inserts underloaded nodes wherever no data has to move twice.
+    """Inserts underloaded nodes into groups, wherever no data has to move twice.
 
-    `slacks` [width, nodes] is how far below its goal a displaced node may fall.
+    `slacks` [width, nodes] is how many groups a displaced node may fall below its target load.
     """
     width = table.domains.width
     variants = [
@@ -64,7 +65,7 @@ def insert_needy(table: Table, slacks: Int64Array) -> None:
     needy = np.flatnonzero(table.set_spare < -table.slack[-1]).tolist()
     if not needy:
         return
-    # Surpluses only shrink, so a row that is not a candidate now never becomes one.
+    # Insertions only lower the other nodes' loads, so the candidate groups can only get fewer.
     every = np.arange(len(table.rows))
     candidates = [_candidates(table, variant, slacks, every) for variant in variants]
     for sparing in (True, False) if table.behind is not None else (False,):
@@ -82,7 +83,7 @@ def insert_needy(table: Table, slacks: Int64Array) -> None:
 def _candidates(
     table: Table, variant: _Variant, slacks: Int64Array, groups: Int64Array
 ) -> Int64Array:
-    """Returns the groups in which every displaced node can spare a group."""
+    """Returns those of `groups` in which every displaced node can afford to lose a group."""
     able = np.ones(len(groups), dtype=np.bool_)
     spare = table.spare + slacks
     losers = variant.losers(table.rows[groups])

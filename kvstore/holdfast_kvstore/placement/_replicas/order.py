@@ -1,9 +1,9 @@
-"""The second phase of balancing: chooses the order of the owners within each row.
+"""The second phase of balancing: chooses the order of the owners within each group.
 
-The sets of owners are fixed, so each step swaps two owners of one row: one leaves a prefix and a
-later one enters it. Reorderings that improve every prefix they affect come first (`reorder`). The
-remaining swaps form a graph of nodes. A breadth-first search finds the shortest paths from
-overloaded to underloaded nodes, and they are applied until none is left.
+A space with N copies uses a group's first N owners, called a prefix, so each prefix needs balanced
+loads. Each step swaps two owners of one group: one leaves a prefix, and a later one enters it. The
+module `reorder` runs first. The swaps that are then possible form a graph of nodes. A breadth-first
+search finds the shortest paths from overloaded to underloaded nodes, which are applied in turn.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from holdfast_kvstore.placement._replicas.reorder import reorder_rows
 from holdfast_kvstore.placement._replicas.table import Table
 
 PHASES_MAX = 10_000
-"""The most rounds of search for one prefix. Each round applies at least one path."""
+"""The most search rounds when balancing the first N owners. Each applies at least one path."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Edges:
-    """The possible swaps, as parallel arrays. The giver leaves the prefix and the taker enters.
+    """The possible swaps of two owners within a group, as parallel arrays.
 
-    Later entries are preferred.
+    The giver moves to a later index, and the taker to an earlier one. Later entries are preferred.
     """
 
     groups: Int64Array
@@ -39,25 +39,26 @@ class _Edges:
 
 
 def balance_order(table: Table) -> None:
-    """Reorders rows until each node has goals[w] groups among the first w + 1, where possible.
+    """Reorders owners until each node is among the first w + 1 in goals[w] groups, if possible.
 
-    A table that is in use is only reordered where a node is off by more than its slack.
+    An existing table is reordered only for nodes whose load is off by more than `table.slack`.
     """
     width = table.domains.width
     if table.before is not None and (np.abs(table.spare) > table.slack)[:-1].any():
         reorder_rows(table)
-        # Balance the rest from the shortest prefix up, without changing shorter prefixes.
+        # Then balance the first owner, the first two, and so on, never changing earlier owners.
         for prefix in range(width - 1):
             _balance_prefix(table, prefix, [(prefix, b) for b in range(width - 1, prefix, -1)])
-    # Failure domains may leave an imbalance, so now allow every swap, from the longest prefix down.
-    # A swap with an earlier place disturbs more prefixes, so the nearest is preferred.
+    # Failure domains can leave an imbalance. Fix it from the last index to the first, and now let
+    # earlier owners change too. The nearest index is preferred, as that disturbs the fewest loads.
     for prefix in range(width - 2, -1, -1):
         if not _balance_prefix(table, prefix, [(p, prefix + 1) for p in range(prefix + 1)]):
             exchange_rows(table, prefix)
 
 
 def _balance_prefix(table: Table, prefix: int, pairs: list[tuple[int, int]]) -> bool:
-    """Swaps the places in `pairs` until the prefix is balanced, and returns whether it is."""
+    """Balances the loads of the first `prefix` + 1 owners, by swapping owners at the index `pairs`.
+    Returns whether it succeeded."""
     slack = table.slack[prefix]
     for _ in range(PHASES_MAX):
         spare = table.spare[prefix]
@@ -96,7 +97,7 @@ def _edges(table: Table, prefix: int, pairs: list[tuple[int, int]]) -> _Edges:
 
 
 def _stays_valid(table: Table, first: int, second: int) -> BoolArray:
-    """Returns bool[groups]: whether each row stays valid if these two places are swapped."""
+    """Returns bool[groups]: whether each row stays valid if the owners at two indexes swap."""
     swapped = table.rows.copy()
     swapped[:, [first, second]] = swapped[:, [second, first]]
     return table.domains.are_valid_at(swapped, (first, second))
@@ -109,18 +110,19 @@ def _apply_paths(
     sources: BoolArray,
     sinks: BoolArray,
 ) -> int:
-    """Applies the cheapest paths of swaps that share no endpoint, and returns their number."""
+    """Applies the cheapest chains of swaps that pass a group from `sources` nodes to `sinks`. No
+    two chains share a first or last node. Returns the number of chains."""
     edges = _edges(table, prefix, pairs)
     parents = np.full(len(sources), -1, dtype=np.int64)
     seen = sources.copy()
-    # Follow free edges as far as they lead before taking an edge that moves data.
+    # Follow the swaps that move no data as far as they lead, before trying one that does.
     for free_only in chain.from_iterable(repeat((True, False))):
         frontier = seen
         grown = False
         while frontier.any():
             able = frontier[edges.givers] & ~seen[edges.takers]
             reached = np.flatnonzero(able & edges.free if free_only else able)
-            # If several edges reach a node, the last one wins.
+            # If several swaps reach a node, the last is recorded, which is the preferred one.
             parents[edges.takers[reached]] = reached
             frontier = np.zeros_like(seen)
             frontier[edges.takers[reached]] = True
@@ -137,7 +139,7 @@ def _apply_paths(
 
 
 def _apply(table: Table, edges: _Edges, parents: Int64Array, ends: Int64Array) -> int:
-    """Applies the path to each end, unless an earlier path has used its source."""
+    """Applies the chain of swaps that leads to each of `ends`, at most one per starting node."""
     used: set[int] = set()
     for end in ends.tolist():
         path = []
@@ -155,14 +157,14 @@ def _apply(table: Table, edges: _Edges, parents: Int64Array, ends: Int64Array) -
 
 
 def exchange_rows(table: Table, prefix: int) -> None:
-    """Swaps nodes that are overloaded in a prefix with underloaded nodes behind that prefix.
+    """Balances the first `prefix` + 1 owners by exchanging two nodes between two groups.
 
-    It is needed when reordering single rows cannot balance the table. With two racks and three
-    owners, most rows have a single owner in one of the racks, and that owner must be among the
-    first two. How often a node is there then depends on the rows that contain it.
+    An overloaded node among those owners in one group trades positions with an underloaded node at
+    a later index in another group. Each node keeps its total number of groups.
 
-    The two nodes take each other's places in two different rows, so each of them stays in the same
-    number of rows.
+    This is needed when reordering within groups is not enough. With two racks and three owners,
+    most groups have a single owner in one rack, and that owner must be among the first two.
+    Reordering cannot move it back.
     """
     width = table.domains.width
     slack = table.slack[prefix]
@@ -177,7 +179,7 @@ def exchange_rows(table: Table, prefix: int) -> None:
                     break
                 giving = _rows_free_for(table, giver, place, taker)
                 taking = _rows_free_for(table, taker, behind, giver)
-                # A row that holds both nodes conflicts with each, so no row is in both lists.
+                # The lists are disjoint, because a group that has both nodes is in neither.
                 count = min(wanted, len(giving), len(taking))
                 table.put(giving[:count], place, taker)
                 table.put(taking[:count], behind, giver)

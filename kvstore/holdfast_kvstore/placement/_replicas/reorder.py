@@ -1,8 +1,8 @@
-"""Reorders single rows where the new order improves every prefix that it affects.
+"""Reorders the owners within single groups, where that improves every load that it changes.
 
-An owner that moves forward replaces one that can spare a group in each prefix it enters. Rows are
-reordered only while both nodes benefit, so a new node takes from each old node exactly its surplus,
-and no node gives up a group only to get another one back.
+An underloaded owner moves forward, and an overloaded one moves back. This continues only while both
+nodes get closer to their target loads. A new node therefore takes exactly the surplus of each old
+node, and no node gives up a group only to get another one back.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from holdfast_kvstore.placement._replicas.insert import rank_within
 from holdfast_kvstore.placement._replicas.table import Table
 
 PASSES_MAX = 32
-"""The maximum number of rounds for one order. Each takes the rows that earlier ones had to skip."""
+"""The most rounds for one permutation. Each round retries the groups that the last one skipped."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Exchange:
-    """In `prefix`, the owner at place `leaves` makes room for the one at place `enters`."""
+    """The owner at index `leaves` drops out of the first `prefix` + 1, and `enters` joins them."""
 
     prefix: int
     leaves: int
@@ -32,7 +32,8 @@ class _Exchange:
 
 @dataclass(frozen=True, slots=True)
 class _Bounds:
-    """The limits of a pass. A node gives or takes only the imbalance beyond its slack."""
+    """The limits of a pass. A node gives or takes groups only while its load differs from its
+    target by more than its slack."""
 
     giver_slack: Int64Array
     taker_slack: Int64Array
@@ -41,13 +42,13 @@ class _Bounds:
 
 
 def reorder_rows(table: Table) -> None:
-    """Reorders rows so that each changed prefix passes a group from a surplus to a deficit.
+    """Reorders owners so that overloaded nodes move back and underloaded ones move forward.
 
-    Reorderings that move no additional data come first, and then those for nodes beyond their
-    slack.
+    Reorderings that move no additional data come first. The others are made only for nodes whose
+    load is off by more than `table.slack`.
     """
     orders = {order: _exchanges(order) for order in permutations(range(table.domains.width))}
-    # Try orders that affect the most prefixes first. The last is the identity, which is skipped.
+    # Try the permutations that change the most first. The last is the identity, so it is skipped.
     ranked = sorted(orders.items(), key=lambda item: -len(item[1]))[:-1]
     slack = table.slack
     none = np.zeros_like(slack)
@@ -63,7 +64,7 @@ def reorder_rows(table: Table) -> None:
 
 
 def _exchanges(order: tuple[int, ...]) -> list[_Exchange]:
-    """Returns the places that enter and leave each prefix when a row is put into `order`."""
+    """Returns, for each N, which indexes enter and leave the first N under this permutation."""
     found = []
     for prefix in range(len(order) - 1):
         was, now = set(range(prefix + 1)), set(order[: prefix + 1])
@@ -75,7 +76,7 @@ def _exchanges(order: tuple[int, ...]) -> list[_Exchange]:
 def _reorder(
     table: Table, order: tuple[int, ...], exchanges: list[_Exchange], bounds: _Bounds
 ) -> int:
-    """Puts as many rows as it can into `order` in one round, and returns their number."""
+    """Applies the permutation `order` to as many groups as it can, and returns their number."""
     gives = table.spare - bounds.giver_slack
     takes = -table.spare - bounds.taker_slack
     able = (table.rows != HOLE).all(axis=1)

@@ -20,13 +20,14 @@ from holdfast_kvstore.placement._replicas.table import Table
 from holdfast_kvstore.placement._scores import scores
 
 CHAIN_CELLS_MAX = 30_000_000
-"""The most table entries that one search for chains examines, so that it always ends."""
+"""The most table entries that one pass examines to find chains. It bounds the running time."""
 
 
 def balance_sets(table: Table, moves: Moves) -> None:
-    """Replaces owners until every node is in about goals[-1] rows, or no exchange is left.
+    """Replaces owners until each node owns about goals[-1] groups, or no exchange is left.
 
-    Exchanges that move no data aim at the exact goal. The others stop within the slack.
+    With `Moves.OF_NEW_OWNERS`, which moves no data, it tries to reach the exact goal. Otherwise it
+    tolerates a difference of `table.slack`.
     """
     slack = table.slack[-1]
     if moves is Moves.OF_NEW_OWNERS:
@@ -45,7 +46,8 @@ def balance_sets(table: Table, moves: Moves) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _Step:
-    """Exchanges between nodes that are off by more than their slack."""
+    """One pass that moves groups from overloaded nodes (givers) to underloaded ones (takers). A
+    node takes part only if its load is off by more than its slack."""
 
     table: Table
     moves: Moves
@@ -53,7 +55,7 @@ class _Step:
     giver_slack: Int64Array
 
     def takers(self) -> list[int]:
-        """Returns the nodes whose deficit exceeds their slack."""
+        """Returns the nodes that lack more groups than `taker_slack` tolerates."""
         return np.flatnonzero(self.table.set_spare < -self.taker_slack).tolist()
 
     def giving(self) -> Int64Array:
@@ -62,14 +64,15 @@ class _Step:
         return np.where(spare > self.giver_slack, spare, 0)
 
     def take_directly(self) -> None:
-        """Makes direct exchanges, starting with those that also balance the single places."""
+        """Lets takers replace givers directly, first where that also balances a single index."""
         for by_place in (True, False):
             for node in self.takers():
                 for place in range(self.table.domains.width):
                     self._take(by_place, place, node)
 
     def _take(self, by_place: bool, place: int, node: int) -> None:
-        """Lets `node` replace overloaded nodes. `by_place` counts only the load at `place`."""
+        """Lets `node` replace overloaded owners at index `place`. With `by_place`, it does so only
+        as far as that also improves both nodes' loads at this one index."""
         table = self.table
         wanted = -int(table.set_spare[node])
         spare = self.giving()
@@ -103,13 +106,12 @@ class _Step:
                 chain, looked_at = search.find(giving > 0, node, budget)
                 budget -= len(looked_at)
                 if not chain:
-                    # No giver is reachable from `node`, and so none from the nodes it visited.
+                    # The search found no giver, so searches from the visited nodes would fail too.
                     hopeless.update(looked_at)
                 else:
                     search.apply(chain, min(self._lacking(node), int(giving[chain[0].giver])))
 
     def _lacking(self, node: int) -> int:
-        """Returns the number of groups that the node should take."""
         lacking = -int(self.table.set_spare[node])
         if lacking <= self.taker_slack[node]:
             return 0

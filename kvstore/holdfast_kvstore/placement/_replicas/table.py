@@ -10,7 +10,7 @@ from holdfast_kvstore.cluster.cluster_map import HOLE, Int32Array
 from holdfast_kvstore.placement._domains import BoolArray, Domains, Int64Array
 
 SLACK = 0.02
-"""The fraction by which a node's load may miss its goal in a live table before groups move."""
+"""In an existing table, groups move only if a node's load is off target by more than this share."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,12 +24,12 @@ class Behind:
     rows: Int32Array
     """int32[groups, width]."""
     settled: int
-    """The number of leading places that are being recomputed."""
+    """The number of leading owners of each group that are being recomputed."""
 
     def drives_out(self, group: int) -> BoolArray:
-        """Returns bool[nodes]: the nodes outside the row that share a domain with a later owner.
+        """Returns bool[nodes]: the non-owners that share a rack or host with a later owner.
 
-        Putting such a node in a leading place would displace that owner, which costs another move.
+        If such a node became one of the first owners, that later owner would have to move too.
         """
         row = self.rows[group]
         out = np.zeros(self.domains.node_count, dtype=np.bool_)
@@ -40,7 +40,7 @@ class Behind:
         return out
 
     def driven_out_by(self, node: int, groups: Int64Array) -> BoolArray:
-        """Returns bool[groups]: the rows in which `node` would displace a later owner."""
+        """Returns bool[groups]: where `node` shares a rack or host with a later owner."""
         rows = self.rows[groups]
         out = np.zeros(len(groups), dtype=np.bool_)
         for kind, places in self.domains.distinct_places:
@@ -51,7 +51,8 @@ class Behind:
 
 
 class Table:
-    """Rows of node indices with running loads and goals. Rows change only through its methods."""
+    """The owners of each group (`rows`), with each node's current and target number of groups.
+    Change `rows` only through the methods, which keep the counts up to date."""
 
     def __init__(
         self,
@@ -64,32 +65,32 @@ class Table:
         self.domains = domains
         self.rows = rows
         self.before = before
-        """The previous rows, which show what has moved already. None for a new table."""
+        """The rows before this run, to tell which owners are new. None for a new table."""
         self.goals = goals
-        """int64[width, nodes]: groups that each node should have among the first w + 1 owners."""
+        """int64[width, nodes]: in how many groups a node should be among the first w + 1 owners."""
         self.behind = behind
-        """The owners beyond these places, or None if there are none."""
+        """The previous table with the owners beyond the third, or None if there are none."""
         self.place_loads = place_loads(domains, rows)
 
     @property
     def prefix_loads(self) -> Int64Array:
-        """int64[width, nodes]: groups with the node among the first w + 1 owners."""
+        """int64[width, nodes]: in how many groups a node is among the first w + 1 owners."""
         return np.cumsum(self.place_loads, axis=0)
 
     @property
     def spare(self) -> Int64Array:
-        """int64[width, nodes]: each node's surplus in each prefix. A deficit is negative."""
+        """int64[width, nodes]: `prefix_loads` minus `goals`. It is negative if underloaded."""
         return self.prefix_loads - self.goals
 
     @property
     def set_spare(self) -> Int64Array:
-        """int64[nodes]: each node's surplus over whole rows. A deficit is negative."""
+        """int64[nodes]: the groups that a node owns at any index, minus its goal for them."""
         spare: Int64Array = self.place_loads.sum(axis=0) - self.goals[-1]
         return spare
 
     @property
     def slack(self) -> Int64Array:
-        """int64[width, nodes]: groups by which a node may be off before anything moves for it."""
+        """int64[width, nodes]: by how many groups a load may differ from its goal uncorrected."""
         part = 0.0 if self.before is None else SLACK
         slack: Int64Array = (self.goals * part).astype(np.int64)
         return slack
@@ -118,7 +119,8 @@ class Table:
         self.place_loads[second, a] += 1
 
     def is_free_swap(self, groups: Int64Array, leaves: int, enters: int, prefix: int) -> BoolArray:
-        """Returns bool[groups]: whether swapping two places moves no more data in `prefix`."""
+        """Returns bool[groups]: whether swapping the owners at `leaves` and `enters` causes no
+        additional data movement for the first `prefix` + 1 owners."""
         if self.before is None:
             return np.ones(len(groups), dtype=np.bool_)
         was = was_among(self.before[groups, : prefix + 1], self.rows[groups][:, [leaves, enters]])
@@ -126,7 +128,7 @@ class Table:
         return free
 
     def fresh(self) -> BoolArray:
-        """Returns bool[groups, width]: the new owners, which can be replaced at no extra cost."""
+        """Returns bool[groups, width]: which owners are new. Replacing one moves no more data."""
         if self.before is None:
             return np.ones(self.rows.shape, dtype=np.bool_)
         return ~was_among(self.before, self.rows)
@@ -139,6 +141,6 @@ def was_among(before: Int32Array, nodes: Int32Array) -> BoolArray:
 
 
 def place_loads(domains: Domains, rows: Int32Array) -> Int64Array:
-    """Returns int64[width, nodes]: the number of groups that have each node at each place."""
+    """Returns int64[width, nodes]: in how many groups each node is the owner at each index."""
     found = [np.bincount(column[column != HOLE], minlength=domains.node_count) for column in rows.T]
     return np.array(found, dtype=np.int64)

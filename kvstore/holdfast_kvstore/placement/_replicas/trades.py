@@ -1,8 +1,8 @@
 """Changes the owners of two groups together, so that all loads stay equal and less data moves.
 
-In each prefix, the change to the second row cancels the effect of the first on the nodes' loads.
-The earlier passes consider one prefix at a time, and with tight failure domains the owners that
-suit a long prefix may leave no cheap order for a short one. A trade considers all prefixes at once.
+In such a trade, the change to the second group cancels the effect of the first on the nodes' loads.
+The earlier passes balance the first N owners for one N at a time. With few racks or hosts, a good
+choice for a large N can force extra moves for a small N. A trade considers every N at once.
 """
 
 from __future__ import annotations
@@ -19,23 +19,23 @@ from holdfast_kvstore.placement._domains import BoolArray, Domains, Int64Array
 from holdfast_kvstore.placement._replicas.table import Table, place_loads, was_among
 
 WORTH = 1.02
-"""Trades are tried only if some prefix moves more than this multiple of the minimum."""
+"""Trades are tried only if more groups would move than this multiple of the necessary minimum."""
 OFFERS_MAX = 4_000_000
-"""The most alternative rows to consider. Larger clusters have more choice and skip trades."""
+"""The most alternatives to consider. Larger clusters skip trades, as they have more choice."""
 ROUNDS_MAX = 64
 
 
 @dataclass(frozen=True, slots=True)
 class _Offers:
-    """The alternative rows for all groups, sorted by their effect on the loads and then by cost.
+    """The alternative owner lists of all groups, sorted by effect on the loads and then by cost.
 
-    The effect is hashed to one number, so that two offers that cancel out add up to 0. Each pair of
-    node and place has a random 64-bit number, and a row's hash is their sum modulo 2**64.
+    Each pair of node and index has a random 64-bit number, and a list's hash is their sum modulo
+    2**64. An offer's effect is the change of that hash, so two offers that cancel out add up to 0.
     """
 
     effects: Int64Array
     costs: Int64Array
-    """The change in the number of new owners, summed over all prefixes."""
+    """How many more owners would be new with each offer, summed over the first N for every N."""
     groups: Int64Array
     rows: Int32Array
 
@@ -53,7 +53,7 @@ def trade(table: Table) -> None:
 
 
 def _is_worth_it(table: Table, before: Int32Array) -> bool:
-    """Returns whether some prefix moves noticeably more groups than its goals require."""
+    """Returns whether, for some N, the first N owners change noticeably more than necessary."""
     had = np.cumsum(place_loads(table.domains, before), axis=0)
     least = np.maximum(table.goals - had, 0).sum(axis=1)
     moved = [int(_new(before, table.rows, prefix).sum()) for prefix in range(table.domains.width)]
@@ -68,7 +68,7 @@ def _new(before: Int32Array, rows: Int32Array, prefix: int) -> Int64Array:
 
 
 def _moved(before: Int32Array, rows: Int32Array) -> Int64Array:
-    """Returns int64[groups]: the number of new owners, summed over all prefixes."""
+    """Returns int64[groups]: the number of new owners among the first N, summed over every N."""
     moved: Int64Array = np.sum([_new(before, rows, each) for each in range(rows.shape[1])], axis=0)
     return moved
 
@@ -104,7 +104,8 @@ def _effect(numbers: Int64Array, rows: Int32Array) -> Int64Array:
 
 
 def _others(domains: Domains, rows: Int32Array) -> Iterator[tuple[Int32Array, BoolArray]]:
-    """Yields every reordering of the rows, with at most one owner replaced, and its validity."""
+    """Yields each alternative to `rows`, with a mask of the groups for which it is valid. An
+    alternative reorders the owners, replaces one of them, or does both."""
     identity = tuple(range(domains.width))
     for order in permutations(identity):
         ordered = rows[:, list(order)]
@@ -123,7 +124,6 @@ def _others(domains: Domains, rows: Int32Array) -> Iterator[tuple[Int32Array, Bo
 
 
 def _are_valid(domains: Domains, rows: Int32Array) -> BoolArray:
-    """Returns bool[groups]: whether each row is valid. The rows must have no holes."""
     valid = np.ones(len(rows), dtype=np.bool_)
     for place in range(1, rows.shape[1]):
         head = rows[:, : place + 1]
@@ -132,7 +132,8 @@ def _are_valid(domains: Domains, rows: Int32Array) -> BoolArray:
 
 
 def _settle(table: Table, offers: _Offers) -> int:
-    """Accepts offers that cancel out and save moves, one per group, and returns their number."""
+    """Applies the pairs of offers that leave all loads unchanged and move less data. Each group
+    changes at most once. Returns the number of offers applied."""
     effects, first = np.unique(offers.effects, return_index=True)
     behind = np.append(first[1:], len(offers.effects))
     partner = np.minimum(np.searchsorted(effects, -effects), len(effects) - 1)
@@ -151,7 +152,8 @@ def _settle(table: Table, offers: _Offers) -> int:
 
 
 def _cheapest_pair(offers: _Offers, ways: list[Iterator[int]], used: BoolArray) -> list[int]:
-    """Returns the next offer of each iterator for an unused group, or none if they save nothing."""
+    """Takes from each iterator its next offer for a group that has not changed yet. Returns those
+    offers if together they move less data, and otherwise []."""
     chosen: list[int] = []
     for way in ways:
         mine = [int(offers.groups[each]) for each in chosen]

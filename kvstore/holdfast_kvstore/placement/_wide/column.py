@@ -1,6 +1,7 @@
-"""One replica index across all groups: its owners, their possible replacements and the costs.
+"""One column of the placement table: the owner at one index of every group.
 
-Columns beyond the third are computed in order. Earlier columns are final by then.
+It also computes which nodes can replace those owners, and at what cost. The columns beyond the
+third are computed from left to right, so the earlier columns are already final.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from holdfast_kvstore.placement._shares import FloatArray
 _TIGHT = 1e-9
 _CELLS_AT_ONCE = 1 << 21
 CHAINS_MAX = 512
-"""The most chains per column and direction, so that an impossible balance ends."""
+"""The most chains in one balancing pass, so that it ends even if balance is impossible."""
 
 
 @dataclass(slots=True)
@@ -29,21 +30,21 @@ class Column:
     domains: Domains
     place: int
     rows: Int32Array
-    """int32[groups, width]: final before `place`, and holes after it."""
+    """int32[groups, width]: the table. Columns before `place` are final; later ones are empty."""
     before: Int32Array | None
     """The previous rows, or None for a new table."""
     goal: Int64Array
-    """int64[nodes]: groups that each node should have among the first place + 1 owners."""
+    """int64[nodes]: in how many groups a node should be among the first place + 1 owners."""
     loads: Int64Array
-    """int64[nodes]: groups that each node has there now."""
+    """int64[nodes]: in how many groups a node is among the first place + 1 owners now."""
     slack: Int64Array
-    """int64[nodes]: groups by which a node may be off before anything moves for it."""
+    """int64[nodes]: by how many groups a node's load may differ from its goal uncorrected."""
     limits: list[tuple[Int64Array, Int64Array]]
-    """For racks and for hosts: each node's domain, and each domain's limit of owners per row."""
+    """For racks and for hosts: the one that each node is in, and its most owners in one group."""
     needed: BoolArray
-    """bool[nodes]: the nodes whose failure domain must be in every finished row."""
+    """bool[nodes]: the nodes whose rack or host must have an owner in every group."""
     urgent: BoolArray
-    """bool[groups]: the rows that must take a `needed` node now, as no later place is left."""
+    """bool[groups]: the groups that must take a `needed` node now, or run out of columns for it."""
 
     @classmethod
     def of(
@@ -57,7 +58,7 @@ class Column:
         slack: float,
         end: int,
     ) -> Column:
-        """Creates the empty column at `place`, for rows that are finished at `end` places.
+        """Creates the empty column with index `place`, in a table that will have `end` columns.
 
         `shares` [width, nodes] holds each node's share of the groups.
         """
@@ -87,19 +88,19 @@ class Column:
         return column
 
     def pieces(self, groups: Int64Array) -> Iterator[Int64Array]:
-        """Splits `groups` into parts small enough for an array of groups by nodes."""
+        """Splits `groups` into batches, to limit the size of arrays of shape [groups, nodes]."""
         at_once = max(1, _CELLS_AT_ONCE // self.domains.node_count)
         for start in range(0, len(groups), at_once):
             yield groups[start : start + at_once]
 
     @property
     def owners(self) -> Int32Array:
-        """int32[groups]: the owner at this place."""
+        """int32[groups]: each group's owner in this column."""
         return self.rows[:, self.place]
 
     @property
     def spare(self) -> Int64Array:
-        """int64[nodes]: each node's surplus. A deficit is negative."""
+        """int64[nodes]: each node's load minus its goal. It is negative if underloaded."""
         return self.loads - self.goal
 
     def put(self, groups: Int64Array, nodes: Int32Array) -> None:
@@ -110,9 +111,9 @@ class Column:
         self.rows[groups, self.place] = nodes
 
     def free_nodes(self, groups: Int64Array, *, spread: bool) -> BoolArray:
-        """Returns bool[groups, nodes]: the nodes that may take this place in each group.
+        """Returns bool[groups, nodes]: which nodes can be each group's owner in this column.
 
-        With `spread`, no rack or host may exceed its share of a row.
+        With `spread`, a rack or host that already has its share of a group's owners is excluded.
         """
         settled = self.rows[groups, : self.place]
         distinct = self.domains.kind_at(self.place)
@@ -124,7 +125,7 @@ class Column:
         return free
 
     def is_free(self, groups: Int64Array, nodes: Int64Array, *, spread: bool) -> BoolArray:
-        """Returns bool[n]: whether nodes[i] may take this place in groups[i]; see `free_nodes`."""
+        """Like `free_nodes`, but returns bool[n] for the pairs of groups[i] and nodes[i]."""
         settled = self.rows[groups, : self.place]
         present = settled != HOLE
         kind = self.domains.kind_at(self.place)
@@ -137,10 +138,10 @@ class Column:
         return free
 
     def costs_of_all(self, groups: Int64Array) -> Int64Array:
-        """Returns int64[groups, nodes]: the cost of giving this place to each node.
+        """Returns int64[groups, nodes]: the cost of making each node the owner in this column.
 
-        The cost is 0 if the node already had this or an earlier place, and 1 if it had a later one.
-        It is 4 if the node is new, and 8 if it also displaces a later owner from its rack or host.
+        The cost is 0 if the node owned the group in this or an earlier column, and 1 in a later
+        one. It is 4 for a new owner, or 8 if that also displaces a later owner in its rack or host.
         """
         shape = (len(groups), self.domains.node_count)
         if self.before is None:
@@ -179,14 +180,14 @@ class Column:
 
 
 def _most(kind: Int64Array, share: FloatArray, group_count: int) -> Int64Array:
-    """Returns the most owners that each rack or host has in a row if all rows are even."""
+    """Returns the most owners that each rack or host needs in one group, with an even spread."""
     totals = np.bincount(kind, share, int(kind.max()) + 1) / group_count
     most: Int64Array = np.ceil(totals - _TIGHT).astype(np.int64)
     return most
 
 
 def _present(kind: Int64Array, rows: Int32Array) -> Int64Array:
-    """Returns int64[groups, kinds]: the number of owners from each domain in each row."""
+    """Returns int64[groups, domains]: each group's number of owners in each failure domain."""
     count = int(kind.max()) + 1
     group, place = np.nonzero(rows != HOLE)
     cells = group * count + kind[rows[group, place]]
@@ -196,7 +197,8 @@ def _present(kind: Int64Array, rows: Int32Array) -> Int64Array:
 def _needed(
     domains: Domains, settled: Int32Array, share: FloatArray, end: int
 ) -> tuple[BoolArray, Int64Array]:
-    """Returns the nodes whose domain every row needs, and how many such domains each row lacks."""
+    """Returns a mask of the nodes whose failure domain must have an owner in every group, and for
+    each group the number of such domains that it still lacks."""
     kind = domains.kind_at(end - 1)
     needed = np.bincount(kind, share) / len(settled) > 1 - _TIGHT
     # A row has at most one owner in each domain, so counting owners counts domains.
@@ -233,7 +235,7 @@ class _Ways:
     column: Column
     spread: bool
     counts: Int64Array
-    """int64[takers, givers]. The diagonal is never used."""
+    """int64[takers, givers]: how many groups one node can take from another. No self-pairs."""
 
     @classmethod
     def of(cls, column: Column, *, spread: bool) -> _Ways:
@@ -265,7 +267,7 @@ class _Ways:
         return []
 
     def apply(self, chain: list[int], wanted: int) -> None:
-        """Moves up to `wanted` groups along `chain`, limited by its weakest link."""
+        """Moves up to `wanted` groups along `chain`, or as many as every step allows."""
         links = list(pairwise(chain))
         count = min(wanted, *(int(self.counts[link]) for link in links))
         for taker, giver in links:
@@ -276,7 +278,7 @@ class _Ways:
             self._count(chosen, 1)
 
     def _free(self, groups: Int64Array, node: int) -> Int64Array:
-        """Returns the groups in which `node` may take this place."""
+        """Returns those of `groups` in which `node` can be the owner in this column."""
         nodes = np.full(len(groups), node, dtype=np.int64)
         return groups[self.column.is_free(groups, nodes, spread=self.spread)]
 

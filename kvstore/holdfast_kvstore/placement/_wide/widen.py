@@ -1,10 +1,10 @@
-"""Extends rows beyond three owners to the width that erasure codes need.
+"""Adds owners beyond the third to each group, up to the number that erasure codes need.
 
-The indexes are filled one after another, each for all groups. An owner keeps its index. An owner
-that was displaced from an earlier index takes a later free one. The remaining holes go to
-underloaded nodes by rendezvous score. Exchanges within the column then bring every node to its
-share of the prefix that ends there. The order of owners does not matter to erasure-coded blocks, so
-data moves only when a node enters a row.
+The table's columns are filled one after another. An owner keeps its column. An owner that was
+displaced from an earlier column takes a later free one. The remaining holes go to underloaded nodes
+by rendezvous score. Exchanges within the column then balance the loads of all columns so far. The
+order of owners does not matter to erasure-coded blocks, so data moves only when a node joins a
+group.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from holdfast_kvstore.placement._shares import group_shares, whole_goals
 from holdfast_kvstore.placement._wide.column import Column, exchange_by_chains
 
 _NOT_LACKING_COST = 3
-"""The cost of a node without a deficit. It is below the cost of a new node in `costs_of_all`."""
+"""The penalty for a node with enough groups. It is below a new owner's cost in `costs_of_all`."""
 _CROWDED_COST = 20
-"""The cost of a rack or host that already has its share of a row. It exceeds that of any move."""
+"""The penalty for a rack or host that has its share of a group's owners. It outweighs any move."""
 
 
 def widen(domains: Domains, narrow: Int32Array, before: Int32Array | None) -> Int32Array:
@@ -41,7 +41,7 @@ def widen(domains: Domains, narrow: Int32Array, before: Int32Array | None) -> In
     in_use = 0 if before is None else int((before != HOLE).any(axis=0).sum())
     for place in range(settled, domains.width):
         used = place < in_use
-        # When a table grows wider, its existing places ignore the needs of the new ones.
+        # Compute existing columns for the old width, so that widening does not change them.
         end = in_use if used else domains.width
         slack = SLACK if used else 0.0
         column = Column.of(domains, place, rows, before, goals[place], shares, slack, end)
@@ -52,7 +52,7 @@ def widen(domains: Domains, narrow: Int32Array, before: Int32Array | None) -> In
 
 
 def _keep(column: Column) -> None:
-    """Keeps each place's previous owner, or else uses an owner displaced from an earlier place."""
+    """Keeps each group's previous owner in this column, or else uses a displaced earlier owner."""
     if column.before is None:
         return
     for place in (column.place, *range(column.place)):
@@ -70,7 +70,8 @@ def _fill(column: Column) -> None:
 
 
 def _drawn(column: Column, groups: Int64Array) -> Int32Array:
-    """Draws a node for each hole, by cost first and then by a score weighted with its deficit."""
+    """Returns the cheapest node for each of `groups`. Ties go to the best rendezvous score,
+    weighted by how many groups the node lacks."""
     lacking = np.maximum(-column.spare, 0).astype(np.float64)
     weight = np.maximum(lacking, 1e-3) / column.domains.weights
     nodes = np.arange(column.domains.node_count)

@@ -26,7 +26,7 @@ _START_VARIABLES = (
     *("LD_", "GLIBC_", "MALLOC_", "LANG", "LC_", "TZ", "PYTHON"),
     *("GRPC_", "OPENSSL_", "OPENBLAS_", "OMP_", "ARROW_", "PYICEBERG_", "PROMETHEUS_"),
 )
-"""The prefixes of the variables that are read when a process starts or imports a library."""
+"""The prefixes of the environment variables that are read at process start or on an import."""
 _STATUS_FIELDS = ("Umask", "Uid", "Gid", "Groups", "Cap", "NoNewPrivs", "Seccomp", "Cpus", "Mems")
 _LIMITS = sorted({it for name, it in vars(resource).items() if name.startswith("RLIMIT_")})
 _CHECK_S = 0.5
@@ -125,7 +125,8 @@ def _receive_pid(channel: socket.socket, server: _Server) -> int:
 
 
 def _server_for(environment: Mapping[str, str]) -> _Server:
-    """Returns a suitable server. A race needs no lock, as an unused server exits by itself."""
+    """Returns a fork server that matches this process's state, and starts one if necessary. It
+    needs no lock: if two threads each start a server, the unused one exits by itself."""
     global _server
     server, inheritance = _server, _inheritance(environment)
     if server and server.inheritance == inheritance and not is_readable(server.requests, 0):

@@ -35,8 +35,8 @@ class ForkedProcess:
             status = self._channel.recv(MESSAGE_BYTES_MAX, socket.MSG_PEEK)
         except BlockingIOError:
             return None
-        # The process holds the channel too, so its exit closes the channel even if the server was
-        # killed. The exit status is then unknown.
+        # An empty status means that the server was killed, and that the process then exited and
+        # closed its end of the channel. The real exit status is unknown.
         return int(status.removeprefix(b"exited")) if status else -signal.SIGKILL
 
     def has_exited(self, timeout_s: float = 0.0) -> bool:

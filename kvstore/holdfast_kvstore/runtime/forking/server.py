@@ -72,7 +72,7 @@ class _ForkServer:
         else:
             if pid == 0:
                 self._leave()
-                # Start the session first: the caller may signal the group once it has the id.
+                # Call setsid first: once the caller has the pid, it may signal the process group.
                 os.setsid()
                 _send(channel, "started", os.getpid())
                 return True
@@ -139,7 +139,8 @@ def _end_with_caller(channel: int) -> None:
 
 def main() -> None:
     """Serves requests. In each new process, it runs that process's task instead."""
-    gc.disable()  # Modules are never garbage, and scanning them would be a third of the work.
+    # Collections would take a third of the import time, and modules are never garbage.
+    gc.disable()
     signal.pthread_sigmask(signal.SIG_SETMASK, ())  # The caller's thread may block SIGCHLD.
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))

@@ -21,7 +21,8 @@ HEAD_BYTES_MAX = 64 << 10
 _BUFFERED_BYTES_MAX = 1 << 20
 """The limit on the buffered bytes of a request body that its handler has not read yet."""
 _UNASKED_BYTES_MAX = 64 << 10
-"""The lower buffer limit before the handler first reads the body, whose sender may be anyone."""
+"""The smaller buffer limit that applies until the handler starts to read the body. Before that, the
+sender might not be authenticated."""
 _PIPELINED_MAX = 64
 _LOG = structlog.get_logger("server")
 HttpLimits = ConnectionLimits
@@ -42,7 +43,6 @@ class Connection(asyncio.Protocol):
         self.is_tls = is_tls
         self.deadline_s = monotonic() + stall_s
         self.is_idle = True
-        """Whether no request is being handled."""
         self._handler = handler
         self._stall_s = stall_s
         self._loop = asyncio.get_running_loop()
@@ -59,14 +59,13 @@ class Connection(asyncio.Protocol):
         self._held_bytes = 0
         """The bytes received since the parser last made progress, which it may be buffering."""
         self._body_bytes_left = 0
-        """The bytes still expected of a body with a Content-Length. Otherwise it is 0 or less."""
+        """The bytes of the body that have yet to arrive. Without a Content-Length, 0 or less."""
         self._is_parser_behind = False
         """Whether part of the current body has bypassed the parser, which must then be replaced."""
         self._unsent_bytes = 0
         self._is_paused = self._is_congested = self._is_closed = self._is_stopping = False
 
     async def serve(self) -> None:
-        """Handles requests until the connection ends."""
         try:
             while (exchange := await self._next_exchange()) is not None:
                 await self._handle(exchange)
@@ -105,8 +104,8 @@ class Connection(asyncio.Protocol):
             await exchange.respond(_plain(500, "internal error: see the server's log"))
 
     async def _finish(self) -> None:
-        """Closes in an orderly way. A close with unread input would reset the connection, and the
-        client could lose the response, so an unfinished request is discarded first."""
+        """Closes gracefully. It first reads and discards the rest of an unfinished request, because
+        closing with unread input resets the connection, and the client could lose the response."""
         is_sending = not (self._exchanges and self._exchanges[-1].is_complete)
         self._parser = None
         self._exchanges.clear()
@@ -141,7 +140,6 @@ class Connection(asyncio.Protocol):
             self._exchanges[0].keep_alive = False
 
     def abort(self) -> None:
-        """Closes the connection at once."""
         if not self._is_closed:
             self._transport.abort()
             self.connection_lost(None)
@@ -149,7 +147,6 @@ class Connection(asyncio.Protocol):
     # ------------------------------------------------------------------------ for exchanges
 
     def write(self, data: bytes | memoryview) -> None:
-        """Queues data for the client."""
         if self._is_closed or self._transport.is_closing():
             raise Disconnected
         self._transport.write(data)
@@ -215,7 +212,9 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        if not self.is_tls:  # No need with TLS, which copies the caller's buffer.
+        # Make `drain` wait for an empty buffer, which may refer to the caller's memory. TLS does
+        # not need this, because it copies the data.
+        if not self.is_tls:
             self._transport.set_write_buffer_limits(0)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -292,7 +291,7 @@ class Connection(asyncio.Protocol):
         if coding is not None and coding.lower() != "chunked":
             self._refuse(501, "the only supported Transfer-Encoding is chunked")
         self._body_bytes_left = int(headers.get("content-length", 0))
-        # The parser would skip the body of a request that has an Upgrade header.
+        # Refuse an Upgrade request that has a body, because the parser would skip the body.
         if parser.should_upgrade() and (coding or self._body_bytes_left):
             self._refuse(400, "a request with a body cannot have an Upgrade header")
         if len(self._exchanges) >= _PIPELINED_MAX:

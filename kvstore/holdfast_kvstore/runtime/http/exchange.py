@@ -71,7 +71,6 @@ class Exchange:
         """The headers by lower-case name. The values of a repeated header are joined by commas."""
         self.peer = channel.peer
         self.host = channel.peer.rpartition(":")[0]
-        """The client's IP address."""
         self.is_tls = channel.is_tls
         self.status = 0
         """The status of the response, or 0 until the response has begun."""
@@ -86,7 +85,6 @@ class Exchange:
         self._awaits_continue = headers.get("expect", "").lower() == "100-continue"
 
     def add(self, piece: bytes) -> None:
-        """Buffers a piece of the request's body that the connection has received."""
         self._pieces.append(piece)
         self.buffered_bytes += len(piece)
 
