@@ -46,6 +46,7 @@ class ConnectionOptions:
     ca_file: str
     deadline_s: float
     context_path: Path | None
+    """The context file, if the user named one."""
     address_from: Path | None = None
     """The context file, if the address came from it."""
     key_tenant: str = ""

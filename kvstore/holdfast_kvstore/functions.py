@@ -26,13 +26,11 @@ class Progress(NamedTuple):
 
     @classmethod
     def of(cls, offset: int, metadata: str) -> Progress:
-        """Decodes a committed offset."""
         found = _METADATA.fullmatch(metadata)
         return cls(offset, int(found[1]) if found else 0)
 
     @property
     def metadata(self) -> str:
-        """The metadata string that is committed with the offset."""
         return f"lost={self.lost}" if self.lost else ""
 
     def lost_before(self, start_offset: int, restore_gaps: Sequence[int]) -> int:

@@ -80,7 +80,6 @@ def _config_files(folder: Path) -> list[Path]:
 
 
 def _load(file: Path) -> DataNodeConfig | Finding:
-    """Returns a node's configuration, or the reason why the node cannot be checked."""
     try:
         flash = read_toml(file).get("flash")
         path = flash.get("path") if isinstance(flash, dict) else None

@@ -56,7 +56,6 @@ class Credentials:
         return self._folder.kept("metrics.token", _new_secret)
 
     def encryption_key(self, role: str) -> bytes:
-        """Returns the contents of the master key file for one kind of node."""
         return self._folder.kept(f"{role}-encryption.key", _new_secret)
 
     def gateway_token(self, name: str) -> bytes:

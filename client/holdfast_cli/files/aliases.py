@@ -25,6 +25,7 @@ class _Mount(NamedTuple):
     volume: str
     """The volume's name, or empty if another file system is mounted."""
     path: str
+    """The directory of the volume that is mounted."""
 
 
 class Aliases:

@@ -13,7 +13,7 @@ def followed(volume: Volume, path: str, *, to_write: bool = False) -> str:
     except NotFound:
         if path.endswith("/"):
             raise
-    # A link to one of its own ancestors is resolved only if the path ends with "/".
+    # Retry with a final "/", which a link to one of its own ancestors needs to be resolved.
     return followed(volume, f"{path}/", to_write=to_write)
 
 

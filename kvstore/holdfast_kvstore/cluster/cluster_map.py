@@ -60,6 +60,7 @@ class Node:
     weight: int = 1
     """The node's share of the groups, relative to the other nodes. With 0, it owns none."""
     capacity_bytes: int = 0
+    """The size of the node's arena."""
     state: NodeState = NodeState.UP
     takes_durable: bool = False
     """Whether the node has flash that accepts blocks of durable spaces."""
@@ -273,7 +274,6 @@ class ClusterMap:
         return np.cumsum(np.array(columns, dtype=np.int64), axis=0)
 
     def capacity(self) -> Capacity:
-        """Returns the node counts by state, and the total capacity."""
         return Capacity(
             nodes_by_state={
                 state: sum(node.state is state for node in self.nodes) for state in NodeState

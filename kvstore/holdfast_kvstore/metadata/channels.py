@@ -108,7 +108,6 @@ class Channels:
     def stream(
         self, address: str, method: Method[Reply], request: bytes, life_s: float
     ) -> GrpcWatch[Reply]:
-        """Starts a streaming call that lasts for up to `life_s`."""
         start: grpc.UnaryStreamMultiCallable[bytes, Reply] = self._channel(address).unary_stream(
             method.path, response_deserializer=method.reply.FromString
         )

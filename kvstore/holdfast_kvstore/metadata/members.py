@@ -14,8 +14,8 @@ MEMBERS_MAX = 64
 REDRAW_S = 3.0
 """The minimum time between two random choices of the member that serves reads."""
 QUIET_S = 30.0
-"""Reads return to the leader when no member has been busy for this long. A member at which a read
-has failed is not chosen for the same time."""
+"""Reads return to the leader when no member has been busy for this long. After a read fails at a
+member, that member is also avoided for this long."""
 
 
 class Members:

@@ -55,7 +55,6 @@ class Pool:
     def stream(
         self, address: str, method: Method[Reply], request: bytes, connect_s: float, life_s: float
     ) -> FramedWatch[Reply]:
-        """Starts a streaming call that lasts for up to `life_s`."""
         connection, _ = self._take(address, monotonic() + connect_s, must_be_alive=True)
         try:
             end_s = monotonic() + life_s

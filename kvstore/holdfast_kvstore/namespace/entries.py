@@ -47,7 +47,7 @@ def delete_entry(rows: WritableRows, directory: int, name: bytes) -> None:
 
 
 def scan_entries(rows: Rows, directory: int, start: bytes) -> Iterator[tuple[bytes, int]]:
-    """Yields (name, inode number) from the name `start` on. The number of a deleted name is 0."""
+    """Yields (name, inode number) from the name `start` on. A deleted name has the number 0."""
     return _scan(rows, ENTRY + directory.to_bytes(8, "big"), start)
 
 

@@ -1,7 +1,8 @@
 """Keeps a symbolic link from giving its reader access to paths that its creator could not use.
 
-An access key's prefixes are stored as a limit on each link that it creates, moves or copies, and on
-each directory that it moves. Readers get the limit with the link, and check it when they follow it.
+A link limit is a set of permitted path prefixes. An access key's prefixes are stored as the limit
+of each link that it creates, moves or copies, and of each directory that it moves. Readers get the
+limit with the link, and check it when they follow the link.
 """
 
 from __future__ import annotations

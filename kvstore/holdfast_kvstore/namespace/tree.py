@@ -116,7 +116,6 @@ class Tree:
         return number if len(found) == len(path) else None
 
     def exact(self, path: bytes) -> Node | None:
-        """Returns what has exactly this path, or None."""
         if path == self._top_path:
             return Node(path, self._top, self.inode(self._top))
         parent_path, name = split(path)

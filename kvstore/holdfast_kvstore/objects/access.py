@@ -12,7 +12,7 @@ KEY_ID_CHARACTERS = 20
 KEY_ID = re.compile(r"HF[A-Z2-7]{18}")
 KEY_IDS_PER_CALL_MAX = 256
 NO_SESSION_TOKEN = "holdfast"
-"""A placeholder S3 session token for derived keys. Some clients renew only keys with a token."""
+"""A constant S3 session token for derived keys. Some clients renew only keys with a token."""
 ANY_TENANT = "*"
 """In place of a tenant's name: the tenant that the key belongs to."""
 
@@ -42,7 +42,7 @@ DEFAULT_ACTIONS = (Action.READ, Action.LIST, Action.WRITE, Action.DELETE)
 PART_OF = {Action.CREATE: Action.WRITE, Action.DELETE_CURRENT: Action.DELETE}
 """Maps each narrow action to the wider action that includes it."""
 RULES_MARKER = "rules"
-"""A placeholder that is sent as the only action of a key that has rules. An earlier release would
+"""A marker that is sent as the only action of a key that has rules. An earlier release would
 ignore the rules and permit everything, so this unknown action makes it refuse the key."""
 
 

@@ -54,7 +54,7 @@ class JobState(StrEnum):
 
 @dataclass(slots=True)
 class JobStatus:
-    """The record of one job. Only the job changes it, and any thread may read it."""
+    """The status of one job. Only the job changes it, and any thread may read it."""
 
     name: str
     state: JobState = JobState.STOPPED
@@ -81,7 +81,7 @@ class JobStatus:
             self.failures, self.state = self.failures + 1, JobState.FAILING
 
     def note_error(self, error: BaseException) -> None:
-        """Records an error. It is logged unless the step before has failed in the same way."""
+        """Records an error. It is logged unless the previous step failed with the same error."""
         text = f"{type(error).__name__}: {error}"
         if not self.failures or text != self.last_error:
             if is_unexpected(error):
@@ -131,7 +131,7 @@ class Job(ABC):
         self._woken.clear()
 
     def wake(self) -> None:
-        """Says that there may be work. A call between two steps is not lost."""
+        """Signals that there may be work. A call between two steps is not lost."""
         self._woken.set()
 
 
@@ -206,7 +206,6 @@ class Jobs:
         self._on_loop: dict[str, JobStatus] = {}
 
     def start(self, job: Job) -> JobThread:
-        """Runs a job on a thread of its own, until `stop`."""
         self.threads.append(thread := JobThread(job))
         thread.start()
         return thread
@@ -278,7 +277,8 @@ class Jobs:
         return [thread.status() for thread in self.threads] + list(self._on_loop.values())
 
     def report(self) -> list[JobReport]:
-        """Returns the records as the daemon sends them to the metadata leader."""
+        """Returns the statuses in the form in which the daemon sends them to the metadata
+        leader."""
         return [
             JobReport(
                 name=it.name,

@@ -27,7 +27,7 @@ class LruCache(Generic[Key, Value]):
         return key in self._entries
 
     def get(self, key: Key) -> Value | None:
-        """Returns the value of `key`, which becomes the most recently used, or None."""
+        """Returns the value of `key` or None, and marks the entry as the most recently used."""
         with self._lock:
             if (entry := self._entries.get(key)) is None:
                 return None

@@ -59,7 +59,7 @@ class MetricsServer:
             is_dual = family == socket.AF_INET6 and socket.has_dualstack_ipv6()
             listening = socket.create_server(address, family=family, dualstack_ipv6=is_dual)
         except OSError as error:
-            # This is not ConfigInvalid, because during boot the address may not be up yet.
+            # Do not raise ConfigInvalid: during boot, the address may just not be up yet.
             raise FailedPrecondition(f"metrics.listen {listen}: {error.strerror}") from error
         limits = HttpLimits(_CONNECTIONS_MAX, stall_s=silence_s, grace_s=0)
         self._server = HttpServer(PlainEndpoint(listen), self._handle, limits)

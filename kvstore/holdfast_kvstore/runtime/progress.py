@@ -29,7 +29,8 @@ class StartProgress:
         self._seen: object = None
 
     def failure(self, pids: Iterable[int], state: object = None) -> str:
-        """Returns why to give up waiting, or "". A change of `state` also counts as progress."""
+        """Returns the reason to stop waiting, or "". A change of `state` also counts as
+        progress."""
         now_s = self._monotonic_s()
         seen = ([_work_bytes(pid) // _STEP_BYTES for pid in pids], state)
         if seen != self._seen:

@@ -274,7 +274,7 @@ class Slots:
 
     @contextmanager
     def taken(self) -> Iterator[None]:
-        """Holds a slot in this context. Callers get theirs in order."""
+        """Holds a slot for the duration of the block. Waiting callers are served in order."""
         if (loop := current_loop()) is None:
             yield
             return

@@ -34,7 +34,6 @@ class TokenKind:
     described: str
     """How messages name the token, such as "an admin token"."""
     command: str
-    """The command that prints a token."""
     life_days_max: int
 
     def issue(self, secret: Secret, now_s: int, life_s: int) -> str:

@@ -77,7 +77,6 @@ class IssuerClient:
         )
 
     def get(self, url: str, headers: Mapping[str, str]) -> dict[str, Any]:
-        """Returns a JSON object."""
         status, document = self.request(url, headers)
         if status != 200 or not document:
             what = "no JSON object" if status == 200 else f"HTTP status {status}"

@@ -218,7 +218,7 @@ def sign(secret: Secret, method: str, digest: bytes, now_s: int, nonce: bytes) -
 
 
 def naming_origin(error: HoldfastError, secret: Secret) -> HoldfastError:
-    """Returns `error`, or for a refused secret an error that says where the secret was read."""
+    """Returns `error`. If it reports a refused secret, it also names the secret's source."""
     if error.reason is not Reason.SECRET or not secret.origin:
         return error
     message = (
@@ -274,7 +274,7 @@ def signed_time_s(credential: str) -> int:
 
 
 def verifier_time_s(error: HoldfastError) -> int | None:
-    """Returns the server's Unix time if `verify` has refused a credential only for its time."""
+    """Returns the server's Unix time if `verify` refused a credential only for clock skew."""
     text = error.details.get("verifier_time_s", "")
     return int(text) if text.isdecimal() else None
 

@@ -78,8 +78,6 @@ def decode(messages: Iterable[pb.FlightData]) -> pa.RecordBatchReader:
 
 
 class _IpcStream(io.RawIOBase):
-    """Flight messages in Arrow's streaming format."""
-
     def __init__(self, messages: Iterable[pb.FlightData]) -> None:
         self._pieces = (piece for each in messages for piece in _framed(each) if piece)
         self._rest = memoryview(b"")

@@ -33,7 +33,6 @@ class _ForkServer:
         with Path(os.devnull).open("rb") as nothing:
             os.dup2(nothing.fileno(), 0)
         self._channels: dict[int, int] = {}
-        """The channel to each process's caller, by process id."""
         self._wakeup = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         signal.set_wakeup_fd(self._wakeup[1])
         # A signal handler reports exits even during an import, which can take seconds.

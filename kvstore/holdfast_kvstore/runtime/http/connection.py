@@ -132,7 +132,6 @@ class Connection(asyncio.Protocol):
             self.abort()
 
     def stop(self) -> None:
-        """Closes the connection after the request in progress."""
         self._is_stopping = True
         if self.is_idle:
             self.abort()
@@ -183,7 +182,6 @@ class Connection(asyncio.Protocol):
         self.deadline_s = math.inf
 
     def resume(self) -> None:
-        """Reads from the socket again, if there is room."""
         if self._is_paused and not self._transport.is_closing() and not self._is_full():
             self._is_paused = False
             self._transport.resume_reading()

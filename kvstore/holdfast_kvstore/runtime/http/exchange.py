@@ -71,6 +71,7 @@ class Exchange:
         """The headers by lower-case name. The values of a repeated header are joined by commas."""
         self.peer = channel.peer
         self.host = channel.peer.rpartition(":")[0]
+        """The client's IP address."""
         self.is_tls = channel.is_tls
         self.status = 0
         """The status of the response, or 0 until the response has begun."""
@@ -78,7 +79,6 @@ class Exchange:
         self.sent_bytes = 0
         self.keep_alive = keep_alive
         self.is_complete = False
-        """Whether the whole request has arrived."""
         self.buffered_bytes = 0
         self._pieces: list[bytes] = []
         self._channel = channel
