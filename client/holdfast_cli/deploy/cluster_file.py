@@ -45,12 +45,10 @@ class Service:
 
     @property
     def address(self) -> str:
-        """The `host:port` at which others reach the daemon."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
     def stem(self) -> str:
-        """The name of the daemon's files, without a suffix."""
         if self.number:
             return f"{self.role}-{self.number}"
         return f"gateway-{self.role}" if self.role in GATEWAYS else self.role

@@ -39,7 +39,6 @@ class Destination:
         self._taken: set[str] = set()
 
     def target_of(self, source: Location) -> Location:
-        """Returns the location to which `source` is copied."""
         is_inside = self.is_directory and source.name
         return self.location.child(source.name) if is_inside else self.location
 
@@ -50,7 +49,7 @@ class Destination:
         self._taken.add(target.path)
 
     def holds(self, source: Location, item: Item) -> bool:
-        """Returns whether `source` is in the destination, where a later copy could replace it."""
+        """Returns whether `source` is in the destination, where another source could replace it."""
         if not self._has_several_sources:
             return False
         if source.volume is None:
@@ -72,7 +71,6 @@ class Destination:
             )
 
     def file_copy(self, source: Location, item: Item, target: Location, *, move: bool) -> Copy:
-        """Returns the `Copy` that transfers one file or symbolic link to `target`."""
         if target.volume is None and self.kind == "file" and item.kind == "file" and not move:
             # Like cp, write to the file that a destination link points to.
             target = resolved(target)
@@ -90,7 +88,8 @@ def copy_source(
     recursive: bool,
     follow: bool = False,
 ) -> None:
-    """Adds a file or a tree to `transfer`. A `recursive` copy keeps links, unless `follow`."""
+    """Adds a file or a tree to `transfer`. With `recursive`, symbolic links are copied as links,
+    unless `follow` is set."""
     name, target = source.name, destination.target_of(source)
     if name and destination.exclusions.matches(name):
         return
@@ -134,7 +133,7 @@ def copy_standard_input(transfer: Transfer, destination: Destination) -> None:
 
 
 def move_source(transfer: Transfer, source: Location, destination: Destination) -> None:
-    """Renames within a volume, and otherwise adds the source to a `transfer` that moves."""
+    """Moves one source: by a rename within a volume, or else by adding it to `transfer`."""
     source.check_writable()
     if source.volume is not None:
         source = replace(source, path=path_to_remove(source.volume, source.path))
@@ -198,12 +197,13 @@ def _copy_tree(
 
 
 def _resumes(transfer: Transfer, source: Store, destination: Store) -> bool:
-    """Returns whether a file that an earlier run has copied is skipped, rather than refused."""
+    """Returns whether files that an earlier run copied are skipped instead of causing an error."""
     return not transfer.overwrite and bucket_sync.has_bucket(source, destination)
 
 
 def _visible(store: Store, exclusions: Exclusions) -> Iterator[Item]:
-    """Lists a destination, ignoring errors. The copy does not overwrite unlisted files either."""
+    """Lists a destination, and ignores errors. That is safe because this copy never overwrites, so
+    a file that the listing misses is not harmed."""
     with suppress(PermissionDenied):
         yield from exclusions.walk(store, lambda _name, _error: None)
 

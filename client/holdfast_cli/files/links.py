@@ -13,7 +13,7 @@ def followed(volume: Volume, path: str, *, to_write: bool = False) -> str:
     except NotFound:
         if path.endswith("/"):
             raise
-    # A link to one of its own ancestors is resolved only if the path ends with "/".
+    # Retry with a final "/", which a link to one of its own ancestors needs to be resolved.
     return followed(volume, f"{path}/", to_write=to_write)
 
 
@@ -24,7 +24,7 @@ def in_real_directory(volume: Volume, path: str, *, to_write: bool = False) -> s
 
 
 def path_to_remove(volume: Volume, path: str) -> str:
-    """Returns the path that `rm` or `mv` removes: a final link itself, never its target."""
+    """Returns the path that `rm` or `mv` removes. For a symbolic link, that is the link itself."""
     real = in_real_directory(volume, path.removesuffix("/"), to_write=True)
     if not path.endswith("/"):
         return real

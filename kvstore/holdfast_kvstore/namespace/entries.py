@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from holdfast_kvstore.namespace.rows import ENTRY, LONG_ENTRY, Rows, WritableRows
 
 PART_BYTES = 448
-"""The longest name that is one row."""
+"""The longest name that fits in one row. A longer name is cut into parts of this size."""
 _MARKER = b"\0"
 
 
@@ -47,7 +47,7 @@ def delete_entry(rows: WritableRows, directory: int, name: bytes) -> None:
 
 
 def scan_entries(rows: Rows, directory: int, start: bytes) -> Iterator[tuple[bytes, int]]:
-    """Yields (name, inode number) from the name `start` on. The number of a deleted name is 0."""
+    """Yields (name, inode number) from the name `start` on. A deleted name has the number 0."""
     return _scan(rows, ENTRY + directory.to_bytes(8, "big"), start)
 
 

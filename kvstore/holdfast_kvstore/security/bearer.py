@@ -34,7 +34,6 @@ class TokenKind:
     described: str
     """How messages name the token, such as "an admin token"."""
     command: str
-    """The command that prints a token."""
     life_days_max: int
 
     def issue(self, secret: Secret, now_s: int, life_s: int) -> str:
@@ -47,7 +46,6 @@ class TokenKind:
         return f"{claims}_{self._code(secret, claims)}"
 
     def is_well_formed(self, token: str) -> bool:
-        """Returns whether `token` has the form of this kind."""
         return (found := _TOKEN.fullmatch(token)) is not None and found[2] == self.name
 
     def verify(self, secret: Secret, token: str, now_s: int) -> str:

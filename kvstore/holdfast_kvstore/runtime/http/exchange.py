@@ -79,14 +79,12 @@ class Exchange:
         self.sent_bytes = 0
         self.keep_alive = keep_alive
         self.is_complete = False
-        """Whether the whole request has arrived."""
         self.buffered_bytes = 0
         self._pieces: list[bytes] = []
         self._channel = channel
         self._awaits_continue = headers.get("expect", "").lower() == "100-continue"
 
     def add(self, piece: bytes) -> None:
-        """Buffers a piece of the request's body that the connection has received."""
         self._pieces.append(piece)
         self.buffered_bytes += len(piece)
 
