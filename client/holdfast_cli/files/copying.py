@@ -111,6 +111,7 @@ def copy_source(
     elif destination.kind == "special" and not transfer.move:
         with Path(destination.location.path).open("wb") as device:
             device.writelines(transfer.counting(source.parent().read(item)))
+        transfer.advance(1, 0)
     else:
         destination.take(target)
         if item.kind == "symlink" and transfer.overwrite:
@@ -159,6 +160,7 @@ def move_source(transfer: Transfer, source: Location, destination: Destination) 
 def _copy_stream(transfer: Transfer, chunks: Iterable[bytes], target: Location) -> None:
     item = Item(target.name, "file")
     target.parent().write(item, transfer.counting(chunks), overwrite=transfer.overwrite)
+    transfer.advance(1, 0)
 
 
 def _copy_tree(

@@ -171,7 +171,7 @@ class Transfer:
             if self._is_cancelled:
                 raise CancelledError
             yield chunk
-            self._advance(0, len(chunk))
+            self.advance(0, len(chunk))
 
     def _wait_until_at_most(self, count: int) -> None:
         # This wait needs no timeout, because every call within a task has its own deadline.
@@ -200,7 +200,7 @@ class Transfer:
         try:
             if isinstance(source, VolumeStore) and isinstance(destination, VolumeStore):
                 destination.copy_from(source, item, copy.path, overwrite=overwrite)
-                self._advance(0, item.size)
+                self.advance(0, item.size)
             else:
                 opened, chunks = _open(copy)
                 result = replace(opened, path=copy.path)
@@ -241,7 +241,7 @@ class Transfer:
         for (copy, content), failure in zip(readable, errors, strict=True):
             if failure is None:
                 copied.append(copy)
-                self._advance(0, len(content))
+                self.advance(0, len(content))
             else:
                 self._failed(copy, failure)
         self._copied(copied)
@@ -254,7 +254,7 @@ class Transfer:
     def _copied(self, copies: list[Copy]) -> None:
         if copies:
             self.failures.note_success()
-        self._advance(len(copies), 0)
+        self.advance(len(copies), 0)
         if self.move:
             list(self._removers.map(self._remove_source, copies))
 
@@ -287,7 +287,8 @@ class Transfer:
             if self.move:
                 self._remove_source(copy)
 
-    def _advance(self, files: int, nbytes: int) -> None:
+    def advance(self, files: int, nbytes: int) -> None:
+        """Adds completed files and copied bytes to the progress."""
         with self._lock:
             self.files += files
             self.copied_bytes += nbytes

@@ -154,6 +154,8 @@ def test_the_commands_list_changes_and_conflicts(run, volume):
     found = json.loads(run("volume", "diff", name, "--json").stdout)
     assert [it["path"] for it in found["differences"]] == ["both", "photo", "src/"]
     assert listed.stderr.split()[-2:] == ["--reviewed", found["state"]]
+    advice = run("volume", "diff", name, "--path", "photo").stderr.partition("state: ")[2]
+    assert "1 change" in run("volume", "merge", name, "--dry-run", *advice.split()).stdout
 
     refused = run("volume", "merge", name, expect=ExitCode.FAILED)
     assert "both\tchanged on both sides" in refused.stdout

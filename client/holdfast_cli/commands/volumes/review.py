@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import sys
 from collections.abc import Mapping
 from dataclasses import asdict
@@ -81,7 +82,8 @@ def diff(
                 print_row((change.kind, _described(change)), _WIDTHS)
         sys.stdout.flush()
         if second is None and count:
-            inform(f"{counted(count, 'change')}; to merge this state: --reviewed {found.state}")
+            options = [*(f"--path={it}" for it in paths or ()), "--reviewed", found.state]
+            inform(f"{counted(count, 'change')}; to merge this state: {shlex.join(options)}")
         else:
             inform(counted(count, "change"))
 
