@@ -135,7 +135,8 @@ _row("POST volumes/create", "manage volume=lake-new", "CreateVolume", "volumes",
 _row("GET volume", "any volume", "*", shows="marked-name", prefix="in/")
 _row("GET file", _STAT, "Stat in/file", shows="marked-bytes marked-attribute", path="in/file")
 _row("POST file/link", _STAT, "Stat in/file", path="in/file")
-_row("POST file/check", "create in/new", path="in/new", size="8")
+# It looks for a folder of that name, which is recorded only for a key that may read or list.
+_row("POST file/check", "create in/new", "*", path="in/new", size="8")
 _row("POST file/upload", "create in/new", "Put in/new", "in/new", path="in/new")
 _row(
     "POST file/upload: replacing",
