@@ -14,6 +14,7 @@ from holdfast_kvstore.objects.slices import CHUNK_BYTES
 from holdfast_metanode.cluster import chunks
 from holdfast_metanode.controller.topics import cleaner, compactor, merger, segment_data
 from holdfast_metanode.state import tables
+from holdfast_proto import streams_pb2 as pb
 from tests.support.rounds import draw_seed, rounds
 from tests.support.streams.in_process import WithTopics
 from tests.support.volumes.in_process import GRACE_MS, DictTransfer
@@ -226,3 +227,18 @@ def test_the_table_of_a_topic_survives_every_interruption(leader, monkeypatch):
     leader.streams.delete("t")
     leader.collect_all()
     assert not (leader.rows(b"q") or leader.rows(tables.SLICES) or leader.chunks)
+
+
+@pytest.mark.parametrize("steps_before", range(3))
+def test_a_table_that_catches_up_during_a_pass_ends_the_hold(leader, steps_before):
+    topic = leader.topic(cleanup_policy="compact", min_cleanable_dirty_ratio=0)
+    key_id = leader.link_table()
+    topic.produce_many([Record(b"old", b"key"), Record(b"new", b"key")])
+    leader.wait(60_000)
+    for _ in range(steps_before):
+        assert leader.step()
+    assert offsets(topic) == [0, 1]
+    report = pb.TableReport(topic=topic.describe().id, access_key=key_id, offsets=[2])
+    leader.rig.apply(report_table=report)
+    leader.settle()
+    assert offsets(topic) == [1]

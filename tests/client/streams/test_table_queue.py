@@ -2,13 +2,9 @@
 
 import pytest
 
-from holdfast_kvstore.security.secret import Secret
 from holdfast_metanode import usage_metrics
-from holdfast_metanode.services.tenants.table_keys import new_table_key
 from holdfast_metanode.state import tables
-from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.streams.table_progress import describe_table
-from holdfast_proto import command_pb2 as records
 from holdfast_proto import streams_pb2 as pb
 from tests.support.streams.in_process import world
 
@@ -17,12 +13,8 @@ __all__ = ["world"]
 
 @pytest.fixture
 def topic(world):
-    world.volume("lake", create=True)
-    made, caller = world.topic(partitions=2), Caller(world.principal.tenant_number, None)
-    key = new_table_key(Secret(bytes(32)), caller, "t", "lake.db.t", world.rig.now_ms)
-    request = pb.TopicRequest(topic="t", settings=pb.TopicSettings(table="lake.db.t"))
-    command = records.TopicCommand(principal=world.principal, request=request, table_key=key)
-    world.rig.apply(update_topic=command)
+    made = world.topic(partitions=2)
+    world.link_table()
     return made
 
 

@@ -4,11 +4,14 @@ import pytest
 
 import holdfast
 from holdfast._streams import appending
+from holdfast_kvstore.security.secret import Secret
 from holdfast_metanode.services.tenants.streams import _list_offsets
+from holdfast_metanode.services.tenants.table_keys import new_table_key
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.streams import topics
 from holdfast_metanode.state.streams.fetch import FetchPass
 from holdfast_proto import command_pb2 as records
+from holdfast_proto import streams_pb2 as pb
 from tests.support.streams.batches import batch, reasons
 from tests.support.volumes.in_process import GRACE_MS, DictTransfer, InProcess
 
@@ -39,6 +42,16 @@ class WithTopics(InProcess):
     def topic(self, **settings):
         self.streams = holdfast.Streams(self)
         return holdfast.Topic(self.streams, self.streams.create("t", **settings))
+
+    def link_table(self):
+        """Gives the topic a table, and returns the id of the table's key."""
+        self.volume("lake", create=True)
+        caller = Caller(self.principal.tenant_number, None)
+        key = new_table_key(Secret(bytes(32)), caller, "t", "lake.db.t", self.rig.now_ms)
+        request = pb.TopicRequest(topic="t", settings=pb.TopicSettings(table="lake.db.t"))
+        command = records.TopicCommand(principal=self.principal, request=request, table_key=key)
+        self.rig.apply(update_topic=command)
+        return key.info.id
 
     def wait(self, time_ms):
         self.rig.now_ms += time_ms

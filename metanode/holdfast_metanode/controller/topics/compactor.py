@@ -113,7 +113,9 @@ class _Pass:
 
     async def steps(self) -> AsyncIterator[bool]:
         """Yields True between its steps."""
-        end = pb.CompactSegments.End(seen_offset=self._partition.end_offset)
+        end = pb.CompactSegments.End(
+            seen_offset=self._partition.end_offset, table_offset=self._partition.table_offset
+        )
         delay_ms = rewrite_delay_ms(self._grace_ms)
         try:
             survey, offset = Survey(self._topic, self._partition, self._began_ms), 0

@@ -241,6 +241,9 @@ class TopicLog:
         partition.compacted_at_ms = max(partition.compacted_at_ms, end.compacted_at_ms)
         if end.due_ms:
             self.compact_by(number, end.due_ms)
+        if end.table_offset < partition.table_offset:
+            # The pass has kept records for the topic's table, which has ingested them since.
+            self.compact_by(number, self._change.now_ms)
         if end.seen_offset < partition.end_offset:
             self.compact_by(number, self._change.now_ms + self._merge_delay_ms)
 
