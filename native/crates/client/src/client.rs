@@ -38,13 +38,13 @@ pub struct Request<'a> {
     pub kind: OperationKind,
     /// The space, which must have been opened with [`Client::bind_space`].
     pub space: u32,
-    /// The keys. A put takes write keys instead if the space's ticket needs them.
+    /// The keys. If the space's ticket requires write keys, a put must pass those instead.
     pub keys: Keys<'a>,
     /// For a get or put, the memory of the blocks, with one block per key.
     pub segments: Option<Arc<Segments>>,
     /// For a put, the position of the first block in its prefix. Later blocks count up from it.
     pub first_position: u32,
-    /// For a pin, its milliseconds (0 unpins). For an exists call, 0 or an `EXISTS_` constant.
+    /// For a pin, its duration in ms (0 unpins). For an exists call, 0 or an `EXISTS_` constant.
     pub argument: u32,
     /// For a pin, the KV lease that retains or releases the blocks, or 0 for a plain pin.
     pub holder: u32,
@@ -55,10 +55,10 @@ pub struct Request<'a> {
 }
 
 impl Client {
-    /// A client that is connected to nothing yet.
+    /// Creates a client that has no connections yet.
     ///
     /// # Errors
-    /// A setting is out of its range, or the kernel refuses a descriptor.
+    /// A setting is out of its range, or the kernel cannot create a file descriptor.
     pub fn new(config: ClientConfig) -> Result<Self, ClientError> {
         config.validate()?;
         let shared = Arc::new(Shared::new(config)?);
@@ -125,7 +125,7 @@ impl Client {
         Ok(self.lock_even_closed()?.cluster.epoch())
     }
 
-    /// True once a node has shown that there is a newer map than the one in use.
+    /// Whether a node has reported a newer cluster map than the one in use.
     pub fn stale(&self) -> Result<bool, ClientError> {
         Ok(self.lock_even_closed()?.cluster.is_stale())
     }

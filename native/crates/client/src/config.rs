@@ -25,8 +25,8 @@ pub struct ClientConfig {
     pub client: [u8; 16],
     /// The number of connections to each node, from 1 to 16.
     pub connections_per_node: usize,
-    /// How long a waiting thread polls before it blocks, microseconds, at most 1,000,000.
-    /// `None` polls briefly, and only while small calls are answered quickly.
+    /// How long a waiting thread polls before it blocks, in microseconds, at most 1,000,000. With
+    /// `None`, it polls briefly, and only while small calls are answered quickly.
     pub spin_us: Option<u32>,
     /// The maximum number of operations in flight, at least 1.
     pub operations_max: usize,
@@ -35,8 +35,8 @@ pub struct ClientConfig {
     /// The most bytes that RDMA gets may have outstanding, at least 1. The limit keeps simultaneous
     /// responses of many nodes from overrunning the switch. A larger get is sent alone.
     pub rdma_window_bytes: u64,
-    /// How many chunks, beyond those needed to read a block, a put to an erasure-coded cache space
-    /// must store to succeed. At most 8.
+    /// The number of chunks that a put to an erasure-coded cache space must store in addition to
+    /// the K that a read needs. At most 8.
     pub spare_chunks: usize,
     /// The time for a connection to complete its handshake, in milliseconds, from 1 to 60,000.
     pub connect_timeout_ms: u32,
@@ -48,9 +48,9 @@ pub struct ClientConfig {
     pub boot_id: String,
     /// Which transport to ask for.
     pub transport: TransportChoice,
-    /// Whether a thread of the program drives RDMA devices for this client.
+    /// Whether the program runs a thread that drives RDMA devices for this client.
     pub rdma: bool,
-    /// The local subnets by distance. A node's addresses in the nearest ones carry the payload.
+    /// The local subnets, nearest first. Payload goes to a node's addresses in the nearest subnets.
     pub near_subnets: NearSubnets,
     /// The seed for write ids and backoff jitter.
     pub seed: u64,
@@ -143,7 +143,6 @@ impl SpaceOwners {
         })
     }
 
-    /// Returns the number of owners of each block.
     pub(crate) fn count(&self) -> usize {
         let copies = usize::from(self.copies.max(1));
         self.scheme.map_or(copies, Scheme::shards)

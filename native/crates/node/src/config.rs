@@ -47,7 +47,7 @@ pub struct NodeConfig {
     /// The limit on the bytes that one tenant's queued responses may pin; one connection may pin
     /// half. Requests that wait for flash have a separate limit of the same size.
     pub pin_bytes_max: u64,
-    /// A connection without any request for this long is closed, milliseconds.
+    /// The time after which a connection without requests is closed, in milliseconds.
     pub idle_deadline_ms: u32,
     /// Lets tests damage stored blocks.
     pub fault_injection: bool,

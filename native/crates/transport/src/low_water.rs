@@ -5,8 +5,9 @@ use crate::stream::set_option;
 use crate::tls::READ_AHEAD_BYTES_MAX;
 
 /// The bytes that must be buffered before a stream with a long payload counts as readable. On
-/// loopback, waking the reader for every TCP segment costs the sender a third of its core. At two
-/// reads' worth, the reader keeps up with a plain blocking loop (docs/decisions/0011).
+/// loopback, waking the reader for every TCP segment costs the sender a third of its core. With
+/// this value, the size of two reads, the reader is as fast as a blocking loop
+/// (docs/decisions/0011).
 const LOW_WATER_BYTES: u32 = 512 << 10;
 
 /// Keeps a stream from being reported readable for every TCP segment of a long payload

@@ -135,9 +135,9 @@ impl Drop for Mapping {
 pub enum RegionKind {
     /// A memory file that cannot shrink: mapping it cannot raise SIGBUS.
     Sealed,
-    /// A file of this machine's memory or disks: `pread` returns short where it ends.
+    /// A file in local memory or on a local disk. If it shrinks, `pread` just returns fewer bytes.
     Readable,
-    /// A pipe, a device, or a file whose reads another process or machine could hold up.
+    /// A pipe, a device, or a file whose reads another process or machine could block.
     Foreign,
 }
 

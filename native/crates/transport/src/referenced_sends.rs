@@ -1,7 +1,7 @@
-//! Sends memory by reference (`MSG_ZEROCOPY`), and tells when the kernel has released it.
+//! Sends memory by reference (`MSG_ZEROCOPY`), and reports when the kernel has released it.
 //!
-//! The kernel numbers a socket's sends by reference from 0, and reports finished ranges of them in
-//! the socket's error queue. See `msg_zerocopy.rst` in its documentation.
+//! The kernel numbers a socket's zero-copy sends from 0, and reports finished ranges of them in the
+//! socket's error queue. See `msg_zerocopy.rst` in its documentation.
 
 use std::collections::VecDeque;
 use std::io;
@@ -89,7 +89,7 @@ impl<T> ReferencedSends<T> {
         self.sends.front().map(|send| &send.0)
     }
 
-    /// Returns the value of the newest send that is not released. It outlives all earlier ones.
+    /// Returns the value of the newest unreleased send. It is kept as long as any earlier one.
     pub fn newest_mut(&mut self) -> Option<&mut T> {
         self.sends.back_mut().map(|send| &mut send.0)
     }
@@ -116,8 +116,8 @@ impl<T> ReferencedSends<T> {
         self.sends.drain(..count).map(|send| send.0)
     }
 
-    /// Resets the connection and drops what it has not sent, but keeps the socket open. A closed
-    /// socket could no longer report the packets that a device still holds.
+    /// Resets the connection and drops its unsent data. The socket stays open, because only an open
+    /// socket reports when the device has released the packets that it still holds.
     pub fn abort(&self, stream: &Stream) {
         // SAFETY: all zeroes is the address of family AF_UNSPEC, and this frame owns it. The call
         // fails only for a connection that has ended already.

@@ -16,7 +16,7 @@ const PIPES_BYTES_MAX: usize = 4 << 20;
 
 static PIPES_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-/// References to pages that wait for a socket.
+/// A pipe that holds references to memory pages until they are spliced into a socket.
 ///
 /// The kernel reads those pages until the peer has received them, which can be long after
 /// [`PagePipe::send`] has returned. To stop that, reset the connection.

@@ -3,8 +3,8 @@ use std::str::FromStr;
 
 use crate::VerbsError;
 
-/// The ports that an operator has named: `DEVICE[:PORT[:GID_INDEX]]`, several joined by commas.
-/// Where none is named every one is allowed.
+/// The ports that an operator has named, as a comma-separated list of `DEVICE[:PORT[:GID_INDEX]]`.
+/// If the list is empty, all ports are allowed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PortChoice {
     named: Vec<Named>,

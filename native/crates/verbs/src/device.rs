@@ -14,15 +14,14 @@ pub struct DeviceLimits {
     pub work_max: u32,
     /// The maximum number of scatter/gather entries in one RDMA write or read.
     pub pieces_max: u32,
-    /// Entries of one completion queue.
+    /// The maximum number of entries in one completion queue.
     pub completions_max: u32,
-    /// Messages that may be awaited in one shared receive queue; `None` if the device has none.
+    /// The most receives in one shared receive queue; `None` if the device has no such queues.
     pub shared_receives_max: Option<u32>,
     /// The maximum number of concurrent RDMA reads per queue pair, as responder or initiator.
     pub reads_max: u8,
 }
 
-/// An opened device.
 #[derive(Debug)]
 pub(crate) struct OpenDevice {
     pub(crate) library: &'static Library,

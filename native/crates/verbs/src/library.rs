@@ -17,7 +17,6 @@ type RegisterDmaBuf = unsafe extern "C" fn(*mut Pd, u64, usize, u64, c_int, c_in
 
 macro_rules! library {
     ($($name:ident: fn($($argument:ty),*) $(-> $result:ty)?;)+) => {
-        /// Functions of libibverbs.
         #[allow(non_snake_case)]
         pub(crate) struct Library {
             $(pub(crate) $name: unsafe extern "C" fn($($argument),*) $(-> $result)?,)+
@@ -101,9 +100,11 @@ impl Library {
             .map_err(|why| VerbsError::Library(why.clone()))
     }
 
-    /// Registers memory with relaxed PCIe ordering, which the library and the kernel drop where it
-    /// is not supported. Memory is read only after a completion, and a completion still implies
-    /// that all earlier writes are visible (`ibv_reg_mr(3)`). Returns null on failure.
+    /// Registers memory with relaxed PCIe ordering, where that is supported. Returns null on
+    /// failure.
+    ///
+    /// Relaxed ordering is safe because memory is read only after a completion, which still implies
+    /// that all earlier writes are visible (`ibv_reg_mr(3)`).
     ///
     /// # Safety
     /// `pd` is open; for the memory, see [`crate::Domain::register`].

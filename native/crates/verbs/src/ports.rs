@@ -87,12 +87,13 @@ impl Ports {
     /// Returns the ports for connections whose local IP address is `local`. If there are several,
     /// the caller uses them in turn.
     ///
-    /// The port of the IP route wins if `choice` allows it: on Ethernet the port with `local` in
-    /// its RoCE v2 GID table, on InfiniBand the port whose network interface has `local`. Otherwise
-    /// the result is the ports in `choice` whose GIDs are closest to `peer`, if that is given.
+    /// The port that has the address `local` is preferred if `choice` allows it. On Ethernet, its
+    /// RoCE v2 GID table lists `local`. On InfiniBand, its network interface does. Otherwise the
+    /// result is the ports in `choice`, narrowed to those whose GIDs are closest to `peer`, if
+    /// given.
     ///
     /// # Errors
-    /// [`VerbsError::NoRoute`] if nothing is named, else [`VerbsError::NoPort`].
+    /// [`VerbsError::NoRoute`] if `choice` is empty, otherwise [`VerbsError::NoPort`].
     pub fn choose(
         &self,
         choice: &PortChoice,
@@ -191,7 +192,7 @@ impl Ports {
         indices.into_iter().filter_map(entry).collect()
     }
 
-    /// Whether one of the interfaces is IP over this InfiniBand port.
+    /// Whether one of the interfaces runs IPoIB on this InfiniBand port.
     fn carries(&self, port: &Port, interfaces: &[Interface]) -> bool {
         let is_over_it = |interface: &Interface| {
             let folder = self.interfaces.join(&interface.name);
@@ -239,7 +240,6 @@ fn read(path: &Path) -> String {
         .to_owned()
 }
 
-/// One address of a network interface.
 struct Interface {
     name: String,
     address: IpAddr,
@@ -247,7 +247,6 @@ struct Interface {
     prefix: u8,
 }
 
-/// This machine's addresses.
 fn interfaces() -> io::Result<Vec<Interface>> {
     let mut list = std::ptr::null_mut();
     // SAFETY: the kernel's list is written to a pointer of this frame and freed below.

@@ -15,11 +15,10 @@ use crate::{Chain, CompletionQueue, Domain, Port, ReceiveQueue, VerbsError};
 /// How often a packet is retransmitted. The value 7 would mean forever on some devices.
 const RETRIES: u8 = 6;
 /// How long a sender waits before a retry when no receive slot is posted (the RNR timer). The code
-/// 18 means 5.12 ms. This does not happen as long as all callers stay within their limit on
-/// unanswered messages.
+/// 18 means 5.12 ms. Slots run out only if a caller exceeds its limit on unanswered messages.
 const NOT_READY_TIME: u8 = 18;
-/// Inline sizes to ask for, bytes. Verbs have no query for the limit, and drivers refuse a queue
-/// pair above theirs: Broadcom's is 208 or 96, Intel's 101 or 48.
+/// The inline sizes to try, in bytes. Verbs cannot query a driver's limit, and drivers refuse a
+/// queue pair that exceeds it. Broadcom's limit is 208 or 96, and Intel's is 101 or 48.
 const INLINE_SIZES: [u32; 5] = [256, 208, 96, 48, 0];
 
 /// The sizes and the timeout of a queue pair.

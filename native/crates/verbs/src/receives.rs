@@ -95,7 +95,7 @@ impl ReceiveQueue {
         self.blocks.len() * self.block_slots
     }
 
-    /// Slots that can still receive a message: all but those that closed queue pairs have lost.
+    /// Returns the number of slots, without those that were lost when queue pairs closed.
     #[must_use]
     pub fn usable_slots(&self) -> usize {
         self.slots().saturating_sub(self.ledger.lost())
@@ -107,7 +107,7 @@ impl ReceiveQueue {
         self.slots_max.saturating_sub(self.ledger.lost())
     }
 
-    /// Records that the device has reported a slot, with or without a message.
+    /// Records that the device has reported a completion for a slot, with or without a message.
     pub fn note_completed(&mut self, slot: u64) {
         self.ledger.note_completed(slot as u32 as usize);
     }

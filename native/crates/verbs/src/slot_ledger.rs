@@ -1,12 +1,12 @@
 //! Counts the slots of a shared receive queue that were lost when queue pairs closed.
 
-/// A queue pair that fails in the middle of a message holds a slot, and its completion may never
-/// be reported: Broadcom's provider skips flushed receives (`bnxt_re_poll_err_rcqe`), and
-/// destroying a queue pair discards completions that were not polled yet.
+/// Detects lost receive slots. A queue pair that fails in the middle of a message holds a slot
+/// whose completion may never be reported. Broadcom's provider skips flushed receives
+/// (`bnxt_re_poll_err_rcqe`), and destroying a queue pair discards unpolled completions.
 ///
-/// Devices take slots in the order in which they were posted, so such a slot shows up as one that
-/// later slots have overtaken. It is only counted and never posted again, because a message that
-/// is still arriving looks the same.
+/// Devices use slots in the order in which they were posted, so a slot counts as lost if later
+/// slots have completed and it has not. It is never posted again, because a message could still be
+/// arriving in it.
 #[derive(Debug, Default)]
 pub(crate) struct SlotLedger {
     /// For each slot, the sequence number of its latest post, from 1 on.

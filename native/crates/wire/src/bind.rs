@@ -2,8 +2,8 @@ use crate::limits::MESSAGE_BYTES_MAX;
 use crate::reader::{Reader, push_text};
 use crate::{TICKET_BYTES, WireError};
 
-/// Body of `Bind`: a space ticket makes its space usable on the connection, or renews it; a
-/// tenant (or node) ticket renews the one that opened the connection. The answer has no body.
+/// Body of `Bind`. A space ticket makes its space usable on the connection, or renews that access.
+/// A tenant or node ticket replaces the one that opened the connection. The answer has no body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BindRequest {
     /// A ticket of the connection's own tenant (or node).
@@ -28,8 +28,8 @@ impl BindRequest {
     }
 }
 
-/// Body of `Goodbye`, and of every answer whose status is not `Ok` (but `HelloAnswer`, which
-/// always carries a [`crate::Welcome`]): what happened, for a human.
+/// An error message for humans. It is the body of `Goodbye`, and of every answer whose status is
+/// not `Ok`, except `HelloAnswer`, which always carries a [`crate::Welcome`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     /// What happened, to what, and what to do.

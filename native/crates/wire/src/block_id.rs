@@ -40,9 +40,9 @@ impl SpaceKey {
     }
 }
 
-/// The placement group of a block: its first eight bytes scaled to the number of groups.
+/// Returns a block's placement group: the first eight bytes of its id, scaled to `group_count`.
 ///
-/// Doubling `group_count` splits each group into two neighbours, so a split moves nothing.
+/// Doubling `group_count` splits each group into two adjacent ones, so no block has to move.
 #[must_use]
 #[inline]
 pub fn group_of(id: &BlockId, group_count: u32) -> u32 {

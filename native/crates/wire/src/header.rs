@@ -35,8 +35,8 @@ wire_enum! {
         Report = 0x0B,
         /// Blocks of some groups, page by page (between nodes).
         List = 0x0C,
-        /// Offers a memory region: its descriptor travels with the frame (shared memory), or its
-        /// key stands in the body (RDMA).
+        /// Offers a memory region. With shared memory, its file descriptor is attached to the
+        /// frame. With RDMA, its remote key is in the body.
         Offer = 0x0D,
         /// Takes an offered region back.
         Withdraw = 0x0E,
@@ -46,7 +46,7 @@ wire_enum! {
         GetOffered = 0x10,
         /// Opens a queue pair beside the stream (RDMA).
         Connect = 0x12,
-        /// The records of keys of a durable space, and a promise before a write.
+        /// Read the records of durable keys and, before a write, ask for a promise.
         Probe = 0x14,
         /// Give stored durable blocks the promised stamp.
         Confirm = 0x15,
@@ -156,7 +156,7 @@ impl Header {
         out.extend_from_slice(body);
     }
 
-    /// Decodes a header and its check, which [`Header::verify`] compares once the body is there.
+    /// Decodes a header and its checksum. Call [`Header::verify`] once the body has arrived.
     ///
     /// # Errors
     /// [`WireError`] for an unknown kind or status, or a length over its limit.
@@ -196,10 +196,10 @@ impl Header {
         Ok((header, check))
     }
 
-    /// Compares the check of a received frame.
+    /// Verifies the checksum of a received frame.
     ///
     /// # Errors
-    /// [`WireError::BadCheck`] when header or body were altered on the way.
+    /// [`WireError::BadCheck`] when the header or the body was altered in transit.
     pub fn verify(bytes: &[u8; HEADER_BYTES], check: u32, body: &[u8]) -> Result<(), WireError> {
         let computed = check_of(&bytes[..32], body);
         if computed == check {

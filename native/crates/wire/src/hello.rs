@@ -16,7 +16,7 @@ pub const VERSION_MAX: u16 = 1;
 pub const FEATURE_RDMA: u64 = 1;
 /// Feature bit: the welcome ends with [`Welcome::rails`].
 pub const FEATURE_RAILS: u64 = 1 << 1;
-/// Feature bit: writes to durable spaces are ordered by stamps. It brings `Probe`, `Confirm`,
+/// Feature bit: writes to durable spaces are ordered by stamps. It enables `Probe`, `Confirm`,
 /// `ListRecords` and the status `Full`.
 pub const FEATURE_STAMPS: u64 = 1 << 2;
 /// The node has flash, so a get may wait for a disk.
@@ -27,7 +27,7 @@ wire_enum! {
     TransportKind: u8, "transport" {
         /// Payload follows its frame on the same stream.
         Tcp = 0,
-        /// Reads name memory that both processes map; the stream is a Unix socket.
+        /// The stream is a Unix socket, and gets return locations in memory that both sides map.
         SharedMemory = 1,
     }
 }
@@ -68,7 +68,8 @@ impl Hello {
         out.extend_from_slice(&self.ticket);
     }
 
-    /// Reads the body. The fields up to the versions never move between versions.
+    /// Reads the body. The magic number and the version range have the same offsets in all
+    /// versions.
     ///
     /// # Errors
     /// [`WireError`] for a foreign protocol or a malformed hello.
@@ -103,7 +104,7 @@ impl Hello {
 /// The node's response to a hello. A refusal carries it too, to show the node's own values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Welcome {
-    /// Version that both speak from here on; on a version skew 0.
+    /// The protocol version that both sides use from here on, or 0 if they have none in common.
     pub version: u16,
     /// Oldest version that the node speaks.
     pub version_min: u16,
@@ -123,7 +124,7 @@ pub struct Welcome {
     pub grant_bytes_max: u64,
     /// Why the hello was refused; empty when it was not.
     pub text: String,
-    /// Where the node listens on further network ports, [`RAILS_MAX`] at most. On the wire only
+    /// The node's addresses on additional NIC ports, at most [`RAILS_MAX`]. They are encoded only
     /// with [`FEATURE_RAILS`].
     pub rails: Vec<SocketAddr>,
 }

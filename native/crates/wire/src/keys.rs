@@ -2,14 +2,14 @@ use crate::limits::KEYS_PER_REQUEST_MAX;
 use crate::reader::Reader;
 use crate::{BlockId, KeyStatus, WireError};
 
-/// Argument of an `Exists` that renews recency as a get does: its caller has read the blocks, or
-/// other chunks of them, elsewhere.
+/// Argument of an `Exists` that marks the blocks as recently used, as a get does. A caller sends it
+/// after reading the blocks from other nodes.
 pub const EXISTS_TOUCHES: u32 = 1;
 
-/// Argument of an `Exists` that renews recency, and starts reading the blocks from flash.
+/// Argument of an `Exists` that marks the blocks as recently used, and prefetches them from flash.
 pub const EXISTS_PREFETCHES: u32 = 2;
 
-/// Argument of an `Exists` that starts reading the blocks before the first missing one from flash.
+/// Argument of an `Exists` that prefetches the blocks from flash, up to the first missing one.
 pub const EXISTS_MATCHES: u32 = 3;
 
 /// Argument of a node's `Get` that makes the peer verify the checksums of its in-memory blocks, and
@@ -19,10 +19,10 @@ pub const GET_CHECKED: u32 = 1;
 /// Body of `Exists`, `Get`, `Delete`, `Pin`, `Stat` and `Report`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeysRequest<'a> {
-    /// The space, bound before on this connection.
+    /// The space, which must already be bound on this connection.
     pub space: u32,
-    /// `Pin`: how long, milliseconds, 0 to unpin. `Report`: the write id. `Exists`:
-    /// an `EXISTS_` constant or 0. `Get`: [`GET_CHECKED`] or 0. Otherwise 0.
+    /// For `Pin`, the duration in milliseconds, or 0 to unpin. For `Report`, the write id. For
+    /// `Exists`, an `EXISTS_` constant or 0. For `Get`, [`GET_CHECKED`] or 0. Otherwise 0.
     pub argument: u32,
     /// The blocks asked for.
     pub ids: &'a [BlockId],
@@ -51,12 +51,12 @@ impl<'a> KeysRequest<'a> {
     }
 }
 
-/// Body of `Pin`: a [`KeysRequest`] whose reserved word names the holder.
+/// Body of `Pin`: a [`KeysRequest`] whose reserved field contains `holder`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PinRequest<'a> {
     /// The blocks and the duration.
     pub keys: KeysRequest<'a>,
-    /// Who retains or releases the blocks; 0 for a plain pin.
+    /// The KV lease that retains or releases the blocks, or 0 for a plain pin.
     pub holder: u32,
 }
 
@@ -110,7 +110,7 @@ pub struct BlockAnswer {
     pub write_id: u32,
 }
 
-/// Body of the answer to `Get` over a stream: one 12-byte entry a key.
+/// Body of the answer to `Get` over a stream: one 12-byte entry per key.
 pub struct GetAnswer;
 
 impl GetAnswer {
@@ -165,7 +165,7 @@ pub struct StatEntry {
     pub age_ms: u64,
 }
 
-/// Body of the answer to `Stat`: one 20-byte entry a key.
+/// Body of the answer to `Stat`: one 20-byte entry per key.
 pub struct StatAnswer;
 
 impl StatAnswer {

@@ -1,9 +1,9 @@
 //! The block protocol: frames, limits, statuses, block ids and tickets. No I/O.
 //!
-//! The bytes are drawn in `docs/reference/formats.md`; this crate is their only encoder and
-//! decoder. Everything is little endian. A connection carries frames in both directions; a frame is
+//! `docs/reference/formats.md` specifies the formats, and this crate is their only encoder and
+//! decoder. Everything is little endian. A connection carries frames in both directions. A frame is
 //! a [`Header`] (40 bytes), a body of `body_bytes`, and a payload of `payload_bytes`. The header's
-//! check covers header and body, payload carries its own checksum per block.
+//! checksum covers the header and the body. Each block of the payload has its own.
 
 mod bind;
 mod block_id;

@@ -15,7 +15,7 @@ pub struct ListRequest {
     pub cursor: u64,
     /// Most blocks to answer with.
     pub limit: u32,
-    /// Number of groups of the map that the bitmap is about.
+    /// The number of placement groups in the caller's cluster map.
     pub group_count: u32,
     /// Bit g is set when blocks of group g are wanted; `ceil(group_count / 8)` bytes.
     pub groups: Vec<u8>,
@@ -65,16 +65,17 @@ pub struct ListedBlock {
     pub crc: u32,
     /// The write that stored it.
     pub write_id: u32,
-    /// The block's position in its prompt prefix, as far as the node kept it, capped at 65,535.
+    /// The block's position in its prompt prefix, as precisely as the node stores it. At most
+    /// 65,535.
     pub position: u32,
-    /// The time since its last use in milliseconds, of which the 11 leading bits are sent.
+    /// The time since the block's last use, in milliseconds. It is sent with 11 significant bits.
     pub idle_ms: u64,
     /// Time to live left, milliseconds; 0 when it has none.
     pub ttl_left_ms: u64,
 }
 
 impl ListedBlock {
-    /// The entry for a write that the node was told to delete.
+    /// Returns the delete log entry for the block with this write id.
     #[must_use]
     pub fn deleted(space: u32, id: BlockId, write_id: u32) -> Self {
         Self {
@@ -148,7 +149,7 @@ impl ListAnswer {
     }
 }
 
-/// An idle time is sent as this many bits of mantissa below five bits of binary exponent.
+/// An idle time is sent as a 16-bit float: five bits of exponent, then this many bits of mantissa.
 const MANTISSA_BITS: u32 = 11;
 
 fn encode_idle(idle_ms: u64) -> u16 {

@@ -7,7 +7,7 @@ use crate::{AnswerStatus, KeysRequest, Record, RecordKey, Stamp, WireError};
 
 /// Argument of a `Probe` that tells the node that other nodes have newer records of these keys.
 pub const PROBE_OUTDATED: u32 = 1;
-/// Bit of a `Probe`'s argument by which a writer tells that another owner has missed its
+/// A flag in a `Probe`'s argument. With it, a writer reports that another owner has missed an
 /// acknowledged write of these keys. The lower bits are that owner's id.
 pub const PROBE_MISSED: u32 = 1 << 31;
 
@@ -29,8 +29,7 @@ wire_enum! {
 pub struct NodeTrust {
     /// How far its records can be relied on.
     pub sync: SyncState,
-    /// Whether the metadata cluster answered a heartbeat a moment ago, so that the node's cluster
-    /// map is recent.
+    /// Whether the node holds a node lease, which implies that its cluster map is recent.
     pub has_lease: bool,
 }
 
@@ -50,10 +49,11 @@ impl NodeTrust {
 /// Body of `Probe`: asks for the records of keys and, before a write, for a promise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProbeRequest<'a> {
-    /// The node is to promise that it acknowledges no write of these keys with a lower stamp.
-    /// [`Stamp::ZERO`] only reads.
+    /// The node is asked to promise that it will acknowledge no write of these keys with a lower
+    /// stamp. With [`Stamp::ZERO`], the probe only reads the records.
     pub stamp: Stamp,
-    /// The keys; the argument is [`PROBE_OUTDATED`], has the bit [`PROBE_MISSED`], or is 0.
+    /// The keys to probe. `keys.argument` is normally 0. A client sets it to [`PROBE_OUTDATED`] to
+    /// report stale records, or sets [`PROBE_MISSED`] in it to report an owner's missed write.
     pub keys: KeysRequest<'a>,
 }
 
@@ -90,7 +90,7 @@ pub struct ProbeEntry {
 pub struct ProbeAnswer {
     /// How far the records can be relied on.
     pub trust: NodeTrust,
-    /// The highest stamp that kept a promise from being granted.
+    /// The highest stamp because of which a promise was refused. A retry must exceed it.
     pub highest: Stamp,
     /// How many more blocks of the space the node has room for.
     pub free_blocks: u32,
@@ -103,7 +103,7 @@ pub struct ProbeAnswer {
 }
 
 impl ProbeAnswer {
-    /// An answer without entries that names no limit.
+    /// Creates an answer with no entries and unlimited `free_blocks`.
     #[must_use]
     pub fn new(trust: NodeTrust) -> Self {
         Self {
@@ -162,7 +162,7 @@ pub struct RecordsRequest {
     pub from: RecordKey,
     /// Most records to answer with.
     pub limit: u32,
-    /// Number of groups of the map that the bitmap is about.
+    /// The number of placement groups in the caller's cluster map.
     pub group_count: u32,
     /// Bit g is set when group g is wanted; `ceil(group_count / 8)` bytes.
     pub groups: Vec<u8>,
@@ -204,7 +204,7 @@ pub struct ListedRecord {
     pub key: RecordKey,
     /// The record.
     pub record: Record,
-    /// How long the node has had a tombstone, seconds; 0 for a block.
+    /// The age of a tombstone on this node, in seconds; 0 for a block.
     pub age_s: u32,
 }
 

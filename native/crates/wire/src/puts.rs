@@ -14,9 +14,9 @@ pub struct PutEntry {
 /// Body of `Put`: space, write id, count, then 20 bytes a block. No payload: the node answers
 /// with a [`PutGrant`] first.
 pub struct PutRequest {
-    /// The space, bound before on this connection.
+    /// The space, which must already be bound on this connection.
     pub space: u32,
-    /// Random number of this put call; the same for every copy of its blocks.
+    /// A random id of this put call. It is the same for every copy of the call's blocks.
     pub write_id: u32,
     /// The blocks.
     pub entries: Vec<PutEntry>,
@@ -61,11 +61,13 @@ impl PutRequest {
     }
 }
 
-/// Body of `PutGrant`: one verdict a key. The caller then sends one `PutData` frame whose payload
-/// is the wanted blocks in order, followed by one CRC-32C (u32) for each of them. A `PutData`
-/// without payload gives the grant back: its keys end as `Cancelled`. `PutDone` ends every put;
-/// when no key is wanted it follows the grant at once and the caller sends no `PutData`. A node
-/// that refuses the whole put answers a `PutGrant` with another status than `Ok`, and no more.
+/// Body of `PutGrant`: one verdict per key. The caller then sends one `PutData` frame with the
+/// wanted blocks in order, followed by one CRC-32C (u32) for each. A `PutData` without payload
+/// cancels the grant, and its keys end as `Cancelled`.
+///
+/// `PutDone` ends every granted put. If no key is wanted, it follows the grant at once, and the
+/// caller sends no `PutData`. To refuse the whole put, a node sends only a `PutGrant` with an error
+/// status.
 pub struct PutGrant;
 
 impl PutGrant {
@@ -90,7 +92,7 @@ impl PutGrant {
     }
 }
 
-/// Body of `PutDone`, `DeleteAnswer`, `PinAnswer` and `ReportAnswer`: one status a key.
+/// Body of `PutDone`, `DeleteAnswer`, `PinAnswer` and `ReportAnswer`: one status per key.
 pub struct PutDone;
 
 impl PutDone {

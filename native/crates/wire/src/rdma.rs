@@ -15,8 +15,7 @@ pub struct Endpoint {
     pub gid: [u8; 16],
     /// The local identifier (LID) of the port within an InfiniBand subnet, or 0 on Ethernet.
     pub lid: u16,
-    /// Largest packet that its port sends: 1 for 256 bytes, each further one twice as much, up to
-    /// 5 for 4,096.
+    /// The MTU of the sender's port as an `ibv_mtu` value: 1 for 256 bytes, up to 5 for 4,096.
     pub mtu: u8,
     /// The number of concurrent RDMA reads that this side can serve.
     pub reads_max: u8,
@@ -53,7 +52,7 @@ impl Endpoint {
     /// Reads the body.
     ///
     /// # Errors
-    /// [`WireError`] for another length, or a number that no queue pair has.
+    /// [`WireError`] for a wrong length, or a field that is out of range.
     pub fn decode(body: &[u8]) -> Result<Self, WireError> {
         let mut reader = Reader::new("endpoint", body);
         let endpoint = Self {
@@ -133,7 +132,7 @@ pub struct OfferedKey {
 /// Body of `GetOffered`: blocks, and where in offered regions they are to be written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OfferedGet {
-    /// The space, bound before on this connection.
+    /// The space, which must already be bound on this connection.
     pub space: u32,
     /// The blocks asked for.
     pub keys: Vec<OfferedKey>,

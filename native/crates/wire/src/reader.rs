@@ -68,7 +68,7 @@ impl<'a> Reader<'a> {
         Ok(bytes.as_chunks::<N>().0)
     }
 
-    /// Text of at most `limit` bytes behind a u16 length; what is not UTF-8 is replaced.
+    /// Reads a `u16` length and then text of at most `limit` bytes. Invalid UTF-8 is replaced.
     pub(crate) fn text(&mut self, limit: usize) -> Result<String, WireError> {
         let length = usize::from(self.u16()?);
         if length > limit {
@@ -92,7 +92,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Appends text behind its u16 length, cut at a character's edge when it is over `limit`.
+/// Appends a `u16` length and the text, truncated to `limit` bytes at a character boundary.
 pub(crate) fn push_text(out: &mut Vec<u8>, text: &str, limit: usize) {
     let mut end = text.len().min(limit);
     while !text.is_char_boundary(end) {

@@ -7,8 +7,8 @@ use crate::{BlockId, WireError};
 
 /// The position of a put or delete among all writes of its key: a Paxos ballot.
 ///
-/// Stamps are ordered by epoch, then by counter. A node accepts only stamps of the epoch that it
-/// serves by, so a new cluster map fences every write that began under an older one.
+/// Stamps are ordered by epoch, then by counter. A node accepts only stamps with the epoch of its
+/// current map, so a new cluster map fences every write that began under an older one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
     /// Epoch of the cluster map that the writer used.
@@ -30,8 +30,8 @@ impl Stamp {
     /// Size of an encoded stamp.
     pub const BYTES: usize = 10;
 
-    /// The stamp of the present moment under the map of an epoch. Its counter steps every 16
-    /// microseconds, which lasts until the year 2112.
+    /// Returns a stamp for the current time in `epoch`. The counter advances every 16 microseconds,
+    /// and does not overflow until the year 2112.
     #[must_use]
     pub fn now(epoch: u64) -> Self {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -50,7 +50,7 @@ impl Stamp {
         }
     }
 
-    /// The number by which a write request names the stamp that it was promised.
+    /// Returns the counter's low 32 bits, by which a write request refers to its promised stamp.
     #[must_use]
     pub fn tag(self) -> u32 {
         self.counter as u32
@@ -116,8 +116,9 @@ impl Record {
         self.content.is_none() && self.stamp != Stamp::ZERO
     }
 
-    /// Orders records by age. At equal stamps a block is newer than a tombstone, so a node can drop
-    /// a block and keep its stamp without deleting that block on other nodes.
+    /// Returns a sort key under which newer records are greater. At equal stamps a block outranks a
+    /// tombstone. A node can thus replace its block with a tombstone of the same stamp, without
+    /// deleting that block on other nodes.
     #[must_use]
     pub fn rank(&self) -> (Stamp, bool) {
         (self.stamp, self.content.is_some())

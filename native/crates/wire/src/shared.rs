@@ -5,7 +5,7 @@ use crate::{BlockId, KeyStatus, WireError};
 /// Where one block lies in memory that the node shares read-only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LocatedBlock {
-    /// `Hit` when the rest is meaningful.
+    /// The key's status. The other fields are valid only if it is `Hit`.
     pub status: KeyStatus,
     /// The caller's checksum that came with the put. The block may be evicted while it is being
     /// copied, so a copy that does not match is a miss.
@@ -18,7 +18,7 @@ pub struct LocatedBlock {
     pub offset: u64,
 }
 
-/// Body of `Located`: one 24-byte entry a key.
+/// Body of `Located`: one 24-byte entry per key.
 pub struct LocatedAnswer;
 
 impl LocatedAnswer {
@@ -55,7 +55,7 @@ impl LocatedAnswer {
     }
 }
 
-/// Body of `View`: a read-only memory of the node, whose descriptor travels with the frame.
+/// Body of `View`: read-only memory of the node, whose file descriptor is attached to the frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ViewAnnounce {
     /// Number that `Located` answers use; never reused on a node.
@@ -155,7 +155,7 @@ impl Piece {
         Ok(pieces)
     }
 
-    /// Checks that the blocks name as many pieces as there are.
+    /// Checks that the blocks' piece counts add up to `count`.
     pub(crate) fn check_count(
         named: impl Iterator<Item = u32>,
         count: usize,
@@ -187,7 +187,7 @@ pub struct OfferedEntry {
 
 /// Body of `PutOffered`.
 pub struct OfferedPut {
-    /// The space, bound before on this connection.
+    /// The space, which must already be bound on this connection.
     pub space: u32,
     /// Random number of this put call.
     pub write_id: u32,

@@ -57,31 +57,31 @@ wire_enum! {
 wire_enum! {
     /// What became of one key.
     KeyStatus: u8, "key status" {
-        /// get, match: not stored.
+        /// The block is not stored.
         Miss = 0,
-        /// get: the bytes follow. exists, delete, pin: done.
+        /// The block was found. For a get its bytes follow, and a delete or pin has been applied.
         Hit = 1,
-        /// put: stored by this call.
+        /// This put has stored the block.
         Stored = 2,
-        /// put: a committed block of this key was there already.
+        /// A put found that the block was already stored.
         Present = 3,
-        /// put: a concurrent put has this key, or memory is short. get: no buffers are free.
+        /// A put conflicts with a concurrent put or lacks memory, or a get found no free buffer.
         Busy = 4,
-        /// put: never possible as asked (quota, size, not owner).
+        /// The put can never succeed as requested, because of a quota, its size or ownership.
         Refused = 5,
-        /// put: it may or may not have been stored (the connection ended before the answer).
+        /// The put may or may not have succeeded, because the connection ended before the answer.
         Unknown = 6,
         /// The block failed its checksum, at the caller for a get or at the node for a put.
         Corrupt = 7,
         /// This node does not own the key's group in its newer map.
         NotOwner = 8,
-        /// No answer within the deadline. For a put see `Unknown`.
+        /// There was no answer by the deadline. A put that may have succeeded is `Unknown` instead.
         TimedOut = 9,
         /// No node that could hold it can be reached.
         Unreachable = 10,
         /// The call was cancelled before this key was done.
         Cancelled = 11,
-        /// put: durable storage is full. Trying again does not help until room is made.
+        /// A put failed because durable storage is full. Retrying does not help until room is made.
         Full = 12,
     }
 }

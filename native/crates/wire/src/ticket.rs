@@ -11,9 +11,10 @@ pub const TICKET_BYTES: usize = CONTENT_BYTES + 64;
 const CONTENT_BYTES: usize = 76;
 const MAGIC: [u8; 4] = *b"HFT1";
 const VERSION_CACHE: u8 = 1;
-/// Adds `durable`. A ticket is signed with the lowest version that can express it.
+/// The version that adds `durable`. A ticket uses the lowest version that can express it.
 const VERSION_DURABLE: u8 = 2;
-/// Adds `rights` and `needs_write_keys`. Older nodes refuse it, so they never grant too much.
+/// The version that adds `rights` and `needs_write_keys`. Older nodes refuse such a ticket, so they
+/// cannot ignore its restrictions.
 const VERSION_RIGHTS: u8 = 3;
 /// The bit of `needs_write_keys` in the byte of the rights.
 const NEEDS_WRITE_KEYS: u8 = 0x80;
@@ -65,7 +66,7 @@ pub enum TicketError {
     /// Not a ticket of a known version.
     #[error("not a ticket: {0}")]
     Malformed(#[from] WireError),
-    /// Signed with a key that this node was not told of.
+    /// The ticket was signed with a key that this node does not know.
     #[error("ticket is signed with key {0:#018x}, which this cluster does not list")]
     UnknownKey(u64),
     /// The signature does not match.
@@ -101,7 +102,7 @@ pub struct Ticket {
     pub block_bytes: u32,
     /// The space's time to live, seconds; 0 when it has none.
     pub ttl_s: u32,
-    /// The space's eviction priority, higher stays longer.
+    /// The space's eviction priority. Blocks with a higher one are evicted later.
     pub priority: u8,
     /// How many nodes hold a copy of each block of the space.
     pub copies: u8,
@@ -216,8 +217,8 @@ pub struct TicketVerifier {
 }
 
 impl TicketVerifier {
-    /// A verifier for `cluster` that trusts `keys` (key id, Ed25519 public key). A key that is no
-    /// point of the curve is left out, so its tickets are refused as unknown.
+    /// Creates a verifier for `cluster` that trusts `keys` (key id, Ed25519 public key). An invalid
+    /// key is skipped, so its tickets are refused as unknown.
     #[must_use]
     pub fn new(cluster: [u8; 16], keys: &[(u64, [u8; 32])]) -> Self {
         let keys = keys

@@ -37,12 +37,14 @@ pub struct ClusterMap {
 }
 
 impl ClusterMap {
-    /// A map of `group_count` groups with `width` owners each. `owners` and `previous` (who owned
-    /// a group before and may still hold its blocks) are `group_count * width` indices into
-    /// `nodes`, -1 for none. `epoch` grows with every change.
+    /// Creates a map of `group_count` groups with `width` owners each. `epoch` is its version.
+    ///
+    /// `owners` lists the current owners of each group. `previous` lists its former owners, which
+    /// may still have its blocks. Each table has `group_count * width` indices into `nodes`, and -1
+    /// marks an empty slot.
     ///
     /// # Errors
-    /// [`ClientError::Map`] when a table has another size or names a node that is not listed.
+    /// [`ClientError::Map`] when a table has the wrong size or names a node that is not listed.
     pub fn new(
         epoch: u64,
         group_count: u32,
@@ -101,7 +103,6 @@ impl ClusterMap {
         })
     }
 
-    /// Whether any group has a previous owner.
     pub(crate) fn has_previous(&self) -> bool {
         self.has_previous
     }

@@ -20,14 +20,13 @@ pub(crate) enum Health {
     Trying,
 }
 
-/// The client's state for one data node.
 pub(crate) struct Peer {
     pub entry: NodeEntry,
     /// The number of the connection in each slot, or `None` if the slot is empty.
     pub connections: Vec<Option<u64>>,
     /// The node's additional addresses, from its last TCP handshake.
     pub rails: Vec<SocketAddr>,
-    /// The node's addresses that carry payload only while the nearer ones cannot.
+    /// The node's addresses in farther subnets. They carry payload only if no nearer one can.
     pub standby: Vec<SocketAddr>,
     pub health: Health,
     /// The time before which no new connection is opened. It is set when opening one fails although
@@ -37,7 +36,7 @@ pub(crate) struct Peer {
     failures: u32,
     /// When the node stopped responding to requests, as observed by calls that gave up on it.
     pub silent_since: Option<Instant>,
-    /// Whether a striped call has finished without this node's response since it last sent data.
+    /// Whether the node has sent nothing since a striped call finished without its response.
     pub was_skipped: bool,
     /// Whether shared memory has failed. The client then uses TCP until that fails too.
     pub use_tcp: bool,
@@ -89,8 +88,8 @@ impl Peer {
 
     /// Stores the rails that a handshake announced. `main` is the address in the cluster map.
     ///
-    /// If a rail is among the nearest addresses, the farther rails are dropped. `main` is always
-    /// kept, so that there is a second path to the node.
+    /// Addresses are ranked by `near`. If some rail has the best rank, rails with a worse rank are
+    /// dropped. `main` is always kept, so that there is a second path to the node.
     pub(crate) fn set_rails(
         &mut self,
         rails: &[SocketAddr],
@@ -113,12 +112,10 @@ impl Peer {
             .collect();
     }
 
-    /// Whether a request may be sent to the node now.
     pub(crate) fn usable(&self) -> bool {
         self.entry.up && self.health == Health::Good
     }
 
-    /// Whether opening further connections to the node is paused.
     pub(crate) fn refuses_new_connections(&self, now: Instant) -> bool {
         self.no_new_connections_until
             .is_some_and(|until| now < until)
@@ -168,8 +165,9 @@ impl Peer {
         self.incarnation_seen = incarnation;
     }
 
-    /// Applies the node's entry in a new map, and clears its failures if it has restarted, moved or
-    /// come up. Returns true if it has restarted or moved, so that its connections are stale.
+    /// Applies the node's entry from a new map. Clears the node's failures if it has restarted, has
+    /// a new address, or is up again. Returns true in the first two cases, in which its connections
+    /// are stale.
     pub(crate) fn update(&mut self, entry: NodeEntry) -> bool {
         let restarted = entry.incarnation != self.entry.incarnation
             && entry.incarnation != self.incarnation_seen;

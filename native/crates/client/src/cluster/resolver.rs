@@ -48,7 +48,6 @@ struct Name {
     addresses: Vec<SocketAddr>,
     /// Index of the address that new connections use.
     current: usize,
-    /// The error of the last failed lookup.
     error: String,
     /// Whether a lookup of this name is queued or running.
     due: bool,
@@ -59,7 +58,7 @@ impl Name {
         self.addresses.get(self.current).copied()
     }
 
-    /// Takes the result of a lookup. The address in use stays in use if the name still has it.
+    /// Stores the result of a lookup. The current address stays in use if the result includes it.
     fn update(&mut self, mut addresses: Vec<SocketAddr>) {
         let kept = addresses.iter().position(|it| Some(*it) == self.address());
         addresses.rotate_left(kept.unwrap_or(0));
@@ -67,7 +66,6 @@ impl Name {
     }
 }
 
-/// Asks the system's resolver.
 pub(crate) fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     let mut addresses: Vec<SocketAddr> = host_and_port(name).to_socket_addrs()?.collect();
     // A hosts file may list an address twice.
@@ -211,7 +209,7 @@ impl Cache {
         self.names.entry(address.to_owned()).or_default()
     }
 
-    /// Drops the names that none of `nodes` has, once the cache has over twice as many as needed.
+    /// Drops the names that none of `nodes` uses, if the cache has more than two names per node.
     fn forget_most(&mut self, nodes: &[&NodeEntry]) {
         if self.names.len() > 2 * nodes.len() {
             let kept: HashSet<&str> = nodes.iter().map(|it| it.tcp_address.as_str()).collect();

@@ -1,9 +1,9 @@
-//! Ranks a node's addresses by the local ports that lead to them.
+//! Ranks a node's addresses by how near the local NIC ports that reach them are.
 
 use std::net::IpAddr;
 
-/// The subnets of this machine's ports in tiers, from the nearest ports to the farthest. Each is
-/// an address in it and the length of its prefix.
+/// The subnets of this machine's NIC ports, grouped in tiers from the nearest to the farthest. Each
+/// subnet is given as one of its addresses and its prefix length.
 #[derive(Debug, Clone, Default)]
 pub struct NearSubnets(pub Vec<Vec<(IpAddr, u8)>>);
 

@@ -39,7 +39,8 @@ impl Connection {
             }
         }
         self.waiting = kept;
-        // Detach RDMA requests first. That cannot fail, and a later failure would resend them.
+        // Detach RDMA requests first, which cannot fail. A later step can fail and close the
+        // connection, and any RDMA request that was still attached would then be resent.
         self.disown_all(|it| it.operation == operation && it.pair != 0, taken)?;
         let arriving = self.receiver.arriving();
         if arriving.is_some_and(|request| request.operation == operation) {

@@ -1,7 +1,9 @@
-//! Admission control for a connection. Small reads go first, and late gets are refused.
+//! Admission control for a connection. It sends small reads first, and refuses gets that would
+//! finish too late.
 //!
-//! The receive window keeps most of a backlog of gets in the client, where no node can see it. A
-//! plain queue would send each get just before its deadline, so that none ends in time.
+//! The receive window keeps most queued gets in the client, so nodes cannot see the backlog. With a
+//! plain FIFO queue, each get would be sent just before its deadline, and none would finish in
+//! time.
 
 use std::time::Instant;
 
@@ -10,12 +12,14 @@ use crate::ops::request::{Request, RequestKind};
 
 /// A get is refused if it is expected to take more than this percentage of its remaining time.
 const WAIT_PERCENT_MAX: u64 = 75;
-/// A node that has sent nothing for 1/N of a get's remaining time is unresponsive, not overloaded.
+/// A node counts as unresponsive, not as overloaded, if it has sent nothing for a get's remaining
+/// time divided by this number.
 const SILENT_PART: u32 = 4;
 
 impl Connection {
-    /// Returns whether a get would end too late behind the requests that wait, on a connection that
-    /// makes progress. It is called for every new request, which keeps the estimate current.
+    /// Returns whether a get would finish too late because of the requests ahead of it. The result
+    /// is false if the node is unresponsive. Call this for every new request, because it also
+    /// updates the throughput estimate.
     pub(crate) fn is_overloaded_for(&mut self, request: &Request, now: Instant) -> bool {
         let now_us = now.saturating_duration_since(self.opened_at).as_micros() as u64;
         self.drain_meter.observe(self.outstanding_bytes, now_us);
@@ -41,7 +45,8 @@ impl Connection {
         }
     }
 
-    /// Whether a lookup or a small get can be sent while the receive window holds bulk gets back.
+    /// Whether `request` is a lookup or a small get that may skip the queue, because the receive
+    /// window delays the bulk get at the front.
     fn overtakes(&self, request: &Request) -> bool {
         let Some(front) = self.waiting.front() else {
             return false;

@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// How long a failure is remembered. Opening is no proof of health: large packets may be dropped.
+/// The backoff is reset after this long without a failure. A successful open does not reset it,
+/// because a path that opens can still drop large packets.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
 
 /// The delay before a connection reopens its queue pair, which doubles with each failure.

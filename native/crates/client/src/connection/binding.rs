@@ -21,7 +21,7 @@ impl Connection {
         }
     }
 
-    /// Whether a ticket is unacknowledged. An RDMA message could overtake it, so it must wait.
+    /// Whether a ticket is unacknowledged. RDMA messages wait meanwhile, or they could overtake it.
     pub(super) fn is_binding(&self) -> bool {
         self.requests.iter().any(|it| it.kind == RequestKind::Bind)
     }

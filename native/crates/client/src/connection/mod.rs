@@ -54,7 +54,7 @@ const RESPONSE_GRACE: Duration = Duration::from_secs(1);
 /// The request slots that a connection reserves for control requests (bind, offer and report).
 const RESERVED_REQUESTS: usize = 8;
 
-/// A ticket and how often it was renewed.
+/// A ticket and the number of times that it has been renewed.
 #[derive(Clone)]
 pub(crate) struct Credential {
     pub ticket: [u8; TICKET_BYTES],
@@ -137,9 +137,9 @@ pub(crate) struct Connection {
     bound: Numbered<u32, u64>,
     tenant_generation: u64,
     pub opened_at: Instant,
-    /// The TCP address that it connects to.
+    /// The node's TCP address for this connection.
     pub address: Option<SocketAddr>,
-    /// Whether its node has an address in a nearer subnet.
+    /// Whether this connection is a fallback, because its node has an address in a nearer subnet.
     pub is_standby: bool,
     views: Views,
     offers: Offers,
@@ -159,7 +159,7 @@ pub(crate) struct Connection {
     pub queued: bool,
     pub received_at: Option<Instant>,
     pub bytes_received: u64,
-    /// Newest map epoch that the node has shown.
+    /// The newest map epoch that the node has reported.
     pub epoch_seen: u64,
 }
 
@@ -226,7 +226,6 @@ impl Connection {
         self.welcome.is_some()
     }
 
-    /// Whether the node announced a feature in the handshake.
     pub(crate) fn node_supports(&self, feature: u64) -> bool {
         (self.welcome.as_ref()).is_some_and(|it| it.features & feature != 0)
     }
@@ -240,8 +239,8 @@ impl Connection {
         self.views.len()
     }
 
-    /// Writes waiting requests to the outbound queue. Those on device memory that no queue pair
-    /// can carry are appended to `stranded`.
+    /// Moves waiting requests to the outbound queue. A request on GPU memory is appended to
+    /// `stranded` instead if no queue pair can carry it.
     pub(crate) fn pump(&mut self, context: &ConnectionContext<'_>, stranded: &mut Vec<Request>) {
         let Some(welcome) = &self.welcome else {
             return;
@@ -294,8 +293,8 @@ impl Connection {
     }
 
     fn start(&mut self, mut request: Request, by_rdma: bool, context: &ConnectionContext<'_>) {
-        // Send the epoch of the map that chose this node, so that the node can tell if it has lost
-        // the key since.
+        // Send the epoch of the map that chose this node, so that the node can detect whether a
+        // newer map has reassigned the key.
         let epoch = match request.operation {
             0 => context.epoch,
             _ => request.map_epoch,
@@ -383,7 +382,6 @@ impl Connection {
         Ok(flushed)
     }
 
-    /// Whether there is something to send.
     pub(crate) fn has_output(&self) -> bool {
         !self.sender.is_empty() || self.stream.has_unsent()
     }
@@ -461,13 +459,13 @@ impl Connection {
         own.map(|request| self.expected_since(request, now).0).min()
     }
 
-    /// Whether `holds` for every key that an operation waits for here.
+    /// Whether `holds` returns true for every key that an operation awaits on this connection.
     pub(crate) fn every_key(&self, operation: u64, holds: impl Fn(u32) -> bool) -> bool {
         self.requests_of(operation)
             .all(|request| request.keys.iter().all(|key| holds(*key)))
     }
 
-    /// Requests of an operation that are not wholly answered.
+    /// Returns the requests of an operation that are not fully answered.
     pub(crate) fn requests_of(&self, operation: u64) -> impl Iterator<Item = &Request> {
         self.requests
             .iter()

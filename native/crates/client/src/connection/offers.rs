@@ -91,14 +91,14 @@ impl Connection {
             && segments.offerable()
     }
 
-    /// Whether the node has accepted all of a request's regions. It takes only a limited number.
+    /// Whether the node has accepted all of a request's regions. It accepts only a limited number.
     pub(super) fn is_offered(&self, request: &Request) -> bool {
         let segments = request.offered();
         segments.is_some_and(|segments| self.offers.cover(segments))
     }
 
-    /// Offers the regions of the first waiting request. Returns whether the request can be sent:
-    /// each region is either accepted, or over the limit, in which case the payload is streamed.
+    /// Offers the regions of the first waiting request. Returns false while an offer is unanswered.
+    /// A region beyond the connection's limit is not offered, and the payload is streamed instead.
     pub(super) fn offer_regions(&mut self, context: &ConnectionContext<'_>) -> bool {
         let Some(segments) = self
             .waiting

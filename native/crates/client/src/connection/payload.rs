@@ -23,7 +23,7 @@ pub(crate) struct PayloadReceive {
     at: usize,
     cursor: BlockCursor,
     digest: Crc32c,
-    /// Bytes that have not arrived.
+    /// The payload bytes that have not arrived yet.
     pub remaining: u64,
 }
 

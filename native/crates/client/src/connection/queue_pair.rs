@@ -14,10 +14,9 @@ use crate::ops::request::{Outcome, Request, RequestKind};
 use crate::stripe::Bounce;
 use crate::{Plane, Region, Route};
 
-/// The bytes of a `PutOffered` message per block, apart from its pieces. A get needs fewer.
+/// The size of one block's entry in a `PutOffered` message, without its pieces. A get's is smaller.
 const ENTRY_BYTES: usize = 28;
 
-/// The state of a connection's queue pair.
 #[derive(Default)]
 pub(super) struct QueuePair {
     /// The number that identifies the queue pair within this client.
@@ -98,7 +97,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether the node has accepted the current pair. Until then, its frames concern the last one.
+    /// Whether the node has accepted the current queue pair. Until it has, the node's frames refer
+    /// to the previous queue pair.
     pub(super) fn is_queue_pair_accepted(&self) -> bool {
         self.queue_pair.as_ref().is_some_and(|it| it.peer.is_some())
     }
@@ -117,7 +117,6 @@ impl Connection {
         Some(message)
     }
 
-    /// Returns the bytes that RDMA gets on this connection have outstanding.
     pub(crate) fn arriving_bytes(&self) -> u64 {
         self.queue_pair.as_ref().map_or(0, |it| it.arriving_bytes)
     }
@@ -162,7 +161,6 @@ impl Connection {
         self.ready() && (!self.rdma_only || self.has_queue_pair())
     }
 
-    /// Returns the protection domain of the connection's queue pair.
     pub(crate) fn rdma_domain(&self) -> Option<u64> {
         self.queue_pair.as_ref().map(|queue_pair| queue_pair.domain)
     }
@@ -182,9 +180,9 @@ impl Connection {
         room / (ENTRY_BYTES + pieces * Piece::BYTES)
     }
 
-    /// Gives the first waiting request a bounce buffer if it reads chunks. Returns true if it must
-    /// wait for one. It waits only for buffers that are being copied out: one that a node still
-    /// holds may never be freed, so the request then uses the stream.
+    /// Gives the first waiting request a bounce buffer if it reads chunks. Returns true if the
+    /// request must wait for a buffer. It waits only if buffers are being copied out, and so will
+    /// soon be free. Otherwise it uses the stream, because a node might never release its buffers.
     pub(super) fn awaits_bounce(&mut self, context: &ConnectionContext<'_>) -> bool {
         let (Some(queue_pair), Some(front)) = (&mut self.queue_pair, self.waiting.front_mut())
         else {
@@ -200,8 +198,10 @@ impl Connection {
     }
 
     /// Returns the protection domain and memory of a request that can use RDMA once that memory is
-    /// registered. Chunk reads need a bounce buffer, because otherwise finishing a read without a
-    /// late chunk would require closing the queue pair.
+    /// registered.
+    ///
+    /// Chunk reads need a bounce buffer. A read can finish while a slow node still owes a chunk,
+    /// and only closing the queue pair would keep that chunk out of the caller's memory.
     fn rdma_memory<'a>(&self, request: &'a Request) -> Option<(u64, &'a [Plane])> {
         let queue_pair = self
             .queue_pair
@@ -218,7 +218,6 @@ impl Connection {
             .then(|| (queue_pair.domain, segments.planes()))
     }
 
-    /// Whether a request's payload goes through the queue pair.
     pub(super) fn uses_rdma(&self, request: &Request) -> bool {
         self.rdma_memory(request).is_some_and(|(domain, planes)| {
             planes
@@ -259,7 +258,8 @@ impl Connection {
         let arriving = context.arriving_elsewhere + queue_pair.arriving_bytes;
         queue_pair.awaits_window =
             bytes > 0 && arriving > 0 && arriving + bytes > context.window_bytes;
-        // Send no more gets to a node with an overdue one, or it would keep filling the window.
+        // Overdue gets do not count against the window, so send no more gets to a node that has
+        // one. A stalled node would otherwise fill the window again and again.
         let is_stalled = bytes > 0 && self.requests.iter().any(|it| it.is_overdue);
         let may_go = has_room && !queue_pair.awaits_window && !is_stalled;
         may_go && self.offer_regions(context) && !self.is_binding()

@@ -42,8 +42,9 @@ impl Connection {
             && !(bytes < PARTS_BYTES_MAX && self.is_further_part(request, sent))
     }
 
-    /// Whether `request` and those in `sent` belong to at most two calls, on a node with flash. The
-    /// window then counts calls instead of requests, because flash needs many parallel reads.
+    /// Whether the node has flash, and `request` and `sent` together belong to at most two calls.
+    /// For such a node the window limits calls instead of requests, because flash needs many
+    /// parallel reads.
     fn is_further_part<'a>(
         &self,
         request: &Request,
@@ -61,9 +62,9 @@ impl Connection {
         small.map(Request::payload_bytes).sum()
     }
 
-    /// Returns when the wait for a request's response began, and the payload that is awaited. An
-    /// unsent request takes both from the oldest sent one. Waiting for the RDMA window does not
-    /// count.
+    /// Returns when the wait for a request's response began, and how many payload bytes are
+    /// awaited. For an unsent request, both values are those of the oldest sent request. Time spent
+    /// waiting for the RDMA window does not count.
     pub(crate) fn expected_since(&self, request: &Request, now: Instant) -> (Instant, u64) {
         let before = self.requests.iter().chain(self.receiver.arriving());
         let before = before.filter_map(|sent| Some((sent.sent_at?, sent.payload_bytes())));

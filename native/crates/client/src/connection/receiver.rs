@@ -33,8 +33,7 @@ pub(crate) struct Receiver {
     end: usize,
     stage: Stage,
     descriptors: Vec<OwnedFd>,
-    /// The payload bytes of the buffered frame that an eager read already put in the caller's
-    /// memory.
+    /// The number of payload bytes that `fill_eagerly` has already read into the caller's memory.
     landed: usize,
 }
 
@@ -44,7 +43,6 @@ enum Stage {
     Drain(u64),
 }
 
-/// What one step of receiving has done.
 pub(crate) enum Step {
     /// A complete frame is in the buffer.
     Frame(Frame),
@@ -52,7 +50,7 @@ pub(crate) enum Step {
     Finished(Box<Request>),
     /// The number of bytes that were consumed, and whether the socket may have more.
     Moved(usize, bool),
-    /// Nothing can be done without reading.
+    /// No progress is possible until the socket is read.
     Idle,
 }
 
@@ -86,7 +84,7 @@ impl Receiver {
         blocks: Vec<Expected>,
     ) {
         let mut payload = PayloadReceive::new(request, segments, blocks);
-        // An eager read may already have put the first bytes in the caller's memory.
+        // `fill_eagerly` may already have put the first bytes in the caller's memory.
         payload.advance(std::mem::take(&mut self.landed));
         self.stage = Stage::Payload(Box::new(payload));
     }
@@ -100,7 +98,6 @@ impl Receiver {
         };
     }
 
-    /// The request whose payload is arriving.
     pub(crate) fn arriving(&self) -> Option<&Request> {
         match &self.stage {
             Stage::Payload(payload) => Some(&payload.request),
@@ -254,7 +251,7 @@ impl Receiver {
             return Err(ConnectionFailure::Protocol("unexpected file descriptors"));
         }
         self.end += bytes;
-        // On a Unix socket a read also ends where descriptors begin, so there may be more.
+        // On a Unix socket, a read stops early at attached descriptors, so more data may be ready.
         let whole = bytes == offered || stream.family() == Family::Unix;
         Ok(Step::Moved(bytes, whole && bytes > 0))
     }

@@ -18,15 +18,15 @@ const PIECES_MAX: usize = 512;
 /// The most bytes that are written in one call. They are checksummed right afterwards, and this
 /// size keeps them in the L2 cache, together with the kernel's copy, until then.
 const PIECE_BYTES: usize = 512 << 10;
-/// The limit on unsent bytes in a zero-copy sender's socket. Anything queued beyond the TCP window
-/// is sent while ACKs are processed, which on loopback takes time from the node's own core.
+/// The limit on unsent bytes in a zero-copy sender's socket. The kernel sends data that exceeds the
+/// TCP window later, while it processes ACKs. On loopback that work runs on the node's core, and so
+/// slows the node down.
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
 /// The initial capacity of a frame buffer, which is enough for most frames.
 const FRAME_BYTES: usize = 256;
 /// Frames are coalesced into one buffer until it has this many bytes.
 const GATHER_BYTES: usize = 64 << 10;
 
-/// The reason why a flush stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flushed {
     /// Everything has been sent.
@@ -60,8 +60,8 @@ struct PayloadSend {
     blocks: Vec<u32>,
     /// The position up to which the blocks have been added to `pieces`.
     lined_up: Place,
-    /// The position up to which the blocks are checksummed. It follows the bytes sent, and jumps to
-    /// the end when the checksums are added to `pieces`.
+    /// The position up to which the blocks are checksummed. It advances as bytes are sent, and
+    /// jumps to the end when the checksums are added to `pieces`.
     summed: Place,
     digest: Crc32c,
     /// The encoded frame header. It is kept alive because the first of `pieces` points into it.
@@ -80,7 +80,6 @@ struct PayloadSend {
 
 /// A position within the blocks of a payload.
 struct Place {
-    /// The index of the current block.
     at: usize,
     cursor: BlockCursor,
 }
@@ -244,7 +243,7 @@ impl Outbound {
     }
 }
 
-/// Bytes written, and whether the kernel took all that was offered.
+/// The number of bytes written, and whether the kernel accepted all that it was given.
 type Written = (usize, bool);
 
 fn write_frames(
@@ -303,8 +302,9 @@ impl PayloadSend {
         Ok((written, written == offered))
     }
 
-    /// Sends the blocks' part of `vectors` through the pipe; `None` when they are to be copied.
-    /// The head and the checksums are always copied, because they are freed once they are sent.
+    /// Sends the block data in `vectors` zero-copy through the pipe. Returns `None` if the caller
+    /// must send it by copying instead. The frame header and the checksums are always copied,
+    /// because they are freed once they are sent.
     fn write_by_reference(
         &mut self,
         stream: &Stream,
@@ -391,7 +391,6 @@ impl PayloadSend {
         }
     }
 
-    /// Copies all unsent bytes into a new vector.
     fn copy_rest(&mut self) -> Vec<u8> {
         let mut rest = Vec::with_capacity(self.remaining as usize);
         while self.remaining > 0 {
@@ -412,7 +411,6 @@ impl PayloadSend {
 }
 
 impl Place {
-    /// Returns the position at the start of block `at`.
     fn at(at: usize) -> Self {
         Self {
             at,

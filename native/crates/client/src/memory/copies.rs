@@ -27,8 +27,8 @@ impl CopyBatch {
     }
 
     /// Removes and returns the keys whose copy failed its checksum, probably because the block was
-    /// evicted during the copy. They are marked corrupt instead if this was the second read, or if
-    /// they are chunks, which another chunk can replace.
+    /// evicted during the copy. If this was already the second read, the keys are marked corrupt
+    /// instead. So are chunks, because the read can use a different chunk.
     pub(crate) fn take_keys_to_reread(&mut self) -> Vec<u32> {
         let request = &mut self.request;
         if request.is_reread || request.slot.is_some() {

@@ -146,10 +146,10 @@ impl Region {
     }
 
     /// Rejects new operations, waits for the running ones, and releases the memory. Returns false
-    /// if some still run at `deadline`; the region keeps rejecting and can be closed again.
+    /// if some still run at `deadline`. New operations stay rejected, and `close` can be retried.
     ///
     /// A forked child never waits, because the parent's operations never end there. It returns
-    /// false if any were running at the fork, or if a thread held the lock then.
+    /// false if any were running at the fork, or if a thread held the lock at the fork.
     pub fn close(&self, deadline: Instant) -> bool {
         let Some(mut uses) = self.lock() else {
             return false;

@@ -31,7 +31,7 @@ pub struct Plane {
 /// `[base + indices[i] * block_stride + r * run_stride, + run_bytes)` of the plane's region.
 pub struct Segments {
     planes: Vec<Plane>,
-    /// The first plane that is addressed by a block's position in the batch instead of its index.
+    /// Planes from this one on are addressed by a block's position in the batch, not by `indices`.
     placed_from: usize,
     indices: Arc<[i64]>,
     block_bytes: usize,
@@ -87,7 +87,8 @@ impl Segments {
     }
 
     /// Returns a layout with bytes `[begin, end)` of every block, followed by the `placed` planes.
-    /// Those are addressed by a block's position in the batch, and must be within bounds.
+    /// These planes are addressed by a block's position in the batch, not by `indices`. The caller
+    /// must ensure that they are within bounds.
     pub(crate) fn window(&self, begin: usize, end: usize, placed: Vec<Plane>) -> Self {
         let mut planes = Vec::new();
         let mut plane_begin = 0;
@@ -149,7 +150,6 @@ impl Segments {
         &self.planes
     }
 
-    /// Returns the number of contiguous runs per block.
     pub(crate) fn pieces(&self) -> usize {
         self.planes.iter().map(|plane| plane.runs).sum()
     }
@@ -205,7 +205,6 @@ impl Segments {
         Some(((plane.region.address() + begin) as *mut u8, bytes))
     }
 
-    /// Whether the cursor has reached the end of its block.
     pub(crate) fn is_at_end(&self, cursor: &BlockCursor) -> bool {
         cursor.plane == self.planes.len()
     }

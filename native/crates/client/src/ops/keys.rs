@@ -17,10 +17,10 @@ pub enum Keys<'a> {
     /// Keys of any length.
     List(&'a [&'a [u8]]),
     /// For a delete in a durable space: blocks that nobody reads or puts any more. The delete needs
-    /// no quorum. It succeeds once the holders that are up, and at least one, have it.
+    /// no quorum. It succeeds once all owners that are up, and at least one, acknowledge it.
     Garbage(&'a [BlockId]),
-    /// For a delete in a durable space: blocks with the stamps that they were seen with. The delete
-    /// of a block that has been put again since is refused.
+    /// For a delete in a durable space: blocks, each with the stamp that the caller last saw. A
+    /// block's delete is refused if the block now has a newer stamp.
     Seen(&'a [BlockId], &'a [Stamp]),
 }
 

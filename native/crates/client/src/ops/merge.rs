@@ -73,7 +73,6 @@ impl Seen {
         self.most_severe(&order, Unreachable)
     }
 
-    /// Returns the merged status for a put.
     pub(crate) fn put(self) -> KeyStatus {
         use KeyStatus::{
             Busy, Cancelled, Corrupt, Full, NotOwner, Present, Refused, Stored, TimedOut, Unknown,
@@ -95,7 +94,6 @@ impl Seen {
         self.most_severe(&order, Unreachable)
     }
 
-    /// Returns the merged status for a delete.
     pub(crate) fn delete(self) -> KeyStatus {
         use KeyStatus::{Busy, Cancelled, Hit, Miss, NotOwner, Refused, TimedOut, Unreachable};
         let order = [

@@ -74,7 +74,8 @@ pub struct OperationResult {
 pub(crate) struct OperationShared {
     pub token: u64,
     pub result: OnceLock<OperationResult>,
-    /// Signalled when the operation ends, its waiter must drive the I/O, or a copy step finishes.
+    /// Signalled when the operation ends, when its waiting thread must take over the I/O, and when
+    /// a copy step finishes.
     pub changed: Condvar,
 }
 
@@ -100,9 +101,9 @@ pub(crate) struct KeyState {
     pub declined: bool,
     /// Whether the key must wait for a newer cluster map before it is retried.
     pub awaits_map: bool,
-    /// Whether a busy or unreachable result is probably transient, and worth a retry. It is set if
-    /// the client closed the connection of the key's put, which the node may not have noticed yet,
-    /// or if an owner of a striped block was busy or did not complete its handshake.
+    /// Whether a busy or unreachable result is probably transient, and worth a retry. Set if:
+    /// - the client closed the connection of the key's put, and the node may not know yet, or
+    /// - an owner of a striped block was busy or did not complete its handshake.
     pub cut: bool,
     pub seen: Seen,
 }
@@ -147,7 +148,6 @@ impl Call {
     }
 }
 
-/// The state of an operation in flight.
 pub(crate) struct Running {
     pub shared: Arc<OperationShared>,
     pub kind: OperationKind,
@@ -305,7 +305,7 @@ impl Running {
         self.statuses.iter().filter(|it| **it == served).count() as u64
     }
 
-    /// Gives a key the status that its responses so far amount to.
+    /// Sets a key's final status by merging the responses received so far.
     pub(crate) fn decide_by_responses(&mut self, key: u32) {
         self.decide(key, self.merged(key));
     }
@@ -330,7 +330,7 @@ impl Running {
         }
     }
 
-    /// Gives a key its status.
+    /// Sets a key's final status.
     #[inline]
     pub(crate) fn decide(&mut self, key: u32, status: KeyStatus) {
         if self.keys[key as usize].decided {

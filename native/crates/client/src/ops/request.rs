@@ -169,7 +169,7 @@ pub(crate) struct Request {
     /// When the request was moved to the connection's outbound queue.
     pub sent_at: Option<Instant>,
     pub stage: PutStage,
-    /// Whether the kernel may read this put's memory until the node has answered.
+    /// Whether this put is sent zero-copy, so that the kernel reads its memory until the response.
     pub is_zero_copy: bool,
     /// Whether the connection has already sent the space's ticket, if this request needed it.
     pub is_bound: bool,
@@ -195,7 +195,8 @@ impl Request {
     pub(crate) fn pipe_bytes(&self, blocks: usize) -> Option<usize> {
         const RUN_BYTES_MIN: usize = 16 << 10;
         const PIPEFULS_MIN: usize = 4;
-        // A striped put sends to many nodes at once, and the process's pipes have a common limit.
+        // Use smaller pipes for striped puts: they need one per node, and the kernel limits the
+        // total size of all pipes.
         let pipe_bytes = match self.slot {
             Some(_) => 256 << 10,
             None => 1 << 20,
@@ -358,7 +359,6 @@ impl Request {
         self.digests.get(at).copied().unwrap_or(position)
     }
 
-    /// Appends the body of a `Put`.
     pub(crate) fn encode_put(&self, out: &mut Vec<u8>) {
         let entry = |(at, id): (usize, &BlockId)| PutEntry {
             id: *id,
@@ -425,7 +425,6 @@ impl Request {
     }
 }
 
-/// How a request ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// The node has answered, and the request's results are set.

@@ -1,5 +1,6 @@
-//! Deferred retries of puts and deletes. A key is deferred when an owner rejects it because their
-//! cluster maps differ, or reports it busy with a put that this client has interrupted itself.
+//! Deferred retries of puts and deletes. A key is deferred when an owner rejects it because the
+//! owner's cluster map differs from the client's. It is also deferred when an owner is still busy
+//! with a put that this client has interrupted.
 //!
 //! A node with an older map catches up within milliseconds, so the key is retried with exponential
 //! backoff. If the node's map is newer, the key waits for that map and goes to the owners in it.
@@ -18,8 +19,8 @@ use crate::cluster::view::ClusterView;
 const PAUSE_MS_MIN: u64 = 2;
 /// The backoff doubles this many times, up to 128 ms, so that a lagging node is not flooded.
 const PAUSE_DOUBLINGS_MAX: u32 = 6;
-/// The limit on retries of keys with `KeyState::cut` set, which take about a second. After that,
-/// busy is taken to mean another writer, and unreachable to mean that the node is down.
+/// The most retries of a key with `KeyState::cut` set. Together they take about a second. After
+/// that, the client assumes that `Busy` means another writer, and `Unreachable` a dead node.
 const BUSY_TRIES_MAX: u32 = 12;
 
 impl Running {
@@ -48,8 +49,8 @@ impl Running {
         due
     }
 
-    /// Defers keys if the map has too few owners for the erasure code, which means that it is older
-    /// than the space. Returns whether it did.
+    /// Defers keys if the map lists too few owners for the erasure code. Such a map predates the
+    /// space, so a newer one must exist. Returns whether the keys were deferred.
     pub(crate) fn awaits_wider_map(&mut self, keys: &[u32], cluster: &mut ClusterView) -> bool {
         let shards = self.stripes.as_ref().map_or(0, |it| it.scheme.shards());
         if self.map.width < shards

@@ -10,7 +10,7 @@ use super::request::{Request, RequestKind};
 use crate::cluster::view::ClusterView;
 use crate::connection::pool::ConnectionPool;
 
-/// The largest payload of one request, after which another operation gets its turn.
+/// The largest payload of one request. It bounds how long other operations wait behind it.
 pub(crate) const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// The payload limit for a get of whole blocks from a node with flash. The node responds only after
 /// reading all blocks of a request, so several requests let disk and network overlap.
@@ -24,7 +24,7 @@ pub(crate) struct Target {
     pub node: u64,
     /// The slot whose chunks the request moves, if blocks are striped.
     pub slot: Option<u8>,
-    /// The kind of request and the stamp of a durable attempt.
+    /// For a durable space, the kind of request and the stamp of the attempt.
     pub attempt: Option<(RequestKind, Stamp)>,
 }
 
@@ -68,7 +68,8 @@ impl Batches {
 }
 
 impl Running {
-    /// Chooses the nodes for keys of replicated blocks. Keys that have no node left are decided.
+    /// Chooses the nodes for keys of replicated blocks. A key with no node left gets its final
+    /// status.
     pub(crate) fn route_replicas(
         &mut self,
         keys: &[u32],
@@ -163,10 +164,10 @@ impl Running {
         restarts
     }
 
-    /// The connections to a node on which every outstanding key could be read from another node.
+    /// Returns those connections to `node` whose outstanding keys can all be read from other nodes.
     pub(crate) fn hedgeable_connections(&self, node: u64, pool: &ConnectionPool) -> Vec<u64> {
         let has_alternative = |key: u32| {
-            // A durable probe continues without this node, or starts again.
+            // A durable probe can always do without this node: it uses the others, or retries.
             let is_probing = self.durable.as_ref().is_some_and(|it| !it.is_reading(key));
             let first = usize::from(self.keys[key as usize].next);
             let mut rest = (first..).map_while(|ordinal| self.candidate(key, ordinal));
@@ -211,7 +212,7 @@ impl Running {
         }
         let pieces = match target.slot.zip(stripes.and_then(|it| it.memory.as_ref())) {
             None => segments.pieces(),
-            // Chunks are read into a bounce buffer.
+            // Chunks are read into a contiguous bounce buffer, so each is one piece.
             Some(_) if self.kind == OperationKind::Get => 1,
             Some((slot, memory)) => memory.chunks(slot.into()).pieces(),
         };
@@ -221,7 +222,6 @@ impl Running {
             .fold(most, usize::min)
     }
 
-    /// Builds the request for some keys to a target.
     pub(crate) fn request(&mut self, target: Target, keys: Vec<u32>) -> Request {
         let slot = target.slot.map(usize::from);
         let stripes = slot.and(self.stripes.as_ref());

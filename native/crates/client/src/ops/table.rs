@@ -169,7 +169,6 @@ impl OperationTable {
         self.running.is_empty()
     }
 
-    /// The tokens of the operations that match a predicate.
     pub(crate) fn tokens(&self, matches: impl Fn(&Running) -> bool) -> Vec<u64> {
         let matching = self.running.values().filter(|it| matches(it));
         matching.map(|it| it.token()).collect()
@@ -229,7 +228,6 @@ impl OperationTable {
         true
     }
 
-    /// Queues blocks to be copied for a running operation.
     pub(crate) fn queue_copy(&mut self, batch: CopyBatch) {
         if let Some(running) = self.running.get_mut(&batch.request.operation) {
             running.copy_batches.push_back(batch);

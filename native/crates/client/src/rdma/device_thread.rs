@@ -64,7 +64,7 @@ impl Client {
         Ok(())
     }
 
-    /// Delivers a received message.
+    /// Passes a message that was received on a queue pair to the client.
     pub fn rdma_message(&self, pair: u64, message: &[u8]) -> Result<(), ClientError> {
         let state = &mut *self.lock_even_closed()?;
         if let Some(received) = state.pool.receive_message(pair, message, &mut state.rdma) {

@@ -34,7 +34,7 @@ pub struct Route {
     pub local: IpAddr,
     /// The node's address.
     pub remote: IpAddr,
-    /// Whether the node has an address in a nearer subnet.
+    /// Whether the route is a fallback, because the node has an address in a nearer subnet.
     pub is_standby: bool,
 }
 
@@ -226,7 +226,8 @@ impl RdmaState {
         if keeps_stream && let ConnectionFailure::Rdma(reason) = failure {
             self.report_failure(reason);
         }
-        // Puts are resent with their write ids, so whatever the node has stored of them counts.
+        // Resending a put over the stream is safe: it keeps its write id, so the node recognizes
+        // the blocks that it has already stored.
         let put_failure = match keeps_stream && !self.is_required {
             true => &ConnectionFailure::MidPayload,
             false => failure,
@@ -255,7 +256,7 @@ impl RdmaState {
     }
 
     /// Passes a connection's new messages and unregistered memory to the device thread.
-    /// `arriving_before` is the connection's share of the window before it queued them.
+    /// `arriving_before` is the connection's `arriving_bytes()` from before it queued them.
     pub(crate) fn send_queued(
         &mut self,
         number: u64,

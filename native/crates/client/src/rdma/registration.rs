@@ -11,7 +11,7 @@ use holdfast_wire::TransportKind;
 use super::RdmaState;
 use crate::{Client, ClientError, Deregister, RdmaCommand, Region, Route};
 
-/// How long a device that refused to register a region is not asked again.
+/// The delay before registration is retried with a device that has refused a region.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// The registration queue of one device, which registers one region at a time.
@@ -58,7 +58,7 @@ impl RdmaState {
 }
 
 impl Client {
-    /// The routes that carry payload to nodes that share no memory with this machine.
+    /// Returns the network routes that carry payload to the nodes that are reached over TCP.
     pub fn routes(&self) -> Result<BTreeSet<Route>, ClientError> {
         let state = self.lock()?;
         let mut nodes = Vec::new();

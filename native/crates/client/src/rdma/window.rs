@@ -57,7 +57,7 @@ impl RdmaState {
         !self.window.waiters.is_empty() && self.buffers.bounce.take_freed()
     }
 
-    /// Takes stuck gets out of the window if other connections need the room.
+    /// Stops counting overdue gets against the window, if other connections are waiting for room.
     pub(crate) fn expire_overdue_gets<'a>(
         &mut self,
         connections: impl Iterator<Item = &'a mut Connection>,

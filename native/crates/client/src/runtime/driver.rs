@@ -25,7 +25,6 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of I/O turns or jobs that one non-blocking poll performs.
 const LOOK_SLICES: usize = 8;
 
-/// The state of the background thread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Background {
     /// The thread has not been started.
@@ -264,7 +263,7 @@ impl Shared {
                     .name("holdfast-client".to_owned())
                     .spawn(move || shared.run_background());
                 if started.is_err() {
-                    // Without the thread, waiters drive the I/O. The next call tries again.
+                    // Waiting threads drive the I/O for now. The next call retries the spawn.
                     state.driver.background = Background::None;
                 }
             }
@@ -292,7 +291,7 @@ impl Shared {
             let is_awaited = |token| driver.waiting.iter().any(|it| it.token == token);
             if let Some(job) = operations.take_background_job(is_awaited) {
                 Self::run(&mut state, job);
-                // The polling thread may be waiting for this operation, and sees only sockets.
+                // The job may have finished the polling thread's operation, so interrupt its poll.
                 if state.driver.driving {
                     self.poller.wake();
                 }
@@ -334,7 +333,7 @@ impl Shared {
         }
     }
 
-    /// Makes the driving thread notice what another thread has changed.
+    /// Wakes the thread that drives the I/O, so that it sees another thread's changes.
     pub(crate) fn wake_driver(&self, state: &State) {
         if state.driver.driving {
             self.poller.wake();
@@ -357,7 +356,7 @@ impl Shared {
         self.hand_over(state);
     }
 
-    /// Drives operations that no thread waits for, and reconnects, if no thread has polled lately.
+    /// Drives background operations and reconnects, unless another thread has polled within `TICK`.
     fn tick(&self, state: &mut MutexGuard<'_, State>) {
         if state.driver.driving
             || !state.driver.waiting.is_empty()
@@ -376,7 +375,6 @@ impl Shared {
     }
 }
 
-/// Whether the background thread has nothing to do.
 fn is_idle(state: &State) -> bool {
     state.operations.is_empty() && !state.pool.has_pending_work(Instant::now())
 }

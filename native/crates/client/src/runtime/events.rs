@@ -13,7 +13,7 @@ use crate::ops::request::{Outcome, Request, RequestKind, status_of_refusal};
 use crate::ops::routing::Target;
 use crate::stripe::DecodeBatch;
 
-/// The most turns that [`State::drain`] reads for. They cover more than a full socket buffer.
+/// The most reads in one [`State::drain`]. They are enough to empty a full socket buffer.
 const DRAIN_SLICES: usize = 64;
 
 impl State {

@@ -76,14 +76,16 @@ impl State {
     pub(crate) fn start(&mut self, call: Call) -> Result<Arc<OperationShared>, ClientError> {
         let mut running = self.operations.admit(call, &self.cluster)?;
         let shared = Arc::clone(&running.shared);
-        // Handle hang-ups first: an RDMA put on a connection closed for idleness would end unknown.
+        // First detect connections that the node has closed as idle. An RDMA put on such a
+        // connection would end with the status `Unknown`.
         if running.kind == OperationKind::Put && self.rdma.has_pairs() && !self.driver.is_polling()
         {
             for closed in self.pool.poll_now().iter().filter(|it| it.hung_up) {
                 self.drain(closed.token);
             }
         }
-        // A client whose calls all fail at once must still notice that a node is back.
+        // Advance pending handshakes. If all calls fail at once, no thread waits and polls, so the
+        // client would otherwise not notice that a node is back.
         if self.pool.has_handshakes() && !self.driver.is_polling() {
             self.pool.poll_now();
             while self.work() {}

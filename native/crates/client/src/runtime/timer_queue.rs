@@ -18,7 +18,6 @@ impl<T: Ord> TimerQueue<T> {
         self.0.push(Reverse((when, timer)));
     }
 
-    /// When the first timer expires.
     pub(crate) fn next(&self) -> Option<Instant> {
         self.0.peek().map(|Reverse((when, _))| *when)
     }

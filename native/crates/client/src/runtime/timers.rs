@@ -33,7 +33,8 @@ impl State {
             } else if let Some(timer) = self.pool.pop_timer(due) {
                 match timer {
                     PoolTimer::Handshake(number) if self.pool.is_handshaking(number) => {
-                        // The response may be in the socket if this process was stalled.
+                        // Read first: if this process was stalled, the response may be in the
+                        // socket.
                         self.drain(number);
                         self.pool.expire_handshake(number);
                     }
@@ -49,8 +50,8 @@ impl State {
         has_fired
     }
 
-    /// Reads what has arrived for an operation, so that a node does not appear silent because this
-    /// client was busy or is waiting for a socket's low-water mark.
+    /// Reads what has arrived for an operation. Data can be unread because this client was busy, or
+    /// because it is below the socket's low-water mark. The node would then seem unresponsive.
     fn catch_up(&mut self, token: u64) {
         let connections = self.operations.get(token).map(|it| it.connections.clone());
         for number in connections.unwrap_or_default() {
@@ -64,8 +65,9 @@ impl State {
         };
         let (deadline, is_striped) = (running.deadline, running.stripes.is_some());
         let next = running.hedge_at.unwrap_or(deadline);
-        // The timer also fires once ahead of the first check, only to read. Otherwise, old bytes
-        // below the low-water mark would be read at the check and make a silent node look active.
+        // The timer also fires once before the first check for slow nodes, only to read the
+        // sockets. Otherwise that check would read old bytes that were below the low-water mark,
+        // and an unresponsive node would seem to have just sent them.
         self.catch_up(token);
         if now < next {
             self.operations

@@ -86,7 +86,8 @@ impl BufferPool {
         })
     }
 
-    /// Allocates the first gap that fits, which is likeliest to be in the CPU caches, if any does.
+    /// Allocates the first gap that fits, because low offsets are likeliest to be in the CPU
+    /// caches.
     pub(crate) fn take(self: &Arc<Self>, bytes: usize) -> Option<PooledBuffer> {
         let bytes = bytes.max(1).next_multiple_of(ALIGN_BYTES);
         let mut state = self.state.lock();
@@ -121,7 +122,7 @@ impl BufferPool {
         })
     }
 
-    /// Whether the size fits the pool, and a buffer will be freed without any node's help.
+    /// Whether `wanted_bytes` fits the pool, and some buffer only waits to be copied out.
     pub(crate) fn frees_soon(&self, wanted_bytes: usize) -> bool {
         wanted_bytes <= self.bytes && self.state.lock().arrived > 0
     }

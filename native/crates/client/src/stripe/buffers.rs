@@ -17,7 +17,6 @@ pub(crate) struct Buffers {
     idle: Mutex<Vec<Pages>>,
 }
 
-/// An anonymous mapping.
 pub(super) struct Pages {
     start: NonNull<u8>,
     bytes: usize,

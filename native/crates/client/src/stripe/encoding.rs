@@ -8,7 +8,7 @@ use crate::client::{Client, Request};
 use crate::ops::operation::OperationKind;
 use crate::{ClientError, Segments, SegmentsError};
 
-/// The number of bytes that are encoded between two turns of driving other calls' I/O.
+/// While it encodes, a thread drives the I/O of other calls each time it has done this many bytes.
 const LOOK_BYTES: usize = 4 << 20;
 
 impl Client {

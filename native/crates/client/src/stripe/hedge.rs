@@ -15,8 +15,8 @@ const SILENT_HEDGE_DELAYS: u32 = 2;
 const HEDGE_CHECKS_MAX: u32 = 64;
 /// A put that has stored enough chunks waits at least this long for the other nodes.
 const PUT_HEDGE_DELAY_MIN: Duration = Duration::from_millis(200);
-/// A node that sends nothing for this long while a read waits is stalled. Once a call has finished
-/// without it, it gets no requests before its next handshake.
+/// A node that sends nothing for this long while a read waits is stalled. If a call has also
+/// finished without that node, the node is marked as failed until its next handshake.
 const STALLED_MIN: Duration = Duration::from_millis(100);
 
 /// A request that has been outstanding for longer than its hedge delay.
@@ -53,7 +53,7 @@ impl Running {
         }
     }
 
-    /// Schedules a check for chunks that were requested in mid-operation, unless one is due soon.
+    /// Schedules a check for slow nodes after more chunks were requested, unless one is due soon.
     pub(crate) fn schedule_hedge_soon(
         &mut self,
         pool: &ConnectionPool,
@@ -105,8 +105,8 @@ impl Running {
         slow
     }
 
-    /// Fails the stalled nodes that this read does not need. It does nothing if more nodes are
-    /// silent than a block has parity chunks, because the client itself has then probably stalled.
+    /// Marks as failed the stalled nodes that this read does not need. Does nothing if more nodes
+    /// are silent than a block has parity chunks, because the client itself has probably stalled.
     pub(crate) fn fail_stalled_nodes(&self, pool: &mut ConnectionPool, now: Instant) {
         let silent = pool.silent_nodes(self.token(), &self.connections, now, SILENT_HALF);
         let has_enough_parity = |it: &&Stripes| silent.len() <= it.scheme.parity();

@@ -1,4 +1,4 @@
-//! Tracks a node's recent read latency, from which its hedge delay follows.
+//! Tracks a node's recent read latency, from which its hedge delay is computed.
 
 use std::time::Duration;
 
@@ -22,7 +22,6 @@ pub(crate) struct LatencyTracker {
 }
 
 impl LatencyTracker {
-    /// Records the latency of a request for `bytes` bytes.
     pub(crate) fn note(&mut self, bytes: u64, duration: Duration) {
         let size = size_of(bytes);
         let duration_us = u32::try_from(duration.as_micros()).unwrap_or(u32::MAX);

@@ -8,16 +8,17 @@ use crate::memory::segments::BlockCursor;
 use crate::{ClientError, Region, Segments};
 
 /// The memory layout of a batch's chunks. Data shards are in the caller's memory, and everything
-/// else is in one buffer of the client's.
+/// else is in one buffer that the client owns.
 ///
 /// That buffer holds, in order: the parity shards by slot and block, the tails by slot and block,
-/// and each block's padding. If a shard arrives in another's slot, it puts data in that padding.
+/// and each block's padding. The padding holds real data if a different shard is received there.
 pub(crate) struct StripeMemory {
     scheme: Scheme,
     shard_bytes: usize,
     blocks: usize,
     buffer: Arc<Region>,
-    /// Holds the buffer if it comes from the RDMA pool. Nodes only read it, and verify checksums.
+    /// Keeps the buffer reserved if it comes from the RDMA pool. Reuse during a late RDMA read is
+    /// harmless, because nodes only read the buffer and verify its checksums.
     _pooled: Option<PooledBuffer>,
     parity_at: usize,
     tails_at: usize,
@@ -108,7 +109,6 @@ impl StripeMemory {
         &self.chunks[slot]
     }
 
-    /// Address of the tail of a block's chunk in a slot.
     fn tail_address(&self, slot: usize, block: usize) -> *mut [u8; SHARD_TAIL_BYTES] {
         assert!(slot < self.chunks.len() && block < self.blocks);
         let at = self.tails_at + (slot * self.blocks + block) * SHARD_TAIL_BYTES;
@@ -128,14 +128,12 @@ impl StripeMemory {
         unsafe { self.tail_address(slot, block).write(tail) };
     }
 
-    /// A block's parity shard.
     pub(crate) fn parity(&self, slot: usize, block: usize) -> &[u8] {
         let address = self.parity_address(slot, block);
         // SAFETY: the shard is inside the buffer, and is read only after it has fully arrived.
         unsafe { std::slice::from_raw_parts(address, self.shard_bytes) }
     }
 
-    /// Address of a block's parity shard.
     pub(super) fn parity_address(&self, slot: usize, block: usize) -> *mut u8 {
         let data = self.scheme.data();
         assert!(slot >= data && slot < self.chunks.len() && block < self.blocks);

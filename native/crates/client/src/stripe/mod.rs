@@ -128,7 +128,6 @@ impl Stripes {
         }
     }
 
-    /// CRC-32C of the shard in a slot.
     fn shard_checksum(&self, slot: usize, key: u32, tail: &ShardTail) -> u32 {
         tail.shard_checksum(self.chunk_sums[slot * self.keys.len() + key as usize])
     }
@@ -175,7 +174,6 @@ impl Stripes {
         self.best_version(key).map_or(0, |(_, shards)| shards)
     }
 
-    /// Returns what a read still needs for a key.
     fn progress(&self, key: u32) -> ReadProgress {
         let (data, shards) = (self.scheme.data(), self.usable_shards(key));
         if shards < data {
@@ -192,7 +190,7 @@ impl Stripes {
         ReadProgress::Computable
     }
 
-    /// Whether a key has enough chunks, or may expect them soon, without the one of an open slot.
+    /// Whether the chunks that a key has or expects soon are enough without the chunk of `slot`.
     fn suffices_without(&self, slot: usize, key: u32) -> bool {
         let mut others = self.keys[key as usize];
         others.mark_slow(slot);

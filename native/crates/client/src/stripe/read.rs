@@ -57,9 +57,11 @@ impl Running {
         true
     }
 
-    /// Returns (node, ordinal, slot) for up to `most` usable nodes that were not asked yet. An
-    /// owner gets its own slot. A previous owner gets its successor's, once the successor has not
-    /// delivered, because both may have the same shard and only one of them may count.
+    /// Returns (node, ordinal, slot) for up to `most` usable nodes that were not asked yet.
+    ///
+    /// An owner is asked for its own slot. A previous owner is asked for the slot of the node that
+    /// replaced it, and only if that node did not deliver a chunk. The two may have the same shard,
+    /// which must not be counted twice.
     fn find_candidates(
         &mut self,
         key: u32,

@@ -1,6 +1,6 @@
-//! Finds the node that replaces an owner which left a replica set.
+//! Finds the node that replaces an owner that has left a placement group.
 //!
-//! A node that joins a replica set may shift others to new indices. Owners that stay keep their
+//! A node that joins a group can shift other owners to new indices. Owners that stay keep their
 //! chunks, and each owner that left is replaced by one of those that joined. Data nodes use the
 //! same rule.
 

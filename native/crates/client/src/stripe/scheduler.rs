@@ -1,8 +1,9 @@
 //! The stripe scheduler: decides which chunks striped reads request, within a shared hedging
 //! budget.
 //!
-//! A read refreshes the recency of the chunks that it fetches. The other chunks of the block,
-//! parity above all, would be evicted first, so their nodes are told which blocks were read.
+//! A read marks the chunks that it fetches as recently used. The block's other chunks, mostly
+//! parity, would therefore be evicted first. To prevent that, the client *touches* them: it asks
+//! their nodes to mark them as used too.
 
 use std::time::{Duration, Instant};
 
@@ -21,10 +22,11 @@ const HEDGE_SHARE: f64 = 0.05;
 const HEDGE_BUDGET_BYTES_MAX: f64 = (64u64 << 20) as f64;
 /// The number of block ids that are collected for a node before a touch request is sent.
 const TOUCH_KEYS: usize = 256;
-/// A smaller batch of touches is sent when the first read finishes after this delay.
+/// A batch with fewer keys is sent once it is this old, when the next read finishes.
 const TOUCH_AFTER: Duration = Duration::from_millis(100);
 
-/// Blocks of one space that were read without using one node's chunk, which is to be touched.
+/// A pending touch request to one node. It lists blocks that were read from other nodes, so that
+/// this node marks its own chunks of them as recently used.
 struct Touches {
     node: u64,
     space: u32,
@@ -43,7 +45,7 @@ pub(crate) struct StripeScheduler {
 }
 
 impl StripeScheduler {
-    /// Chooses the nodes for the chunks that keys lack. Keys that cannot get enough are decided.
+    /// Chooses the nodes for the chunks that keys lack. A key that cannot get enough fails.
     pub(crate) fn route_read(
         &mut self,
         running: &mut Running,
@@ -65,8 +67,8 @@ impl StripeScheduler {
         batches
     }
 
-    /// Stops counting on the chunks of slow requests. Returns the number of such requests, and the
-    /// keys that need another chunk. Replacing a silent node costs no budget.
+    /// Treats the chunks of slow requests as missing. Returns the number of such requests, and the
+    /// keys that need another chunk. This uses up hedging budget, unless the node is silent.
     pub(crate) fn hedge(
         &mut self,
         running: &mut Running,

@@ -189,8 +189,8 @@ impl Running {
         self.stripes.as_deref().is_some_and(lacks)
     }
 
-    /// Whether a put has definitely failed and left too few chunks to read. If its outcome is
-    /// unknown, the chunks are kept, because another put of the same block may rely on them.
+    /// Whether a put has definitely failed and left too few chunks to read, so that they should be
+    /// removed. If the outcome is unknown they are kept, because another put may rely on them.
     fn leaves_rest(&self, key: u32, merged: KeyStatus) -> bool {
         let few = |stripes: &Stripes| stripes.keys[key as usize].held() < stripes.scheme.data();
         self.kind == OperationKind::Put

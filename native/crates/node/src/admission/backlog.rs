@@ -17,8 +17,9 @@ pub(crate) struct Levels {
 }
 
 impl Levels {
-    /// Returns the bytes queued for gets. Flash reads are included, or they would later look like
-    /// new arrivals, but only while a response waits, so that a hung disk blocks no other get.
+    /// Returns the bytes queued for gets. Flash reads are included, because they would otherwise
+    /// count as new load when they complete. The result is 0 if no response is waiting, so that
+    /// reads from a hung disk do not make the node refuse other gets.
     fn gets(self) -> u64 {
         match self.responses {
             0 => 0,

@@ -11,7 +11,6 @@ use crate::connection::session::Caller;
 const KEPT_PART: u32 = 8;
 /// The minimum number of reserved slots, unless that is more than a quarter of all slots.
 const KEPT_MIN: u32 = 4;
-/// The maximum number of reserved slots.
 const KEPT_MAX: u32 = 1024;
 /// A tenant must leave one in this many of the common slots to other tenants.
 const LEFT_PART: u64 = 16;
@@ -64,7 +63,6 @@ impl ConnectionSlots {
         !self.common.has_capacity(1) && !self.kept.has_capacity(1)
     }
 
-    /// Returns the error message for a caller that got no slot.
     pub(crate) fn refusal(&self) -> String {
         let limit = self.common.limit_bytes() + self.kept.limit_bytes();
         let tenant_max = self.tenant_max();

@@ -12,7 +12,7 @@ const REQUEST_COST_BYTES: u64 = 8 << 10;
 /// Each key of a request occupies a reactor about as long as sending this many bytes does.
 const KEY_COST_BYTES: u64 = 256;
 
-/// The most that a request can take of its tenant's limits.
+/// An upper bound on what a request consumes of its tenant's rate limits.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Cost {
     /// The number of keys. Each counts as one operation.
@@ -22,8 +22,8 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
-    /// Reads the cost without decoding the request: every body with keys starts with the space, a
-    /// word of its own and the number of keys. The request's handler rejects a malformed one.
+    /// Reads the cost without decoding the request. Every body with keys starts with three 32-bit
+    /// fields: the space, an argument and the key count. The handler rejects malformed bodies.
     pub(crate) fn of(request: &Request<'_>, session: &Session) -> Self {
         let moves_blocks = match request.header.kind {
             Kind::Get | Kind::GetOffered | Kind::Put | Kind::PutOffered => true,

@@ -14,7 +14,7 @@ use crate::node::Node;
 /// The maximum number of distinct denials per tenant. Further ones are counted without details.
 const DETAILED_PER_TENANT_MAX: usize = 16;
 const DETAILED_MAX: usize = 128;
-/// These entries and the two overflow counters of tenant 0 fill one report to the metadata cluster.
+/// The limit on entries. With the two overflow counters of tenant 0, they fill one report of 256.
 const ENTRIES_MAX: usize = 254;
 
 /// The key by which denials are counted. The strings are empty in an overflow counter.

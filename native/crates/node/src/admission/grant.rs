@@ -39,11 +39,11 @@ pub(crate) struct AdmittedPut {
     pub(crate) copies: u8,
     /// Whether the blocks must be synced to flash before the response.
     pub(crate) durable: bool,
-    /// Identifies the promises for the keys of a durable put, if its caller uses stamps.
+    /// The tag by which a durable put refers to its promises. `None` if the caller uses no stamps.
     pub(crate) tag: Option<u32>,
     /// The status of each key. It is `Unknown` while the key's block is still expected.
     pub(crate) statuses: Vec<KeyStatus>,
-    /// The epoch of the oldest map under which a key was declined as not owned. The caller compares
+    /// The epoch of the oldest map under which a key was declined as not owned. The client compares
     /// it with its own epoch to decide whether to retry.
     pub(crate) declined_by: Option<u64>,
     /// The repeated keys of the request, as pairs of the index and the index of the first use.
@@ -155,7 +155,6 @@ impl AdmittedPut {
     }
 }
 
-/// What one call of [`GrantedPut::receive`] did.
 pub(crate) struct Received {
     pub(crate) bytes: usize,
     /// Whether the socket is empty.
@@ -194,7 +193,6 @@ impl GrantedPut {
         self.blocks_bytes() + self.trailer.len() as u64
     }
 
-    /// Returns the payload bytes that have not arrived yet.
     pub(crate) fn remaining_bytes(&self) -> u64 {
         self.payload_bytes() - self.received - self.trailer_received as u64
     }
@@ -203,7 +201,7 @@ impl GrantedPut {
         self.put.wanted.len() as u64 * self.block_bytes as u64
     }
 
-    /// Reads once from the stream, straight into the slots, and checksums what came.
+    /// Reads once from the stream directly into the slots, and checksums the new bytes.
     pub(crate) fn receive(
         &mut self,
         stream: &Stream,

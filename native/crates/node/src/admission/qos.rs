@@ -9,22 +9,23 @@ use parking_lot::Mutex;
 use super::tenant_qos::{Demand, TenantQos};
 use crate::{Node, TenantTraffic};
 
-/// The burst size of the link's token buckets, as time at the full rate. It covers a reactor's late
-/// wakeup, and limits how long a small response queues in the NIC.
+/// The burst size of the link's token buckets, as time at the full rate. It is large enough that a
+/// reactor that wakes late loses no bandwidth. A larger burst would queue in the NIC, and delay
+/// small responses.
 const LINK_BURST_US: u64 = 4000;
 
 /// How a node schedules its work.
 #[derive(Debug, Clone, Copy)]
 pub struct QosSettings {
-    /// What the network carries in each direction, bytes per second; 0 if it is not the bottleneck.
+    /// The network's bandwidth in each direction, in bytes per second; 0 if it is no bottleneck.
     pub network_bytes_per_s: u64,
     /// The weight of rebalancing and repair: other nodes' reads, and this node's durable writes.
     pub repair_weight: u32,
-    /// The work of one turn while another tenant makes small requests, bytes.
+    /// The byte limit of one turn while another tenant is making small requests.
     pub short_turn_bytes: usize,
     /// The most scheduling credit that a tenant can accumulate while it is idle, in bytes.
     pub credit_bytes: u64,
-    /// A request is refused as busy if it would wait for more than this part of its deadline.
+    /// A request is refused as busy if it would wait longer than this percentage of its timeout.
     pub wait_percent_max: u8,
 }
 

@@ -16,8 +16,8 @@ const TURN_REQUESTS: usize = 64;
 const SHORT_TURN_REQUESTS: usize = 8;
 /// Other tenants' turns stay short for this long after a small request.
 const SHORT_TURNS_US: u64 = 1_000_000;
-/// How long a direction of the link stays closed once its tokens are used up. Reopening it for all
-/// connections at once lets the fair queue decide who gets the new tokens.
+/// How long sending or receiving pauses once the link's tokens are used up. All connections resume
+/// together, so that the fair queue decides which of them get the new tokens.
 const LINK_PAUSE_US: u64 = 1000;
 
 /// What a connection may do in one turn.
@@ -51,7 +51,8 @@ pub(crate) struct Scheduler {
     ready: FairQueue<Token>,
     /// The pending timers: the time in microseconds, and the connection that then gets a turn.
     timers: BTreeSet<(u64, Token)>,
-    /// The last two flows that made small requests, each with the end of its short-turn period.
+    /// The last two flows that made small requests, each with the time until which the turns of
+    /// other flows are kept short.
     latency_bound: [(u32, u64); 2],
     /// The times until which the link's rate limit pauses sending and receiving.
     link_closed_until_us: [u64; 2],

@@ -32,7 +32,6 @@ struct Limit {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reservation([Option<Position>; 2]);
 
-/// What the limits decide about a new request.
 pub(crate) enum Admission {
     Start,
     /// The request may start after about this many microseconds.
@@ -48,8 +47,8 @@ pub(crate) struct TenantQos {
     /// Whether any limit is set. It lets tenants without limits skip the lock.
     is_limited: AtomicBool,
     limits: Mutex<[Limit; 2]>,
-    /// A separate bucket that limits prefetches to the tenant's bandwidth. The gets that follow
-    /// them are charged to `limits`.
+    /// A separate bucket that limits prefetches to the tenant's bandwidth. A later get of the
+    /// prefetched blocks is still charged to `limits`.
     prefetches: Mutex<TokenBucket>,
     pub(crate) counters: TrafficCounters,
     pub(crate) cache_use: Mutex<CacheUse>,
@@ -116,7 +115,7 @@ impl TenantQos {
         }
     }
 
-    /// Takes the bandwidth for prefetches of up to `count` blocks, and returns for how many.
+    /// Takes bandwidth tokens to prefetch up to `count` blocks. Returns how many are admitted.
     pub(crate) fn admit_prefetch(&self, block_bytes: u64, count: usize, now_us: u64) -> usize {
         let mut bucket = self.prefetches.lock();
         let mut is_admitted = |_: &usize| {

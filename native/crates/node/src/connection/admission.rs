@@ -23,7 +23,7 @@ const UNAUTHENTICATED: Flow = Flow {
     weight: 1,
 };
 
-/// A request that waits for its tenant's limits. It holds no blocks.
+/// A request that waits for its tenant's rate limits. It pins no blocks meanwhile.
 struct DeferredRequest {
     header: Header,
     body: Vec<u8>,
@@ -68,7 +68,8 @@ impl Connection {
         }
     }
 
-    /// Returns when a deferred request needs a turn, in monotonic microseconds.
+    /// Returns when this connection must next be scheduled to check the requests that wait for
+    /// their tenant's rate limits, in monotonic microseconds. `None` if no request waits.
     pub(crate) fn deferred_until_us(&self) -> Option<u64> {
         self.deferred.check_at_us
     }

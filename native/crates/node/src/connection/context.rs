@@ -67,7 +67,6 @@ impl Context<'_> {
         Wakeup::new(self.inbox, self.token)
     }
 
-    /// Returns the epoch of the node's current cluster map.
     pub(crate) fn epoch(&self) -> u64 {
         self.shared.route().epoch()
     }

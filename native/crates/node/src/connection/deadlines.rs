@@ -5,11 +5,11 @@ use super::{Connection, Context, End, Phase, Turn};
 use crate::NodeConfig;
 use crate::connection::session::{Caller, Denied};
 
-/// How long a request may overrun its deadline before its connection is cut, milliseconds.
+/// How long a request may overrun its deadline before its connection is closed, in milliseconds.
 const GRACE_MS: u64 = 250;
 /// The grace period for RDMA transfers. It is long because the NIC detects a dead peer itself.
 const RDMA_GRACE_MS: u64 = 5_000;
-/// How often a connection checks for views of memory that its tenant no longer owns.
+/// How often a connection checks whether extents that its client has mapped were reassigned.
 const VIEWS_CHECK_MS: u64 = 1000;
 
 impl Connection {
@@ -21,7 +21,7 @@ impl Connection {
         }
     }
 
-    /// Returns the time of the next deadline, if nothing is in progress that a tick must watch.
+    /// Returns the time until which this connection needs no deadline checks, or `None` if busy.
     pub(crate) fn may_rest_until_ms(&self, config: &NodeConfig) -> Option<u64> {
         let has_work = self.is_queued || self.is_busy() || !self.exchange.outgoing.is_empty();
         if has_work || self.next_look_ms().is_some() {
@@ -75,8 +75,8 @@ impl Connection {
     }
 
     /// Replaces overdue, unsent responses with a deadline error, and disconnects a peer that does
-    /// not read. A peer whose socket is writable is spared, because the delay is then this node's,
-    /// caused by its disk or its machine.
+    /// not read. A peer whose socket is writable stays connected, because the delay is then caused
+    /// by this node's disk or machine.
     fn check_readers(&mut self, now_ms: u64, context: &Context<'_>) -> Result<(), End> {
         let overdue = |expires_ms: u64| now_ms >= expires_ms.saturating_add(GRACE_MS);
         // Blocks that were sent by reference stay pinned until the peer has acknowledged them.

@@ -19,14 +19,12 @@ use crate::shm::read_pins::ReadPins;
 use crate::shm::regions::Regions;
 use crate::shm::views::Views;
 
-/// One request as it arrived.
 pub(crate) struct Request<'a> {
     pub(crate) header: &'a Header,
     pub(crate) body: &'a [u8],
     pub(crate) info: RequestInfo,
 }
 
-/// The reason why a request failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// The request is refused; the connection goes on.
@@ -65,7 +63,7 @@ pub(crate) struct Exchange {
     pub(crate) rdma: Option<RdmaPair>,
     /// The number of `Connect` requests so far. Only the latest one may open a queue pair.
     pub(crate) connects: u64,
-    /// Alive while a thread searches for the RDMA port for a `Connect` request.
+    /// Can be upgraded only while a thread searches for the RDMA port of a `Connect` request.
     pub(crate) searching: Weak<Charge>,
     /// Puts whose blocks have been read by RDMA and wait to be checksummed, in order.
     pub(crate) fetched: VecDeque<FetchedPut>,
@@ -128,7 +126,7 @@ impl Exchange {
         self.outgoing.recycle(body);
     }
 
-    /// Tells the caller that it no longer needs a view.
+    /// Notifies the caller that a shared memory view is obsolete and can be unmapped.
     pub(crate) fn announce_retired(&mut self, view: u32, context: &Context<'_>) {
         let mut body = self.outgoing.buffer();
         ViewAnnounce { view, bytes: 0 }.encode(&mut body);
@@ -138,7 +136,7 @@ impl Exchange {
         self.outgoing.recycle(body);
     }
 
-    /// Tells the caller that its queue pair has ended.
+    /// Notifies the caller that its queue pair has been closed.
     pub(crate) fn announce_ended(&mut self, why: &str, context: &Context<'_>) {
         let mut body = self.outgoing.buffer();
         Refusal::encode(why, &mut body);

@@ -10,9 +10,10 @@ use holdfast_wire::{HEADER_BYTES, Header, WireError};
 
 /// The size of the receive buffer. It grows only for a larger frame.
 const BUFFER_BYTES: usize = 64 << 10;
-/// The limit on file descriptors that wait for their `Offer`: one read's, plus one partial frame's.
+/// The limit on received file descriptors whose `Offer` has not been handled. It allows for the
+/// descriptors of one read, plus those of a frame that has arrived only in part.
 const UNCLAIMED_MAX: usize = 2 * DESCRIPTORS_PER_MESSAGE_MAX;
-/// Largest body before the hello is accepted, bytes.
+/// The largest frame body that is accepted before the handshake completes, in bytes.
 const HELLO_BODY_BYTES_MAX: u32 = 1024;
 
 /// One whole frame in the buffer.
@@ -22,7 +23,6 @@ pub(crate) struct Frame {
     pub(crate) body: Range<usize>,
 }
 
-/// The outcome of one read from the socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReadResult {
     /// This many bytes were read, and the socket may hold more.
@@ -68,7 +68,6 @@ impl Incoming {
         Ok(Some(Frame { header, body }))
     }
 
-    /// Returns whether the buffer holds unparsed bytes.
     pub(crate) fn has_rest(&self) -> bool {
         self.start != self.end
     }
@@ -137,7 +136,8 @@ impl Incoming {
         self.end += read;
         Ok(match read {
             0 => ReadResult::End,
-            // A short read proves that a TCP socket is empty. On Unix, descriptors also cause one.
+            // A short read proves that a TCP socket is empty. A Unix socket may have more, because
+            // its reads also stop at attached descriptors.
             _ if read < wanted && stream.family() == Family::Tcp => ReadResult::Drained(read),
             _ => ReadResult::Bytes(read),
         })

@@ -33,7 +33,6 @@ const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// How long a closing connection waits for its last frame to reach the peer, in milliseconds.
 const CLOSING_MS: u64 = 1000;
 
-/// Why a connection ends.
 #[derive(Debug)]
 pub(crate) enum End {
     /// The peer has disconnected or the stream is broken, so no `Goodbye` is sent.
@@ -82,13 +81,12 @@ pub(crate) enum Turn {
     Over,
 }
 
-/// The lifecycle state of a connection.
 enum Phase {
     /// The node waits for the hello until this time, in monotonic milliseconds.
     Handshake(u64),
     /// Requests are served.
     Open(Box<Session>),
-    /// The last frame is being sent. Input is discarded until the peer closes or this time.
+    /// The last frame is being sent. Input is discarded until the peer closes or this time passes.
     Closing(u64),
 }
 

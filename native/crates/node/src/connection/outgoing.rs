@@ -61,7 +61,8 @@ pub(crate) struct Answer {
     descriptor: Option<Arc<OwnedFd>>,
     info: Option<RequestInfo>,
     is_bulk: bool,
-    /// Bytes that may still overtake it. A bulk response yields to its own size at most.
+    /// How many more bytes of small responses may be queued ahead of this one. For a bulk response
+    /// it starts at the response's own size, which bounds the delay.
     yields_bytes: u64,
 }
 
@@ -74,7 +75,6 @@ struct Referenced {
     expires_ms: u64,
 }
 
-/// What a call of [`Outgoing::write`] did.
 #[derive(Default)]
 pub(crate) struct Written {
     /// Bytes that the kernel took.
@@ -108,7 +108,6 @@ impl Answer {
 }
 
 impl Outgoing {
-    /// An empty buffer for an answer's frame.
     pub(crate) fn buffer(&mut self) -> Vec<u8> {
         self.spare.pop().unwrap_or_default()
     }
@@ -288,7 +287,7 @@ impl Outgoing {
                 first.frame.len(),
                 stream.write_with_descriptor(&first.frame, descriptor.as_fd()),
             ),
-            // The frame's buffer is reused at once, so it is always copied.
+            // Copy the frame even in a zero-copy send, because its buffer is reused at once.
             _ if is_referenced && self.frame_sent < first.frame.len() => {
                 let rest = &first.frame[self.frame_sent..];
                 (rest.len(), stream.write(rest))

@@ -7,7 +7,8 @@ use crate::connection::outgoing::RequestInfo;
 use crate::connection::session::Session;
 use crate::connection::{Connection, Context};
 
-/// A parked request stops waiting when 1/N of its time is left, so that its response is on time.
+/// A parked request stops waiting when only its timeout divided by this number is left, so that its
+/// response arrives on time.
 const ANSWER_PART: u64 = 8;
 /// The upper limit on the time that is reserved for sending the response, in milliseconds.
 const ANSWER_MS_MAX: u64 = 100;

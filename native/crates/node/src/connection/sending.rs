@@ -2,7 +2,7 @@
 
 use super::{Connection, Context, End, Phase};
 
-/// Payload offered to the kernel in one call, bytes (measured: docs/decisions/0011).
+/// The most payload bytes passed to the kernel in one call (measured in docs/decisions/0011).
 const WRITE_BYTES: usize = 1 << 20;
 
 impl Connection {

@@ -45,7 +45,7 @@ struct Binding {
     copies: u8,
     durable: bool,
     rights: Rights,
-    /// Derives block ids from write keys, if the ticket needs them.
+    /// The key that derives block ids from write keys, if the ticket requires write keys.
     key: Option<SpaceKey>,
     expires_at_s: u64,
 }
@@ -68,7 +68,7 @@ pub(crate) struct Session {
     pub(crate) reads: Arc<Budget>,
     /// The budget for the bodies of requests that wait for the tenant's rate limits.
     pub(crate) deferred: Arc<Budget>,
-    /// The tenant's weight and limits, or the weight of repair.
+    /// The tenant's weight and rate limits. For a peer node, this has the weight of repair traffic.
     pub(crate) qos: Arc<TenantQos>,
     pub(crate) backlog: Backlog,
     expires_at_s: u64,
@@ -285,7 +285,8 @@ impl Session {
         }
     }
 
-    /// The ids of the blocks that a promise or a confirmation names, by id or by write key.
+    /// Returns the block ids for the `names` in a probe or confirm request. If the space's ticket
+    /// requires write keys, the names are write keys and are converted.
     pub(crate) fn written_ids<'a>(&self, space: u32, names: &'a [BlockId]) -> Cow<'a, [BlockId]> {
         match self.space_key(space) {
             Some(key) => names.iter().map(|name| key.written_id(name)).collect(),
@@ -317,7 +318,8 @@ impl Session {
     /// Returns what this connection has queued.
     pub(crate) fn levels(&self) -> Levels {
         Levels {
-            // With shared memory the pins only cover the client's copy, and delay nothing.
+            // With shared memory, blocks are pinned only while the client copies them. They are not
+            // queued for sending, so they delay no other response.
             responses: match self.maps_extents {
                 true => 0,
                 false => self.pins.used_bytes(),
@@ -327,7 +329,6 @@ impl Session {
         }
     }
 
-    /// Whether a space's blocks are stored durably.
     pub(crate) fn is_durable(&self, space: u32) -> bool {
         self.spaces.get(&space).is_some_and(|it| it.durable)
     }

@@ -10,7 +10,7 @@ use holdfast_tiers::{DeleteDone, DurableDone, NotDurable, RecordChange, Reserved
 use crate::server::shared::Shared;
 use crate::server::wakeup::Wakeup;
 
-/// Tells a parked request whether its log entries without payload are on stable storage.
+/// The sync status of a parked request's record changes, such as deletes.
 pub(crate) struct SyncWatch(Arc<(OnceLock<bool>, Wakeup)>);
 
 impl SyncWatch {

@@ -78,8 +78,9 @@ impl Census {
         })
     }
 
-    /// Reads one page of every node with a node ticket, and returns the blocks that all those pages
-    /// cover, in the order of their keys. Returns `None` at the end. Blocks the calling thread.
+    /// Reads one page of records from every node, authenticating with `ticket`. Returns the blocks
+    /// in the key range that all pages share, in key order, or `None` at the end. Blocks the
+    /// calling thread.
     pub fn step(&mut self, ticket: &[u8; TICKET_BYTES]) -> Option<Vec<CountedBlock>> {
         if self.pass.is_over() {
             return None;

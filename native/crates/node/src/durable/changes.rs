@@ -14,7 +14,6 @@ use crate::connection::sync_watch::SyncWatch;
 use crate::requests::answer_statuses;
 use crate::server::shared::Shared;
 
-/// The kind of record change that a request makes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
     Delete,
@@ -41,7 +40,8 @@ pub(crate) fn change_records(
     for (place, (id, from)) in iter::zip(keys.ids, records).enumerate() {
         let to = match tag {
             Some(tag) if may_delete => promised(shared, (keys.space, id), tag, change, from),
-            // Keep the old stamp: a higher one could outrank another block on other nodes.
+            // A writer without the delete right keeps the old stamp. A higher one could supersede,
+            // and thus delete, a different block on other nodes.
             Some(tag) => promised(shared, (keys.space, id), tag, change, from).map(|_| from),
             None => Some(deleted_without_promise(from)),
         };

@@ -1,8 +1,8 @@
-//! What a node does so that an old image of its flash cannot bring deleted blocks back.
+//! Keeps an old image of a node's flash, such as a restored copy, from reviving deleted blocks.
 //!
-//! The flash carries a counter, its *mark*, which the daemon raises and reports to the cluster. A
-//! flash whose mark is below the reported one is an old image. The other nodes may have forgotten
-//! the tombstones of its blocks, so each block needs their confirmation.
+//! The flash stores a counter, its *mark*, which the daemon raises and reports to the cluster. A
+//! flash whose mark is below the reported one is an old image. It may have deleted blocks whose
+//! tombstones no longer exist anywhere, so the other nodes must confirm each of its blocks.
 
 use std::time::Duration;
 
@@ -26,7 +26,8 @@ pub struct Purged {
 }
 
 impl Node {
-    /// The mark of the flash, 0 if it has none; `None` without readable flash.
+    /// Returns the counter on flash that reveals an old disk image. It is 0 if it was never set,
+    /// and `None` if there is no readable flash.
     #[must_use]
     pub fn flash_mark(&self) -> Option<u64> {
         let key = RecordKey::MARK;
@@ -34,7 +35,8 @@ impl Node {
         Some(records[0].stamp.counter)
     }
 
-    /// Raises the mark, and returns whether it is on stable storage. Blocks the calling thread.
+    /// Raises [`Node::flash_mark`] to `counter`. Returns whether it was raised and synced. Blocks
+    /// the calling thread.
     pub fn raise_flash_mark(&self, counter: u64, deadline_ms: u32) -> bool {
         let record = |counter| Record::tombstone(Stamp { epoch: 0, counter });
         let Some(before) = self.flash_mark().filter(|before| *before < counter) else {

@@ -1,8 +1,9 @@
 //! Paxos promises: the highest stamp of each key for which a write is expected.
 //!
-//! A promise lives from a writer's probe until its write is acknowledged; from then on the record
-//! has the stamp. One that is never redeemed is folded into the floor of its space, so that the
-//! table stays small and no promise is ever broken.
+//! A promise lasts from a writer's probe until its write is acknowledged. After that, the record
+//! has the stamp. Each space also has a *floor*: no stamp at or below it is promised. If a write
+//! never arrives, its promise is removed and the floor is raised to its stamp. The table thus stays
+//! small, and no promise is broken.
 
 use std::collections::HashMap;
 
@@ -44,12 +45,11 @@ struct Table {
     missed: HashMap<u64, u64>,
 }
 
-/// The promises of one node.
 #[derive(Default)]
 pub(crate) struct Promises(Mutex<Table>);
 
 impl Table {
-    /// Drops the promises of the space that has most, if the table is full. Its writers retry.
+    /// If the table is full, drops all promises of the space with the most. Their writers retry.
     fn make_room(&mut self, wanted: usize) {
         let open = |space: &SpacePromises| space.open.len();
         if self.spaces.values().map(open).sum::<usize>() + wanted > PROMISES_MAX
@@ -114,8 +114,8 @@ impl Promises {
         (promise.stamp.tag() == tag).then_some(*promise)
     }
 
-    /// Ends the promise of a write that is on stable storage. Returns its stamp; `None` if a higher
-    /// one was promised meanwhile, and the write must not be acknowledged.
+    /// Removes the promise of a synced write, and returns its stamp. Returns `None` if a higher
+    /// stamp was promised meanwhile. The caller must then not acknowledge the write.
     pub(crate) fn redeem(&self, space: u32, id: &BlockId, tag: u32) -> Option<Stamp> {
         let mut table = self.0.lock();
         let open = &mut table.spaces.get_mut(&space)?.open;

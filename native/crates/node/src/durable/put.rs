@@ -65,7 +65,7 @@ pub(crate) fn reserve(
         None if record.content.is_some() => return Reservation::Present,
         None => (record.stamp, 0),
         Some(Some(promise)) if !may_delete && promise.told.content.is_some() => {
-            // An honest writer asks for this only if the block is dead; repair then removes it.
+            // A correct writer overwrites only a block that is obsolete. Have repair check it.
             shared.promises.suspect(spec.space, &[write.id]);
             return Reservation::Refused(RefusedReason::NotPermitted);
         }
@@ -91,7 +91,8 @@ pub(crate) fn reserve(
 /// Reserves memory for a block with this digest, and drops the old block of `record`, if any.
 ///
 /// An old block with another digest leaves a tombstone with its stamp, so that older blocks stay
-/// deleted. A surplus chunk of the same block leaves none, which could hide its other chunks.
+/// deleted. A surplus chunk of the same block leaves no tombstone, because that could make the
+/// block's other chunks count as deleted.
 pub(crate) fn reserve_over(
     shared: &Shared,
     spec: &SpaceSpec,
@@ -125,7 +126,8 @@ pub(crate) fn reserve_over(
 
 impl Shared {
     /// Returns whether a synced write may be acknowledged. Its promise must still be valid, and the
-    /// map unchanged: under a newer map, a peer may have listed this node before the write.
+    /// map must be unchanged. Under a newer map, a new owner may have listed this node's records
+    /// before the write, and would miss it.
     pub(crate) fn may_acknowledge(
         &self,
         (space, id): (u32, &BlockId),
@@ -250,8 +252,8 @@ impl Parked for SyncedPut {
         _: &Session,
         context: &mut Context<'_>,
     ) {
-        // Hold the route, so that a peer that lists the group under the next map sees every block
-        // acknowledged here. A block whose group has moved away in the meantime is declined.
+        // Block route changes while deciding. A peer that lists the group under the next map then
+        // sees every block acknowledged here. A block whose group has already moved is declined.
         let route = context.shared.hold_route();
         let told = self.syncing.state.lock().told.clone();
         let (space, tag) = (self.put.space, self.put.tag);

@@ -23,8 +23,8 @@ pub struct Repaired {
     pub rebuilt: Rebuilt,
     /// Whether the step only migrated blocks from previous owners, and repaired no loss.
     pub is_move: bool,
-    /// Groups of the last survey in which this node now has every acknowledged write. Each is
-    /// named once.
+    /// The groups of the last survey for which this node now has every acknowledged write. Each
+    /// group is reported only once.
     pub complete: Vec<u32>,
 }
 
@@ -52,7 +52,7 @@ struct State {
     pass: Option<Pass>,
     plan: Plan,
     group_count: u32,
-    /// Keys of each group that the last survey found out of date and that still are.
+    /// For each group, the number of keys that the last survey found outdated and that still are.
     unsettled: HashMap<u32, u64>,
     /// Groups that the last survey covered, until they are reported as complete.
     covered: Vec<u32>,

@@ -28,7 +28,8 @@ const TOMBSTONE_AGE_S_MIN: u32 = 30;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PeerState {
     Unasked,
-    /// The node has returned every page so far. Holds its lowest trust, and whether it is done.
+    /// The node has returned every page so far. The fields are the weakest `NodeTrust` that it has
+    /// reported, and whether it has listed all its records.
     Heard(NodeTrust, bool),
     Unheard,
 }
@@ -39,11 +40,11 @@ pub(super) struct Findings {
     /// The record changes to apply: the key, the current record and the new record.
     pub(super) changes: Vec<(RecordKey, Record, Record)>,
     pub(super) lost: Vec<Lost>,
-    /// Keys that only nodes which did not answer can settle.
+    /// Keys that cannot be decided without the nodes that did not answer.
     pub(super) undecided: Vec<RecordKey>,
     /// This node's chunks of blocks that no node can complete.
     pub(super) orphans: Vec<(RecordKey, Record)>,
-    /// Tombstones that hide nothing on any node.
+    /// Tombstones that are no longer needed, because no node has the block.
     pub(super) useless: Vec<(RecordKey, Stamp)>,
 }
 
@@ -52,7 +53,7 @@ pub(super) struct Pass {
     /// Where the next step begins; `None` at the end.
     next: Option<RecordKey>,
     peers: Vec<PeerState>,
-    /// No node is asked after this time, monotonic milliseconds.
+    /// The time after which no node is asked, in monotonic milliseconds.
     until_ms: u64,
 }
 
@@ -88,7 +89,7 @@ impl Pass {
             .count() as u64
     }
 
-    /// Reads one page of every node, and judges the keys that all those pages cover.
+    /// Reads one page from every node, and decides the keys in the range that all pages share.
     pub(super) fn step(&mut self, shared: &Shared, request: &SurveyRequest) -> Findings {
         let mut findings = Findings::default();
         let Some(own) = request.own_index(shared) else {
@@ -211,7 +212,8 @@ impl Pass {
         let is_own = |holder: &Holder| holder.node == own_node && holder.place.is_some();
         let poll = Poll { rules, holders };
         let Some(own) = holders.iter().position(is_own) else {
-            // A node beyond the space's first owners keeps the group, but receives no deletes.
+            // If the space uses fewer owners than the group has, this node can own the group but
+            // receive none of the space's deletes. Apply them here.
             let is_holder = holders.iter().any(|holder| holder.node == own_node);
             if !is_holder && let Some(tombstone) = poll.delete_that_supersedes(record) {
                 findings.changes.push((key, record, tombstone));

@@ -36,7 +36,7 @@ impl Shared {
         }
     }
 
-    /// Whether writes with this stamp are taken while the node serves by the map of `epoch`.
+    /// Whether a write with this stamp is accepted while the node's map has this `epoch`.
     pub(crate) fn takes_stamp(&self, stamp: Stamp, epoch: u64) -> bool {
         u64::from(stamp.epoch) == epoch && epoch >= self.trust.0.lock().first_epoch
     }
@@ -54,8 +54,9 @@ impl Node {
     /// Refuses durable writes under maps older than the one that this process joined with. This
     /// upholds the promises of an earlier process, which were only kept in memory.
     ///
-    /// Below feature level 7, a join may not change the epoch. The old promises then hold only
-    /// because stamps follow the clock.
+    /// Below feature level 7, the epoch can stay the same when a node joins. The old promises then
+    /// hold only because stamps are based on the clock, and stamps up to the current time are
+    /// refused.
     pub fn set_first_epoch(&self, epoch: u64) {
         self.shared.promises.raise_floor(Stamp::now(epoch));
         self.shared.trust.0.lock().first_epoch = epoch;

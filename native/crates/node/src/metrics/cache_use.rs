@@ -14,18 +14,18 @@ use crate::connection::Context;
 use crate::connection::session::Session;
 use crate::server::shared::Shared;
 
-/// The samples (about 150 bytes each) that all tenants share. Each gets `SAMPLES_MIN` at least.
+/// The limit on samples (about 150 bytes each) of all tenants. Each gets at least `SAMPLES_MIN`.
 const NODE_SAMPLES_MAX: usize = 16 * SAMPLES_MAX;
 const SAMPLES_MIN: usize = 256;
 /// A block takes whole pages on flash.
 const PAGE_BYTES: u64 = 4096;
 /// Reuse distances are tracked up to this multiple of the capacity available to a tenant.
 const HORIZON_FACTOR: f64 = 8.0;
-/// One pass over the samples looks for evicted blocks among 1/N of them.
+/// The samples are split into this many parts. Each pass checks one part for evicted blocks.
 const PROBE_PARTS: u64 = 4;
 /// The least time between two passes, in milliseconds.
 const PASS_MS: u64 = 200;
-/// The minimum age at which a missing sample counts as evicted, not as an uncommitted put.
+/// A missing block counts as evicted only at this age. Earlier, its put may still be in progress.
 const PROBE_AGE_MS_MIN: u64 = 500;
 
 /// What was read and stored in one cache space since the node started.
@@ -37,13 +37,12 @@ pub struct SpaceTraffic {
     pub read_blocks: u64,
     /// The number of blocks that were put, counting only those whose first owner is this node.
     pub stored_blocks: u64,
-    /// The payload that gets found.
+    /// The total size of the blocks that get requests found, in bytes.
     pub served_bytes: u64,
-    /// The payload that was read from flash, for gets and ahead of them.
+    /// The bytes that were read from flash for gets and prefetches.
     pub flash_bytes: u64,
 }
 
-/// How a request used blocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BlockUse {
     Read,
@@ -62,8 +61,8 @@ pub(crate) struct CacheUse {
 }
 
 impl Session {
-    /// Counts a use of blocks. Only a block's first owner samples it, because gets go there, while
-    /// puts go to all owners.
+    /// Counts a use of blocks. Only a block's first owner samples it: gets go only to that owner,
+    /// so the others would see the block's puts but none of its reads.
     pub(crate) fn note_use<'a>(
         &self,
         space: u32,

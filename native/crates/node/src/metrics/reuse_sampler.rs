@@ -1,10 +1,10 @@
 //! Estimates one tenant's reuse distances in constant memory, by the SHARDS method (Waldspurger and
 //! others, FAST 2015).
 //!
-//! A block is sampled if the hash of its id is below a threshold. The reuse distance of a reference
-//! is the bytes of the distinct blocks that were used since that block's last use, and an LRU cache
-//! has a hit exactly if it is at least that large. Distances among sampled blocks, divided by the
-//! sampling rate, estimate those among all.
+//! A *reference* is a read or a store of a block. Its reuse distance is the total size of the
+//! distinct blocks used since that block's last use. It is a hit in any LRU cache of at least that
+//! size, and in no smaller one. A block is sampled if the hash of its id is below a threshold. A
+//! distance among sampled blocks, divided by the sampling rate, estimates the true distance.
 
 use std::collections::BTreeMap;
 
@@ -31,11 +31,12 @@ pub struct TenantReuse {
     pub sampled: f64,
     /// The references that were sampled.
     pub samples: u64,
-    /// References by the upper bound of their reuse distance, in bytes of the whole cluster.
+    /// A histogram of reuse distances. Each key is a bucket's upper bound in bytes, scaled to the
+    /// whole cluster.
     pub reuses: BTreeMap<u64, f64>,
     /// The largest distance that is tracked.
     pub horizon_bytes: u64,
-    /// Blocks that have left the node, by the upper bound of the seconds since their last use.
+    /// A histogram of how long evicted blocks had been unused, by upper bound in seconds.
     pub eviction_ages: BTreeMap<u64, f64>,
 }
 
@@ -86,8 +87,8 @@ impl Default for ReuseSampler {
 }
 
 impl ReuseSampler {
-    /// Counts a block that was read or stored. `scale` is the cluster's groups divided by those that
-    /// this node samples.
+    /// Counts a block that was read or stored. `scale` is the number of groups in the cluster
+    /// divided by the number that this node samples.
     pub(super) fn reference(&mut self, key: Key, bytes: u64, scale: f64, now_ms: u64) {
         self.estimates.references += 1;
         if hash_of(&key) >= self.threshold {
@@ -132,7 +133,8 @@ impl ReuseSampler {
         }
     }
 
-    /// Returns the stored samples in one of `parts` parts that were last used before `before_ms`.
+    /// Splits the samples into `parts` by hash. Returns those of `part` that are marked as stored
+    /// and were last used before `before_ms`.
     pub(super) fn stored(&self, (part, parts): (u64, u64), before_ms: u64) -> Vec<Key> {
         let is_due = |(key, sample): &(&Key, &Sample)| {
             sample.is_stored && sample.used_ms < before_ms && hash_of(key) % parts == part
@@ -223,7 +225,7 @@ impl ReuseSampler {
     }
 }
 
-/// Ids are hashes already, and their first eight bytes choose the placement group.
+/// Uses an id's last four bytes as its hash. The first eight would be biased by placement.
 fn hash_of(key: &Key) -> u64 {
     u64::from(u32::from_le_bytes([
         key.1[12], key.1[13], key.1[14], key.1[15],

@@ -59,7 +59,7 @@ pub struct NodeStats {
     pub connections: u32,
     /// The epoch of the node's current cluster map.
     pub epoch: u64,
-    /// Payload granted and not yet delivered, bytes.
+    /// The bytes of put payload that are granted but not yet received.
     pub granted_bytes: u64,
     /// The bytes pinned by queued responses and by requests that wait for flash.
     pub pinned_bytes: u64,
@@ -68,7 +68,6 @@ pub struct NodeStats {
 }
 
 impl NodeStats {
-    /// Adds what one reactor counted.
     pub(crate) fn add(&mut self, counters: &Counters) {
         for (name, value) in counters.named() {
             *self.counters.entry(name).or_default() += value;

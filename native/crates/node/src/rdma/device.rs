@@ -28,7 +28,7 @@ struct ArenaRegions {
     domain: Arc<Domain>,
     first_byte: usize,
     extent_bytes: usize,
-    /// The registration of each extent. It is `None` from a remapping until the next use.
+    /// The registration of each extent. After an extent is remapped, it is `None` until next used.
     extents: Vec<RwLock<Option<MemoryRegion>>>,
 }
 
@@ -38,7 +38,6 @@ pub(crate) struct RdmaPath {
     pub(super) port: Port,
 }
 
-/// The devices of a node.
 pub(crate) struct RdmaDevices {
     pub(crate) settings: RdmaSettings,
     pub(crate) searches: Arc<Budget>,

@@ -16,19 +16,20 @@ use crate::connection::session::Caller;
 
 /// Messages that one caller may have unanswered.
 pub(crate) const MESSAGES: u32 = 16;
-/// The receive slots per caller. There are two per message, because a caller may send its next
-/// message before this node sees the previous response complete and reposts its slot.
+/// The receive slots per caller. A slot is reposted only when its response completes here, and the
+/// caller's next message can arrive before that. Each message therefore needs two slots.
 pub(super) const SLOTS: u32 = 2 * MESSAGES;
 /// Bytes of the largest message.
 pub(crate) const MESSAGE_BYTES: u32 = 16 << 10;
 /// The limit on outstanding work requests of one queue pair.
 pub(super) const WORK_MAX: u32 = 128;
-/// The scatter/gather limit per work request. The list is then no larger than an inline send.
+/// The most scatter/gather entries per work request. They take no more room than an inline send.
 const PIECES_MAX: u32 = 16;
 /// The longest wait for the completions of a failed queue pair's outstanding work requests. After
 /// that the queue pair is destroyed, which cancels them.
 const LEFTOVER_MS_MAX: u64 = 5_000;
-/// The shortest wait, so that the device can return the slot of a half-received message.
+/// The shortest wait before a failed queue pair is destroyed. It gives the device time to return
+/// the slot of a half-received message.
 const LEFTOVER_MS_MIN: u64 = 10;
 
 /// One reactor's queues on one RDMA device.
@@ -128,7 +129,6 @@ impl DeviceContext {
         self.leftovers.insert(number, leftover);
     }
 
-    /// Returns whether any queue pair is still closing.
     pub(super) fn is_ending(&self) -> bool {
         !self.leftovers.is_empty()
     }
@@ -158,7 +158,7 @@ impl DeviceContext {
             receives.note_completed(completion.id);
         }
         match completion.done {
-            // A failed queue pair with its own receive queue would flush the slot again at once.
+            // Do not repost: the failed queue pair owns this queue, and would flush the slot again.
             Done::NotReceived(_) if !self.shares.are_shared() => {}
             Done::NotReceived(_) => {
                 let _ = self.give_back(completion.id);

@@ -87,7 +87,7 @@ impl DeviceContexts {
         {
             Ok(known) => known,
             Err(error) => {
-                // The queue pair counts against the context's limit until it is handed back.
+                // Close the queue pair, or it would keep counting against the context's limit.
                 device_context.take_back(RdmaPair::new(pair, serial, 0), now_ms);
                 return Err(refused(error));
             }

@@ -57,7 +57,8 @@ pub(super) struct Fetched {
 
 impl Job {
     pub(super) fn new(mut steps: Vec<Step>, then: Then) -> Self {
-        // In a paged layout, one layer of neighbouring blocks is contiguous. Sorting finds that.
+        // In a paged KV cache, the same layer of neighbouring blocks is contiguous. Sorting makes
+        // those transfers adjacent, so that they can be merged.
         steps.sort_by_key(|step| (step.run.key, step.run.address));
         Self {
             steps,
@@ -98,7 +99,6 @@ impl Job {
         left[..count].iter().map(|it| u64::from(it.run.bytes)).sum()
     }
 
-    /// Returns the request that this job serves.
     pub(super) fn info(&self) -> &RequestInfo {
         match &self.then {
             Then::Answer(answer) => &answer.info,

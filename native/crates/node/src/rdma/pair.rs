@@ -32,7 +32,7 @@ pub(crate) struct RdmaPair {
     /// Slots of all messages that have no answer yet.
     held: Vec<u64>,
     waiting: VecDeque<Job>,
-    /// The jobs that are fully posted, each with the value of `ended` that completes it.
+    /// The fully posted jobs, each with the value that `ended` has once the job is complete.
     posted: VecDeque<(u64, Job)>,
     /// The numbers of work requests that have been posted, and that have completed.
     begun: u64,
@@ -86,7 +86,7 @@ impl RdmaPair {
             Done::Received(bytes) => {
                 self.arrived.push_back((completion.id, bytes));
                 self.held.push(completion.id);
-                // The caller is using slots that its tenant's other messages need.
+                // The caller is over its limit, and is using up the slots of its whole tenant.
                 if self.held.len() > SLOTS as usize {
                     self.fail(format!("more than {MESSAGES} messages are unanswered"));
                 }
@@ -109,7 +109,6 @@ impl RdmaPair {
         self.failure.get_or_insert(why);
     }
 
-    /// Returns why the queue pair has failed, if it has.
     pub(crate) fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
     }
@@ -132,7 +131,8 @@ impl RdmaPair {
         !self.arrived.is_empty() || self.failure.is_some()
     }
 
-    /// Returns what the link allows the next job to move, if there is one that could be posted.
+    /// Returns how many bytes the link's rate limit allows the next job to transfer, or `None` if
+    /// no job can be posted.
     pub(crate) fn next_link_bytes(&self, quantum: &Quantum) -> Option<usize> {
         let job = self.waiting.front().filter(|_| self.available() > 0)?;
         Some(match job.then {
@@ -291,7 +291,8 @@ impl RdmaPair {
         Ok(())
     }
 
-    /// Fails the queue pair. The NIC may access memory until the result has ended or is dropped.
+    /// Fails the queue pair. The NIC can still access memory until the returned `Leftover` reports
+    /// `has_ended` or is dropped.
     pub(super) fn end(mut self, within_ms: Range<u64>) -> Leftover {
         self.pair.fail();
         Leftover {
@@ -307,12 +308,11 @@ pub(crate) struct PlacedRun(Step);
 /// A closing queue pair, which keeps the memory that the NIC may still be using.
 pub(super) struct Leftover {
     pair: RdmaPair,
-    /// When it is closed at the earliest and the latest, monotonic milliseconds.
+    /// The earliest and the latest time for destroying it, in monotonic milliseconds.
     within_ms: Range<u64>,
 }
 
 impl Leftover {
-    /// Records the completion of a work request.
     pub(super) fn note_end(&mut self, id: u64) {
         self.pair.ended = self.pair.ended.max(id + 1);
     }

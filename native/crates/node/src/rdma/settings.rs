@@ -5,7 +5,7 @@ use holdfast_verbs::{PortChoice, Priority};
 /// The settings of a node's RDMA transport.
 #[derive(Debug, Clone)]
 pub struct RdmaSettings {
-    /// The ports that are used; empty for whichever a caller's route leads to.
+    /// The ports to use. If it is empty, each caller gets the port that its route leads to.
     pub ports: PortChoice,
     /// The network priority of this node's packets and of its callers' packets.
     pub priority: Priority,

@@ -8,13 +8,13 @@ use holdfast_verbs::{Domain, QueuePair, ReceiveQueue, VerbsError};
 use super::device_context::{MESSAGE_BYTES, SLOTS};
 use crate::connection::session::Caller;
 
-/// The extra shared receive queues that a tenant may have. A spare replaces a queue that has lost
-/// too many slots; the old queue remains until its last queue pair closes.
+/// The extra shared receive queues that a tenant may have. A queue can lose slots when a queue pair
+/// closes. A spare replaces one that has lost too many, which remains until it is unused.
 const SPARE_QUEUES: u32 = 1;
 
-/// The receive queues of one device context. Tenants never share one, because the NIC accepts
-/// messages before they can be counted, so a flooding caller could exhaust it. On a device without
-/// shared receive queues, each queue pair has its own queue.
+/// The receive queues of one device context. Tenants never share a queue: the NIC fills slots
+/// before the node can count them, so one tenant could exhaust the slots of another. On a device
+/// without shared receive queues, each queue pair has its own queue.
 pub(super) struct Shares {
     domain: Arc<Domain>,
     /// The maximum number of queue pairs per tenant.
@@ -32,7 +32,7 @@ struct Share {
 }
 
 impl Share {
-    /// The slots that it needs once it has one more queue pair.
+    /// Returns the number of slots that this queue needs to serve one more queue pair.
     fn slots_wanted(&self) -> usize {
         (self.pairs.len() + 1) * SLOTS as usize
     }
@@ -57,7 +57,6 @@ impl Shares {
         self.domain.limits().shared_receives_max.is_some()
     }
 
-    /// The most queue pairs that one tenant may have.
     pub(super) fn pairs_max(&self) -> usize {
         self.pairs_max as usize
     }
@@ -66,7 +65,8 @@ impl Shares {
         self.shares_of(caller).map(|(_, it)| it.pairs.len()).sum()
     }
 
-    /// Whether lost slots leave the caller no receive queue for another queue pair.
+    /// Whether the caller's queues have lost too many slots to serve another queue pair, and the
+    /// caller may not have a further queue.
     pub(super) fn is_out_of_slots(&self, caller: Caller) -> bool {
         self.are_shared()
             && self.number_with_room(caller).is_none()
@@ -74,7 +74,7 @@ impl Shares {
                 >= self.pairs_max.div_ceil(self.pairs_per_queue()) + SPARE_QUEUES
     }
 
-    /// The queue pairs that one receive queue serves. Common devices have slots for about 1,000.
+    /// Returns how many queue pairs one receive queue serves: about 1,000 on common devices.
     fn pairs_per_queue(&self) -> u32 {
         let slots_max = self.domain.limits().shared_receives_max.unwrap_or(SLOTS);
         (slots_max / SLOTS).clamp(1, self.pairs_max)
@@ -123,7 +123,8 @@ impl Shares {
         self.shares.iter().filter(move |it| it.1.caller == caller)
     }
 
-    /// Picks the caller's queue with room that has lost the fewest slots, so that others drain.
+    /// Picks, among the caller's queues with room, the one that has lost the fewest slots. The
+    /// others thus get no new queue pairs, and are eventually freed.
     fn number_with_room(&self, caller: Caller) -> Option<u32> {
         let with_room = self.shares_of(caller).filter(|(_, it)| it.has_room());
         let best = with_room.max_by_key(|(number, it)| (it.receives.usable_slots_max(), **number));

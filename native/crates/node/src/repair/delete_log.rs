@@ -17,7 +17,7 @@ use crate::repair::peer_connection::{Peer, PeerConnection, PeerError};
 use crate::server::shared::Shared;
 use crate::{Node, NodeError};
 
-/// The number of entries that are copied under one hold of the lock.
+/// The number of entries that are copied each time the lock is taken.
 const PART: usize = 4096;
 
 /// A ring of deletes in arrival order, numbered from 0. When it is full (about 24 MiB), the oldest
@@ -195,7 +195,8 @@ impl DeleteLog {
         node: u64,
     ) -> Result<u64, PeerError> {
         let known = self.cursors.lock().get(&node).copied();
-        // A node that started empty cannot have missed a delete before its first read of a log.
+        // On the first read of a log, a gap matters only if this node started with blocks. A node
+        // that started empty has nothing that an earlier delete could apply to.
         let may_have_missed = known.is_some() || shared.engine.began_with_blocks();
         let mut reading = known.unwrap_or(LogCursor {
             next: Place { log: 0, entry: 0 },

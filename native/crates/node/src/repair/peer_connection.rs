@@ -33,7 +33,6 @@ pub struct Peer {
     pub ticket: [u8; TICKET_BYTES],
 }
 
-/// The reason why a request to a peer failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
     #[error("the deadline has passed")]
@@ -61,7 +60,6 @@ pub(crate) trait Origin: Sync {
     fn secure(&self, stream: Stream, address: &str) -> io::Result<Stream>;
     /// The ids of the cluster and of the caller.
     fn ids(&self) -> ([u8; 16], [u8; 16]);
-    /// The epoch of the caller's cluster map.
     fn map_epoch(&self) -> u64;
 }
 
@@ -109,7 +107,7 @@ impl<'a> PeerConnection<'a> {
         let addresses: Vec<_> = addresses.map_err(|_| PeerError::Address)?.collect();
         let mut result = Err(PeerError::Address);
         for (tried, address) in addresses.iter().enumerate() {
-            // An address that drops packets must leave time for the others.
+            // Split the time, so that an address that drops packets leaves some for the others.
             let now_us = origin.clock().monotonic_us();
             let share_us = deadline_us.saturating_sub(now_us) / (addresses.len() - tried) as u64;
             result = Self::connect(origin, *address, now_us + share_us);
@@ -172,7 +170,7 @@ impl<'a> PeerConnection<'a> {
         Ok(())
     }
 
-    /// One page of what the peer holds.
+    /// Fetches one page of the peer's cache blocks.
     pub(crate) fn list(&mut self, request: &ListRequest) -> Result<ListAnswer, PeerError> {
         let mut body = Vec::new();
         request.encode(&mut body);
@@ -180,7 +178,6 @@ impl<'a> PeerConnection<'a> {
         Ok(ListAnswer::decode(&page)?)
     }
 
-    /// One page of the peer's durable records.
     pub(crate) fn list_records(
         &mut self,
         request: &RecordsRequest,
@@ -194,7 +191,7 @@ impl<'a> PeerConnection<'a> {
         Ok(RecordsAnswer::decode(&page)?)
     }
 
-    /// Asks for a page, and again as long as the peer's map is older than this node's.
+    /// Requests a page, and retries as long as the peer's map is older than this node's.
     fn page(&mut self, (kind, answer): (Kind, Kind), body: &[u8]) -> Result<Vec<u8>, PeerError> {
         loop {
             self.send(kind, body)?;
@@ -349,7 +346,8 @@ impl<'a> PeerConnection<'a> {
                 Ok(0) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
                 Ok(read) => return Ok(read),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    // A read also sends what TLS still holds.
+                    // Also wait for writability if TLS has unsent output, which the next read
+                    // sends.
                     self.wait(match self.stream.has_unsent() {
                         true => Interest::Both,
                         false => Interest::Readable,

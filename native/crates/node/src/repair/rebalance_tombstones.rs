@@ -1,8 +1,9 @@
 //! Short-lived tombstones that keep a backfill from restoring deleted cache blocks.
 //!
-//! A delete goes to a block's owner and its previous owner, and may reach the owner first. The
-//! owner therefore remembers each deleted id until the delete's deadline, by which the client has
-//! heard from every node or has timed out. Pages that were listed before then are checked too.
+//! A delete goes to a block's owner and its previous owner. If it reaches the owner first, a
+//! backfill could copy the block back. The owner therefore remembers each deleted id until the
+//! delete's deadline, when the client has all responses or has timed out. It keeps the id longer
+//! while a page of blocks that was listed before that deadline is still being copied.
 
 use std::collections::HashMap;
 

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use crate::Node;
 
-/// Blocks that are listed at a time.
 const LIST_BLOCKS: usize = 64;
 /// The cursor bit for the flash phase of a scrub, which follows the memory phase.
 const ON_FLASH: u64 = 1 << 63;

@@ -44,8 +44,8 @@ pub(crate) fn delete(
     shared
         .engine
         .delete(keys.space, keys.ids, now_ms, &mut found, told);
-    // Read the route after the delete: if this node still owns a group now, the group's next owner
-    // cannot have listed the deleted blocks.
+    // Read the route after the delete. If this node still owns a group now, the group's next owner
+    // has not listed it yet, and so cannot have copied the deleted blocks.
     let route = shared.route();
     let copies = session.copies(keys.space);
     let knows_route = request.header.epoch >= route.epoch();
@@ -73,7 +73,8 @@ pub(crate) fn delete(
 
 /// A parked delete of cache blocks, which responds once the delete is synced.
 struct ForgottenBlocks {
-    /// A failed sync is ignored: a failed store drops all its cache blocks at its next start.
+    /// The sync status. A failure is ignored, because the store then drops all its cache blocks at
+    /// its next start.
     forgotten: SyncWatch,
     statuses: Vec<KeyStatus>,
     /// The epoch of the map that decided the statuses.

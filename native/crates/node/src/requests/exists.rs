@@ -11,8 +11,8 @@ use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::session::Session;
 use crate::metrics::cache_use::BlockUse;
 
-/// Answers a bitmap of what is stored. Blocks of groups that have moved away are still found.
-/// The argument says whether the blocks count as used, and whether their reads from flash start.
+/// Responds with a bitmap of the stored keys, including those of groups that have moved away. The
+/// request's argument selects whether to mark the blocks as used, and to prefetch them.
 pub(crate) fn exists(
     exchange: &mut Exchange,
     session: &Session,
@@ -66,8 +66,8 @@ pub(crate) fn exists(
     Ok(())
 }
 
-/// Starts reading the first of these blocks, as many as the tenant's budget and bandwidth allow.
-/// The budget is apart from that of gets, so that a prefetch never makes a get busy.
+/// Prefetches as many of these blocks, in order, as the tenant's budget and bandwidth allow.
+/// Prefetches have their own budget, so that they never cause a get to be refused as busy.
 fn prefetch(space: u32, cold: &[Cold], session: &Session, context: &Context<'_>) {
     let Some(first) = cold
         .first()

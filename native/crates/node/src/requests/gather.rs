@@ -33,7 +33,6 @@ impl Entry {
 /// The state of all keys of a get.
 pub(super) struct Gathered {
     pub(super) entries: Vec<Entry>,
-    /// The budget charge per block, in bytes.
     charged_bytes: u64,
     /// The charge for all blocks that are pinned or are to be read from flash.
     pub(super) charge: Charge,
@@ -144,7 +143,6 @@ pub(super) fn absent(
 }
 
 impl Gathered {
-    /// Whether blocks have to be read from flash.
     pub(super) fn is_waiting(&self) -> bool {
         !self.cold.is_empty()
     }
@@ -179,7 +177,6 @@ impl<F> Respond for F where
 {
 }
 
-/// A get that waits for flash.
 struct ParkedGet<R> {
     entries: Vec<Entry>,
     charged_bytes: u64,
@@ -197,7 +194,7 @@ impl<R: Respond> Parked for ParkedGet<R> {
         self.flash_reads.is_complete()
     }
 
-    /// A block that has not arrived is a miss.
+    /// Responds to the get. A block that has not arrived from flash is reported as a miss.
     fn answer(
         self: Box<Self>,
         exchange: &mut Exchange,

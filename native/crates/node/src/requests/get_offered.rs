@@ -77,7 +77,7 @@ impl Places {
     fn iter(&self) -> impl Iterator<Item = (usize, &[Piece])> {
         let mut rest = self.pieces.as_slice();
         self.keys.iter().enumerate().map(move |(place, key)| {
-            // The decoder has checked that the keys name as many pieces as there are.
+            // The decoder has checked that the keys' piece counts add up to the total.
             let (pieces, behind) = rest.split_at(key.pieces as usize);
             rest = behind;
             (place, pieces)

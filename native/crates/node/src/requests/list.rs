@@ -13,7 +13,7 @@ use crate::server::shared::Shared;
 /// Blocks on one page, so that a page fits into a body.
 const PAGE_BLOCKS_MAX: usize = (BODY_BYTES_MAX as usize - 64) / 48;
 
-/// Answers one page of the blocks of some groups to another node.
+/// Responds to another node with one page of the blocks of some groups.
 pub(crate) fn list(
     exchange: &mut Exchange,
     session: &Session,
@@ -45,7 +45,7 @@ pub(crate) fn list(
     Ok(())
 }
 
-/// Answers one page of the durable records of some groups to another node.
+/// Responds to another node with one page of the durable records of some groups.
 pub(crate) fn list_records(
     exchange: &mut Exchange,
     session: &Session,
@@ -80,8 +80,9 @@ impl Shared {
     }
 }
 
-/// Checks that the caller is a peer node whose map is not newer than this node's. Under an older
-/// map, this node could still acknowledge writes that the new owner's listing would miss.
+/// Checks that the caller is a peer node whose map is not newer than this node's. If this node's
+/// map were older, it could acknowledge writes after the listing, and the new owner would miss
+/// them.
 fn check_lister(
     session: &Session,
     request: &Request<'_>,
@@ -96,7 +97,6 @@ fn check_lister(
     Ok(())
 }
 
-/// Converts the engine's description of a block into a list entry of the protocol.
 pub(crate) fn listed(block: &holdfast_engine::ListedBlock) -> ListedBlock {
     ListedBlock {
         id: block.id,

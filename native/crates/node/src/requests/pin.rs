@@ -16,8 +16,8 @@ use crate::connection::session::Session;
 /// The maximum duration of a pin, in milliseconds. Longer requests are shortened to it.
 const PIN_MS_MAX: u32 = 3_600_000;
 
-/// Keeps blocks in memory for a holder, or releases them if the duration is 0. Blocks that are only
-/// on flash are read first. A block past the tenant's limit is a `Miss`.
+/// Pins blocks in memory for a KV lease (`holder`), or releases them if the duration is 0. Blocks
+/// that are only on flash are read first. A block beyond the tenant's pin limit gets `Miss`.
 pub(crate) fn pin(
     exchange: &mut Exchange,
     session: &Session,
@@ -56,7 +56,6 @@ pub(crate) fn pin(
     Ok(())
 }
 
-/// A pin that waits for flash.
 struct ColdPin {
     flash_reads: Arc<FlashReads>,
     space: u32,

@@ -77,7 +77,7 @@ pub(crate) fn put_offered(
     };
     let mut rest = put.pieces.as_slice();
     let writes = put.entries.iter().map(|entry| {
-        // The decoder has checked that the entries name as many pieces as there are.
+        // The decoder has checked that the entries' piece counts add up to the total.
         let (pieces, behind) = rest.split_at(entry.pieces as usize);
         rest = behind;
         covered(pieces).then_some(PutKey {

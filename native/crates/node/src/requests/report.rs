@@ -5,7 +5,7 @@ use crate::connection::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::session::Session;
 
-/// The limit on the bytes that one request has verified. A report's further keys get `Busy`.
+/// The most bytes that the node verifies for one request. A report's further keys get `Busy`.
 const CHECK_BYTES_MAX: u64 = 4 << 20;
 
 /// Verifies the in-memory blocks of these keys, up to about `CHECK_BYTES_MAX`, and drops the

@@ -12,9 +12,9 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Returns the system clocks. The monotonic one starts at the current Unix time, so that it can
-    /// express the write time of blocks older than this process, and all nodes round ages at the
-    /// same instants.
+    /// Returns the system clocks. The monotonic one starts at the current Unix time. It can
+    /// therefore express the write time of blocks that are older than this process. It also makes
+    /// all nodes round block ages at the same instants.
     #[must_use]
     pub fn system() -> Self {
         let origin = Instant::now();
@@ -31,8 +31,8 @@ impl Clock {
         }
     }
 
-    /// Clocks of the caller's own: monotonic microseconds, and Unix seconds. The monotonic clock
-    /// must start above 0 and above the age of any block that is copied to the node.
+    /// Creates a clock from functions for monotonic microseconds and Unix seconds. The monotonic
+    /// clock must start above 0 and above the age of any block that is copied to the node.
     #[must_use]
     pub fn new(
         monotonic_us: impl Fn() -> u64 + Send + Sync + 'static,

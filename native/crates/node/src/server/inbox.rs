@@ -10,7 +10,6 @@ use crate::metrics::counters::Counters;
 
 pub(super) const WAKER: Token = Token(0);
 
-/// How other threads reach a reactor.
 pub(crate) struct Inbox {
     pub(super) streams: Mutex<Vec<Stream>>,
     /// The connections that other threads have woken.
@@ -46,7 +45,6 @@ impl Inbox {
         }
     }
 
-    /// Wakes the reactor from its poll.
     pub(crate) fn wake(&self) -> io::Result<()> {
         self.waker.wake()
     }

@@ -60,7 +60,7 @@ fn bitmap_bytes(group_count: u32) -> usize {
     group_count.div_ceil(8) as usize
 }
 
-/// Checks that a bitmap of groups has the length that their number asks for.
+/// Checks that a bitmap of groups has the right length for `group_count`.
 pub(crate) fn check_bitmap(group_count: u32, bitmap: &[u8]) -> Result<(), NodeError> {
     let expected = bitmap_bytes(group_count);
     if bitmap.len() == expected {

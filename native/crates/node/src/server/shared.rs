@@ -48,7 +48,6 @@ pub(crate) struct TenantBudgets {
     pub(crate) regions: RegionBudget,
 }
 
-/// The state that all threads of a node share.
 pub(crate) struct Shared {
     pub(crate) config: NodeConfig,
     pub(crate) clock: Clock,
@@ -121,13 +120,13 @@ impl Shared {
 
     /// Returns the route, and blocks the installation of a newer one while the guard lives.
     ///
-    /// Committing blocks under this guard ensures that a group's new owner, which lists the group
-    /// only after the new route is installed, misses none of them.
+    /// Commit blocks under this guard. A group's new owner can list the group only after the new
+    /// route is installed here, so it then sees all of those blocks.
     pub(crate) fn hold_route(&self) -> RwLockReadGuard<'_, Arc<Route>> {
         self.route.read()
     }
 
-    /// Installs a route unless a newer one is there.
+    /// Installs a route, unless the current one is newer.
     pub(crate) fn set_route(&self, route: Route) {
         let mut present = self.route.write();
         if route.epoch() >= present.epoch() {

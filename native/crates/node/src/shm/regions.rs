@@ -12,19 +12,19 @@ use holdfast_wire::limits::REGIONS_PER_CONNECTION_MAX;
 
 use crate::admission::budget::{Budget, Charge};
 
-/// Address space for mapped regions, bytes: half of what a process has.
+/// The most bytes of regions that may be mapped: half of a process's address space.
 const MAPPED_BYTES_MAX: u64 = 64 << 40;
 /// The minimum charge per mapping, which keeps their number below the kernel's limit (65,530).
 const MAPPING_CHARGE_MIN: u64 = 4 << 30;
 
-/// The most regions that keep a descriptor. Only clients on the node's own host offer any.
+/// The most regions for which a file descriptor stays open. Only local clients offer regions.
 const FILES_MAX: u32 = 1024;
 
 /// The limits on the offered regions of a node or a tenant, across all connections.
 #[derive(Debug)]
 pub(crate) struct RegionBudget {
     mapped: Arc<Budget>,
-    /// Regions that keep a descriptor.
+    /// The budget for regions whose file descriptor stays open.
     files: Arc<Budget>,
 }
 
@@ -56,7 +56,6 @@ impl RegionBudget {
     }
 }
 
-/// Why an offer is not taken.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OfferError {
     #[error("region {0} is offered already; withdraw it first")]
@@ -77,7 +76,6 @@ pub(crate) enum OfferError {
     Kernel { region: u32, source: io::Error },
 }
 
-/// How a region is read.
 enum Source {
     /// Sealed against shrinking, so that reading the mapping cannot fault.
     Mapped(Mapping),

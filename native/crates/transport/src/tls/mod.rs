@@ -150,8 +150,8 @@ fn server_name(address: &str) -> io::Result<ServerName<'static>> {
 )]
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
-    // The client's order decides. AES-128 has 10 rounds instead of 14, and is as strong as the key
-    // exchange.
+    // Put AES-128 first, because the client's order picks the suite. It has 10 rounds instead of
+    // AES-256's 14, and is as strong as the key exchange.
     let is_preferred = |suite: &SupportedCipherSuite| suite.suite() == TLS13_AES_128_GCM_SHA256;
     provider.cipher_suites.sort_by_key(|it| !is_preferred(it));
     Arc::new(provider)

@@ -38,7 +38,6 @@ pub(crate) struct Session {
     failure: Option<String>,
 }
 
-/// Where rustls's results go.
 #[derive(Default)]
 struct Output {
     /// Ciphertext for the socket.
@@ -118,7 +117,7 @@ impl Session {
                 return Err(self.fail("a handshake message is too large".into()));
             }
             match receive(socket, self.incoming.room(room))? {
-                // Frames have lengths, so a stream that ends without `close_notify` hides nothing.
+                // No `close_notify` is needed: frames have lengths, so truncation is detected.
                 0 => break,
                 bytes => self.incoming.commit(bytes),
             }

@@ -30,7 +30,7 @@ impl ConnectionPool {
         let (stream, address) = match connected {
             Ok(connected) => connected,
             Err(error) => {
-                // If the node responds on other connections, the error comes from a local limit.
+                // If other connections to the node work, the cause is a limit on this host.
                 if self.usable(node) && self.connections_to(node).any(|(_, it)| it.ready()) {
                     self.pause_opening(node, now);
                 } else {
@@ -112,7 +112,7 @@ impl ConnectionPool {
         self.handshaking -= 1;
         let needs_rdma = self.config.transport == TransportChoice::Rdma;
         if needs_rdma && welcome.features & FEATURE_RDMA == 0 {
-            // The node does not count as recovered, so its backoff keeps growing.
+            // Return before `peer.recover`, so that the node's backoff keeps growing.
             rdma.report_failure(RDMA_NOT_OFFERED);
             let failure = ConnectionFailure::Rdma(RDMA_NOT_OFFERED.to_owned());
             self.broken.push((number, failure));
@@ -133,7 +133,7 @@ impl ConnectionPool {
             rdma.open_pair(number, connection);
         }
         if needs_rdma || !standby.is_empty() {
-            // Open the other rails now, because this one may be a standby or lack RDMA.
+            // Open the other rails now, because this one may be a farther fallback or lack RDMA.
             self.open_rails(welcome.node, Instant::now());
         }
         has_restarted

@@ -19,7 +19,8 @@ pub(crate) struct Interrupted {
     pub request: Request,
     /// Whether the keys without a result may be sent to the same node again.
     pub may_resend: bool,
-    /// Whether the client closed the connection itself. The request then keeps its one resend.
+    /// Whether the client closed the connection itself. If so, resending the request does not count
+    /// against its limit of one resend.
     pub is_ours: bool,
     /// The status of the keys without a result, if they are not sent again.
     pub status: KeyStatus,
@@ -60,8 +61,9 @@ impl ConnectionFailure {
 /// What remains to be done after a broken connection has been closed.
 #[derive(Default)]
 pub(crate) struct Closed {
-    /// Busy connections to the same node, which may have been closed as well. They must be read
-    /// first, so that no request spends its one resend on them.
+    /// Busy connections to the same node, which the node may have closed as well. The caller must
+    /// read them first to detect that. A request is resent only once, so it must not be resent on a
+    /// closed connection.
     pub siblings: Vec<u64>,
     pub requests: Vec<Interrupted>,
 }
@@ -81,7 +83,7 @@ impl ConnectionPool {
         let (node, established, transport) = (it.node, it.ready(), it.transport);
         let (opened_at, place, address) = (it.opened_at, it.place, it.address);
         let mut requests = self.remove(number, &failure, rdma);
-        // The tenant has used up its connections at the node. Those that it has keep working.
+        // `Busy` means that the tenant is at the node's connection limit. Open ones keep working.
         let is_node_full = matches!(
             failure,
             Refused {
@@ -89,7 +91,8 @@ impl ConnectionPool {
                 ..
             }
         );
-        // A failed node that is being retried must pass a handshake, whatever else it has sent.
+        // Data on other connections shows that the node is alive. That does not count for a node
+        // that has already failed (see `usable` below), which must complete a handshake.
         let is_heard = (is_node_full || matches!(failure, Handshake(_)))
             && (self.heard_at(node)).is_some_and(|at| is_node_full || at > opened_at);
         let may_be_path = !established || matches!(failure, Rdma(_) | Silent);
@@ -109,7 +112,7 @@ impl ConnectionPool {
             self.pause_opening(node, Instant::now());
         } else if !established && self.skip_address(node, address, &failure) {
             self.continue_reconnect(node);
-            // The node has not seen these requests, so they keep their one resend.
+            // The node has not seen these requests, so this attempt does not count as their resend.
             requests.iter_mut().for_each(|it| it.retried = false);
         } else if !established || failure.blames_node() {
             self.fail_peer(node, &failure, Instant::now());
@@ -232,8 +235,8 @@ impl ConnectionPool {
                     self.interrupted.push_back(interrupted);
                 }
             } else if connection.is_read_in_vain() {
-                // An RDMA read for a cancelled put would fail the pair if its memory is
-                // deregistered.
+                // The node may still read the cancelled put by RDMA. If the caller deregistered the
+                // memory, that read would fail the queue pair, so close the pair now.
                 self.close_pair(number, ConnectionFailure::MidPayload, true, rdma);
             }
             self.dirty.push(number);
@@ -261,7 +264,7 @@ impl ConnectionPool {
             && known.is_some_and(|(it, failed)| self.resolver.skip(&it.entry.tcp_address, failed))
     }
 
-    /// If a failed node is being tried again, continues at once with the next way to reach it.
+    /// If a reconnect is in progress, retries at once over the next address or transport.
     fn continue_reconnect(&mut self, node: u64) {
         if let Some(peer) = self.peers.get_mut(&node)
             && peer.health == Health::Trying

@@ -18,7 +18,7 @@ const SLICE_BYTES: usize = 1 << 20;
 pub(crate) struct Received {
     pub connection: u64,
     pub node: u64,
-    /// The newest map epoch that the node has shown.
+    /// The newest map epoch that the node has reported.
     pub epoch: u64,
     pub events: Vec<ConnectionEvent>,
 }
@@ -43,7 +43,6 @@ impl ConnectionPool {
         ready
     }
 
-    /// Records the result of a poll.
     pub(crate) fn mark_ready(&mut self, ready: &[Readiness]) {
         for readiness in ready {
             let Some(connection) = self.connections.get_mut(&readiness.token) else {
@@ -175,7 +174,7 @@ impl ConnectionPool {
         true
     }
 
-    /// Tells the node about a queue pair that the device has created.
+    /// Sends the endpoint of a newly created queue pair to the node.
     pub(crate) fn on_pair_opened(&mut self, number: u64, domain: u64, own: &Endpoint, epoch: u64) {
         if let Some(connection) = self.connections.get_mut(&number) {
             connection.rdma_opened(domain, own, epoch, Instant::now());
@@ -212,7 +211,6 @@ impl ConnectionPool {
         }
     }
 
-    /// Records how long a node took to respond to a get.
     pub(crate) fn record_latency(&mut self, node: u64, request: &Request) {
         if request.kind == RequestKind::Get
             && let Some(sent_at) = request.sent_at

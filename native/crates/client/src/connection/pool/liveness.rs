@@ -6,16 +6,17 @@ use super::ConnectionPool;
 use crate::connection::{Connection, ConnectionFailure};
 use crate::rdma::RdmaState;
 
-/// A node is marked as failed only after this much silence, which may span several calls.
+/// A node is marked as failed only after it has sent nothing for this long, over one or more calls.
 pub(crate) const SILENCE_MIN: Duration = Duration::from_millis(50);
-/// A node that stops in mid-payload is silent once the pause exceeds half of the request's age.
+/// A `divisor` for `silent_nodes`: a response must pause for more than half of the request's age.
 pub(crate) const SILENT_HALF: u32 = 2;
-/// The divisor for hedged reads, which treat a pause of a quarter of the request's age as silence.
+/// The `divisor` for hedged reads: a response must pause for over a quarter of the request's age.
 pub(crate) const SILENT_QUARTER: u32 = 4;
 
 impl ConnectionPool {
-    /// The nodes that an operation waits for on these connections and that are silent, each with
-    /// the length of its silence. A pause in mid-payload must exceed `1 / divisor` of the wait.
+    /// Returns the silent nodes that an operation waits for on these connections, each with the
+    /// time for which it has sent nothing. A node is silent if it has sent nothing since the
+    /// request, or if its current pause exceeds `1 / divisor` of the request's age.
     pub(crate) fn silent_nodes(
         &self,
         operation: u64,
@@ -45,7 +46,8 @@ impl ConnectionPool {
         connections.filter_map(|(_, it)| it.received_at).max()
     }
 
-    /// Records a silence that lasts until now. Returns its length including earlier calls.
+    /// Records that a node has sent nothing for the last `silence`. Returns for how long it has
+    /// been unresponsive in total, including the time that earlier calls recorded.
     pub(crate) fn record_silence(
         &mut self,
         node: u64,
@@ -57,7 +59,7 @@ impl ConnectionPool {
         })
     }
 
-    /// Records a silence, and fails the node if it has been silent for [`SILENCE_MIN`].
+    /// Calls `record_silence`, and marks the node as failed if the total reaches [`SILENCE_MIN`].
     pub(crate) fn fail_if_silent(&mut self, node: u64, silence: Duration, now: Instant) {
         if self.record_silence(node, silence, now) >= SILENCE_MIN {
             self.fail_silent_node(node, now);
@@ -76,8 +78,8 @@ impl ConnectionPool {
         self.fail_peer(node, &ConnectionFailure::Silent, now);
     }
 
-    /// Breaks the rails that were silent for most of an operation that has timed out. Their node
-    /// may respond on other rails, and would then never count as silent.
+    /// Breaks the rails that received nothing for most of an operation that has timed out. The
+    /// per-node check misses a dead rail, because the node can still respond on its other rails.
     pub(crate) fn fail_silent_rails(&mut self, operation: u64, connections: &[u64], now: Instant) {
         let is_silent = |it: &Connection| {
             // A request that is still queued here says nothing about the network path.

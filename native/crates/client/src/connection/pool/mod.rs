@@ -102,7 +102,7 @@ impl ConnectionPool {
         self.tls = tls;
     }
 
-    /// Takes the nodes of a new map. Connections to nodes that moved or left are closed.
+    /// Applies the nodes of a new map. Connections to nodes that moved or left are closed.
     pub(crate) fn set_nodes(&mut self, nodes: &[NodeEntry]) {
         let mut previous = std::mem::take(&mut self.peers);
         let mut replaced = Vec::new();
@@ -174,13 +174,11 @@ impl ConnectionPool {
         numbers.into_iter().filter_map(open)
     }
 
-    /// The open connections to a node.
     pub(crate) fn connections_to(&self, node: u64) -> impl Iterator<Item = (u64, &Connection)> {
         let slots = self.peer(node).map_or(&[][..], |it| &it.connections);
         self.connections(slots.iter().flatten())
     }
 
-    /// Whether requests may be sent to a node now.
     pub(crate) fn usable(&self, node: u64) -> bool {
         self.peer(node).is_some_and(Peer::usable)
     }
@@ -196,7 +194,6 @@ impl ConnectionPool {
         self.peers().any(|it| it.transport(&self.config) == local)
     }
 
-    /// Whether any failed node is waiting to be tried again.
     pub(crate) fn has_failed_nodes(&self) -> bool {
         self.peers()
             .any(|it| it.entry.up && it.health != Health::Good)
@@ -207,7 +204,6 @@ impl ConnectionPool {
         self.has_failed_nodes() || self.connections.values().any(|it| it.has_pending_work(now))
     }
 
-    /// Whether an open connection has seen a map epoch after this one.
     pub(crate) fn has_seen_epoch_after(&self, epoch: u64) -> bool {
         self.connections.values().any(|it| it.epoch_seen > epoch)
     }

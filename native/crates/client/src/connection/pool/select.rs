@@ -1,9 +1,10 @@
 //! Chooses the connection for each request.
 //!
 //! The connections to a multi-rail node use its addresses in turn, and the routing table chooses
-//! the local port and RDMA device for each. A rail can be unreachable or fail alone. A connection
+//! the local port and RDMA device for each. One rail can fail while the others work. A connection
 //! therefore gets requests only once it works, and its failure does not count against a node that
-//! works on another rail. A connection to a farther subnet than the node's nearest is a standby.
+//! works on another rail. A connection is a *standby* if its node has an address in a nearer
+//! subnet.
 
 use std::time::Instant;
 
@@ -15,7 +16,7 @@ use crate::connection::Connection;
 use crate::ops::request::{Request, RequestKind};
 use crate::ops::routing::REQUEST_BYTES_MAX;
 
-/// The bulk get that was queued last, and the payload of its parts so far.
+/// The bulk get that was queued last, with the total payload of its requests so far.
 pub(super) struct LastGet {
     operation: u64,
     connection: u64,
@@ -75,8 +76,9 @@ impl ConnectionPool {
         Ok(number)
     }
 
-    /// Returns the previous request's connection if `request` continues the same get. Two streams
-    /// over one port are slower than one, and small requests need the other connection.
+    /// Returns the previous request's connection if `request` continues the same get. A get stays
+    /// on one connection, because two TCP streams over one port are slower than one. This also
+    /// leaves the other connection free for small requests.
     fn continued_get(&mut self, node: u64, request: &Request) -> Option<u64> {
         let last = self
             .last_get
@@ -111,8 +113,8 @@ impl ConnectionPool {
     }
 
     /// Returns the connection with the least queued payload, or opens another if all are busy, so
-    /// that small requests do not wait behind large ones. Over shared memory, queued payload
-    /// matters only if the request `streams` its own.
+    /// that small requests do not wait behind large ones. `streams` says whether the request sends
+    /// payload over the socket. If not, every shared memory connection counts as idle.
     fn choose(&mut self, node: u64, streams: bool, now: Instant) -> Option<u64> {
         let peer = self.peers.get(&node)?;
         if !peer.rails.is_empty() {

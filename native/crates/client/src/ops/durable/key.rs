@@ -47,7 +47,7 @@ pub(super) struct DurableKey {
     /// When the current phase began. `ready_at` is when it first had enough responses to end.
     pub(super) begun_at: Option<Instant>,
     pub(super) ready_at: Option<Instant>,
-    /// The nodes that a phase stopped waiting for, until `fail_skipped_nodes` takes them.
+    /// The nodes that a phase stopped waiting for. `fail_skipped_nodes` empties this list.
     pub(super) skipped: Vec<u64>,
     /// Whether a node has promised a higher stamp to another writer.
     is_outbid: bool,
@@ -132,7 +132,8 @@ impl DurableKey {
         use KeyStatus::{Busy, Hit, Miss, Present, Stored, Unknown};
         self.has_stored |= kind == RequestKind::Put && matches!(status, Stored | Unknown);
         match (kind, status) {
-            // A node without stamps has stored a block since the probe. The next probe shows which.
+            // A node without stamp support has stored some block for this key since the probe. Fail
+            // the attempt, so that the next probe finds out which block.
             (RequestKind::Put, Present) => self.note_failure(holder, Busy),
             (_, Stored | Present | Hit | Miss) => {
                 let asked = &mut self.asked[holder];
@@ -142,8 +143,8 @@ impl DurableKey {
         }
     }
 
-    /// Whether all holders have answered and no record has a digest. A probe then cannot tell
-    /// chunks of two different blocks apart, and only a read shows that they cannot be decoded.
+    /// Whether the chunks might belong to different blocks: all holders have answered, but no
+    /// record has a digest. A probe cannot detect such a mix. Only a failed decode reveals it.
     pub(super) fn may_be_unlike_chunks(&self) -> bool {
         let has_digest = |holder: &Holder| holder.content().is_some_and(|it| it.digest != 0);
         (self.holders.iter()).all(|holder| holder.reply.is_some() && !has_digest(holder))
@@ -154,13 +155,12 @@ impl DurableKey {
         all.filter(|(holder, _)| holder.place.is_some())
     }
 
-    /// Returns the number of owners that have acknowledged the write.
     pub(super) fn written(&self) -> usize {
         self.owners().filter(|(_, asked)| asked.is_written).count()
     }
 
-    /// Owners that are up and have not acknowledged the write. One that is down repairs itself
-    /// when it returns.
+    /// Returns the owners that are up and have not acknowledged the write. An owner that is down is
+    /// omitted, because it repairs itself when it returns.
     pub(super) fn missed_owners(&self) -> impl Iterator<Item = u64> {
         let missed = (self.owners()).filter(|(holder, asked)| holder.is_up && !asked.is_written);
         missed.map(|(_, asked)| asked.node)
@@ -173,7 +173,7 @@ impl DurableKey {
         counts: impl Fn(&Holder, &Asked) -> bool,
     ) -> bool {
         let quorum = match kind {
-            // A cluster that has shrunk below the quorum can still delete, on all owners.
+            // If there are fewer owners than the quorum, a delete succeeds once all acknowledge it.
             OperationKind::Delete => rules.write_quorum.min(self.owners().count()).max(1),
             _ => rules.write_quorum,
         };
@@ -215,7 +215,8 @@ impl DurableKey {
     pub(super) fn is_contended(&self) -> bool {
         use KeyStatus::{Busy, NotOwner, Unknown};
         let passes = |status| matches!(status, Busy | NotOwner | Unknown);
-        // An unresponsive owner will be marked down, and is then no longer needed as a witness.
+        // A retry also helps if a witness is unresponsive: once it is marked down, the write no
+        // longer needs it.
         self.failures().any(passes) || (self.needs_witnesses && self.misses_node_that_is_up())
     }
 

@@ -32,7 +32,8 @@ use crate::{Keys, Numbered};
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// A node that calls have skipped for this long is marked as failed until its next handshake.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// The limit on attempts that fail because a node that is up is unreachable. They take about 1 s.
+/// The most attempts that may fail because a node is unreachable although the map lists it as up.
+/// This many attempts take about 1 s.
 const UNREACHABLE_ATTEMPTS_MAX: u8 = 12;
 /// The limit on attempts in which a get finds the block but then fails to read it.
 const READ_ATTEMPTS_MAX: u8 = 8;
@@ -91,11 +92,12 @@ impl DurableCoordinator {
         }
     }
 
-    /// Returns a stamp above all that this client has used or seen in this epoch. The clock only
-    /// makes it likely that no node has seen a higher one.
+    /// Returns a stamp above all that this client has used or seen in this epoch. The stamp is
+    /// based on the clock, which makes it likely, but not certain, that no node has a higher one.
     ///
-    /// The clock is capped at `latest_s`, the ticket's expiry. Later writers would have to exceed a
-    /// stamp from the future, and nodes refuse such stamps from writers without the delete right.
+    /// The clock is capped at `latest_s`, the ticket's expiry. A stamp far in the future would
+    /// force later writers to use a still higher one, which nodes refuse from writers without the
+    /// delete right.
     fn next_stamp(&mut self, epoch: u64, latest_s: u64) -> Stamp {
         let mut by_clock = Stamp::now(epoch);
         by_clock.counter = (by_clock.counter).min(latest_s.saturating_mul(Stamp::COUNTS_PER_S));
@@ -160,7 +162,7 @@ impl Running {
         keys
     }
 
-    /// Fails the nodes that these keys went on without, if they have been silent for long.
+    /// Marks the nodes that these keys skipped as failed, if unresponsive for `SILENCE_MAX`.
     pub(crate) fn fail_skipped_nodes(
         &mut self,
         keys: &[u32],
@@ -277,7 +279,7 @@ impl Running {
             KeyStatus::Miss => ending.unwrap_or(KeyStatus::Busy),
             other => other,
         };
-        // Do not retry while a chunk is in flight: the next attempt would use the same slot.
+        // Do not retry while a chunk is in flight: the next attempt would reuse its memory.
         if is_open || ending.is_some() || is_last {
             return Some(status);
         }

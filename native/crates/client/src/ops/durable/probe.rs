@@ -13,8 +13,8 @@ use crate::ops::operation::{OperationKind, Running};
 use crate::ops::request::RequestKind;
 use crate::stripe::StripeKey;
 
-/// How long a read that has a majority waits for the other holders. Hearing all of them lets
-/// readers agree on a write that was never acknowledged.
+/// How long a read that has a majority waits for the other holders. An unacknowledged write may be
+/// on only some holders, so readers agree about it only if they get the responses of all.
 const READ_GRACE: Duration = Duration::from_millis(50);
 
 impl Running {
@@ -89,7 +89,7 @@ impl Running {
         let state = self.durable_key(key);
         let (holders, mut shards) = (&state.holders, Vec::new());
         for (at, content) in (Poll { rules, holders }).having(block) {
-            // Read each shard from one holder only, because a duplicate would waste a slot.
+            // Read each shard from one holder only, because a duplicate does not help to decode.
             state.asked[at].is_source = rules.data == 0 || !shards.contains(&content.crc);
             shards.push(content.crc);
         }
@@ -117,8 +117,9 @@ impl DurableKey {
         }
     }
 
-    /// Whether a read may proceed without the outstanding responses. A minority of holders could
-    /// share this client's outdated map, so it is trusted only after half of the remaining time.
+    /// Whether a read may proceed without the outstanding responses. With responses from only a
+    /// minority of holders, it first waits for half of its remaining time, because those holders
+    /// and this client could all have the same outdated map.
     fn has_waited_to_read(&mut self, rules: Rules, deadline: Instant, now: Instant) -> bool {
         let holders = &self.holders;
         let poll = Poll { rules, holders };

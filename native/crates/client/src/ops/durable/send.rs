@@ -13,7 +13,7 @@ use crate::ops::routing::Target;
 #[derive(Default)]
 pub(super) struct Outbox {
     batches: Numbered<Target, Vec<u32>>,
-    /// The keys of each hint, by its recipient and its argument.
+    /// The keys to send in hints, by node and by argument (`PROBE_OUTDATED` or `PROBE_MISSED`).
     hints: Numbered<(u64, u32), Vec<u32>>,
 }
 
@@ -34,13 +34,14 @@ impl Outbox {
             .push(key);
     }
 
-    /// Tells a node that its record of a key is outdated.
+    /// Queues a hint to a node that its record of a key is outdated.
     pub(super) fn hint(&mut self, node: u64, key: u32) {
         let keys = self.hints.entry((node, PROBE_OUTDATED)).or_default();
         keys.push(key);
     }
 
-    /// Tells `node` that the owner `absent` missed a write, since this client may not reach it.
+    /// Reports to `node` that the owner `absent` missed a write. The report goes through `node`
+    /// because this client may be unable to reach `absent`.
     pub(super) fn report_missed(&mut self, node: u64, absent: u64, key: u32) {
         if let Ok(absent @ ..PROBE_MISSED) = u32::try_from(absent) {
             let keys = self.hints.entry((node, PROBE_MISSED | absent)).or_default();

@@ -43,7 +43,7 @@ impl Running {
         }
     }
 
-    /// Sends a key's delete, even if it cannot reach its quorum: repair then spreads it.
+    /// Sends a key's delete even if it cannot reach a quorum, because repair propagates it.
     fn begin_delete(&mut self, key: u32, outbox: &mut Outbox, now: Instant) {
         let rules = self.durable_call().rules;
         let state = self.durable_key(key);
@@ -68,7 +68,7 @@ impl Running {
         let sums: Vec<u32> = sums.step_by(self.ids.len()).copied().collect();
         let call = self.durable_call();
         let (rules, state) = (call.rules, &mut call.keys[key as usize]);
-        // A node without stamps stores no digest, and all parts of a block must have the same.
+        // All parts of a block need the same digest, so use none if some node cannot store one.
         let has_digest = state.asked.iter().all(|asked| !asked.is_unstamped);
         let digest = if has_digest {
             call.digests[key as usize]
@@ -159,8 +159,8 @@ impl DurableKey {
         }
     }
 
-    /// Whether a phase that has its quorum may stop waiting for the other nodes. It waits as long
-    /// again as the quorum took, and at least `WRITE_GRACE_MIN`.
+    /// Whether a phase that has its quorum may stop waiting for the other nodes. The extra wait
+    /// equals the time that reaching the quorum took, but is at least `WRITE_GRACE_MIN`.
     fn has_waited_to_write(&mut self, now: Instant) -> bool {
         let ready_at = *self.ready_at.get_or_insert(now);
         let taken = ready_at - self.begun_at.unwrap_or(ready_at);

@@ -17,11 +17,11 @@ use crate::{Node, NodeError};
 
 /// Blocks listed at a time.
 const PAGE_BLOCKS_MAX: u32 = 1024;
-/// Payload asked for at a time, bytes, unless one block is larger.
+/// The most payload bytes that are requested at a time, unless one block is larger.
 const BATCH_BYTES: u64 = 16 << 20;
 
-/// The longest wait for flash to take a batch. A disk that callers' puts overload slows a move, but
-/// does not stop it.
+/// The longest wait for a batch to be written to flash. With this limit, a disk that is overloaded
+/// by client puts slows a migration down, but cannot stop it.
 const WRITE_BACK_WAIT: Duration = Duration::from_millis(250);
 
 /// What to copy, and from whom.
@@ -33,15 +33,15 @@ pub struct PullRequest {
     pub peer_node: u64,
     /// A node ticket.
     pub ticket: [u8; TICKET_BYTES],
-    /// Number of groups that the bitmap is about.
+    /// The number of placement groups in the cluster map.
     pub group_count: u32,
     /// The groups to copy, as a bitmap: group g is bit g % 8 of byte g / 8.
     pub groups: Vec<u8>,
     /// 0 for the first call, then the previous call's `next_cursor`.
     pub cursor: u128,
-    /// Payload after which the call ends, bytes.
+    /// The number of payload bytes after which the call ends.
     pub bytes_max: u64,
-    /// Time after which the call ends, milliseconds.
+    /// The time after which the call ends, in milliseconds.
     pub deadline_ms: u32,
     /// The settings of the cache spaces, by number. Blocks of other spaces are skipped.
     pub spaces: HashMap<u32, SpaceSpec>,
@@ -131,7 +131,7 @@ impl Pull<'_> {
         let now_ms = self.shared.clock.monotonic_ms();
         let rebalance_tombstones = self.shared.rebalance_tombstones.begin_page(now_ms);
         let mut page = self.list(connection, PAGE_BLOCKS_MAX)?;
-        // A cursor cannot point into a page, so one with too much to copy is listed again, shorter.
+        // A cursor cannot resume in mid-page. If the page exceeds `bytes_left`, list a shorter one.
         let (mut trial, mut bytes) = (order, 0);
         let fits = |block: &&ListedBlock| {
             bytes +=

@@ -24,7 +24,7 @@ pub(super) struct Batch<'a> {
     space: SurveyedSpace,
     works: Vec<Work>,
     asked: Asked,
-    /// Started before the first request, so that blocks deleted afterwards are not restored.
+    /// Tracks the deletes since before the first request, so that those blocks are not restored.
     page: Page<'a>,
 }
 
@@ -52,7 +52,6 @@ pub(super) struct Rebuilder<'a> {
 }
 
 impl Batch<'_> {
-    /// Returns how many source chunks are needed to rebuild one chunk.
     fn needed(&self) -> usize {
         usize::from(self.space.data.max(1))
     }
@@ -156,7 +155,8 @@ impl<'a> Rebuilder<'a> {
                         let place = &mut memory[at..at + chunk_bytes];
                         connection.read_payload(place, |piece| digest.update(piece))?;
                         rebuilt.bytes_read += chunk_bytes as u64;
-                        // Durable blocks from before stamps have a write id and no digest.
+                        // A durable block that predates stamps is listed with digest 0, but is sent
+                        // with its write id, so the two cannot be compared.
                         let is_listed = answer.write_id == source.write_id
                             || (is_durable && source.write_id == 0);
                         if is_listed && [digest.value(), answer.crc] == [source.crc; 2] {
@@ -170,8 +170,8 @@ impl<'a> Rebuilder<'a> {
         }
     }
 
-    /// Rebuilds and stores a batch's chunks. Returns false if the store has run out of room. A
-    /// durable chunk may evict cache blocks, but a cache chunk should not.
+    /// Rebuilds and stores a batch's chunks. Returns false if the store has run out of room. Cache
+    /// blocks are evicted to make room for durable chunks, but not for cache chunks.
     pub(super) fn make(&mut self, batch: &Batch<'_>, memory: &[u8], rebuilt: &mut Rebuilt) -> bool {
         let needed = batch.needed();
         let blocks = memory.chunks_exact(needed * batch.chunk_bytes());
@@ -225,7 +225,7 @@ impl<'a> Rebuilder<'a> {
         }
     }
 
-    /// Returns false if the chunk would replace a stored one, and a trial rebuild fails.
+    /// Checks by a trial rebuild that a stored chunk can be replaced. True if none is stored.
     fn can_replace(&mut self, space: &SurveyedSpace, work: &Work, read: &[u8]) -> bool {
         let lost = &work.lost;
         lost.replaces.is_none() || {
@@ -316,7 +316,8 @@ impl<'a> Rebuilder<'a> {
         }
         if batch.space.is_durable() {
             let left_us = (self.deadline_us).saturating_sub(self.shared.clock.monotonic_us());
-            // Discard copies after the deadline: a tombstone that would reject them may be gone.
+            // Discard the copies if the deadline has passed. A block might have been deleted, and
+            // its tombstone already removed, so that storing the copy would revive it.
             let reservations = made
                 .into_iter()
                 .filter(|_| left_us > 0)

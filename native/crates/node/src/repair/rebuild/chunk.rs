@@ -5,9 +5,9 @@ use holdfast_erasure::{Decoder, Place, PresentShard, SHARD_TAIL_BYTES, ShardTail
 use super::SurveyedSpace;
 use super::plan::Lost;
 
-/// Fills `chunk` with a copy of the replica that was read, or with a shard that no owner holds,
-/// which it decodes from k others and verifies against the block's checksum. Returns the chunk's
-/// checksum, or `None` if the source chunks are inconsistent or no shard is missing.
+/// Fills `chunk` from the sources that were read. A replica is simply copied. For an erasure-coded
+/// block, it decodes a shard that no owner has, and verifies the block's checksum. Returns the
+/// chunk's checksum, or `None` if the sources are inconsistent or no shard is missing.
 pub(super) fn make_chunk(
     workspace: &mut Workspace,
     space: &SurveyedSpace,

@@ -54,8 +54,8 @@ pub struct SurveyRequest {
     /// The age in milliseconds at which a chunk of a cache block is dropped if too few chunks
     /// remain to decode the block.
     pub leftover_after_ms: u64,
-    /// How long every survey must have found a durable block unrecoverable before its chunks are
-    /// dropped, in milliseconds. It must exceed the duration of any put.
+    /// A durable block's chunks are dropped once all surveys have found the block unrecoverable for
+    /// this many milliseconds. It must exceed the duration of any put.
     pub torn_after_ms: u64,
     /// The timeout for each owner, in milliseconds.
     pub deadline_ms: u32,
@@ -73,7 +73,6 @@ impl SurveyRequest {
         (&self.owners[row.clone()], &self.previous[row])
     }
 
-    /// This node's index in `nodes`.
     pub(crate) fn own_index(&self, shared: &Shared) -> Option<usize> {
         let own = shared.config.identity.node;
         self.nodes.iter().position(|node| node.node == own)
@@ -95,7 +94,7 @@ impl SurveyRequest {
 /// What one call of [`Node::survey`] found.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Surveyed {
-    /// Where the next call goes on; 0 at the end.
+    /// The `first_group` for the next call, or 0 at the end.
     pub next_group: u32,
     /// Chunks that are missing here and can be rebuilt, since the survey began.
     pub missing: u64,
@@ -118,7 +117,7 @@ pub struct Rebuilt {
     pub bytes_read: u64,
     /// Chunks that could not be rebuilt because their sources were unavailable or had changed.
     pub failed: u64,
-    /// Chunks that were left out because something else would be evicted for them.
+    /// Chunks that were skipped because there was no room for them without evicting other blocks.
     pub no_space: u64,
 }
 

@@ -12,7 +12,7 @@ use holdfast_wire::{BlockId, Record, RecordKey, Stamp};
 use super::row::Holding;
 use crate::repair::peer_connection::Peer;
 
-/// Chunks that are kept in the plan at most, some 50 MB; others wait for the next survey.
+/// The most chunks that the plan holds (about 50 MB). The others wait for the next survey.
 const LOST_MAX: usize = 1 << 18;
 
 /// The settings of a space that a survey needs.
@@ -69,9 +69,9 @@ pub(crate) struct Lost {
     pub(crate) ttl_left_ms: u64,
     /// The stamp of a durable block.
     pub(crate) stamp: Stamp,
-    /// Whether a source is copied as it is, although the space may be erasure-coded.
+    /// Whether a source is copied unchanged instead of decoded, even in an erasure-coded space.
     pub(crate) is_copy: bool,
-    /// Whether it is lacking only because its group moves here.
+    /// Whether the chunk is missing only because its group is migrating to this node.
     pub(crate) is_move: bool,
     /// The source chunks in the order in which they are tried. No shard appears twice.
     pub(crate) sources: Box<[Source]>,
@@ -151,7 +151,6 @@ impl Lost {
 #[derive(Default)]
 pub(crate) struct Plan {
     pub(crate) peers: Arc<[Peer]>,
-    /// The settings of the spaces that the missing chunks belong to.
     pub(crate) spaces: HashMap<u32, SurveyedSpace>,
     lost: Vec<Lost>,
     /// The number of missing chunks that did not fit into the plan.

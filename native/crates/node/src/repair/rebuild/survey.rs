@@ -13,7 +13,7 @@ use crate::repair::peer_connection::{PeerConnection, PeerError};
 use crate::requests::listed;
 use crate::server::shared::Shared;
 
-/// Chunks that are compared at once, some 50 MB, unless a single group has more.
+/// The most chunks that are compared at once (about 50 MB), unless a single group has more.
 const HOLDINGS_MAX: usize = 1 << 20;
 /// The blocks per list page. The listing node's engine is locked while it fills a page.
 const PAGE_BLOCKS: u32 = 4096;
@@ -42,12 +42,12 @@ impl<'a> Survey<'a> {
             shared,
             request,
             group_count: request.group_count(),
-            // A map that does not name this node gives it no group either.
+            // If the map does not list this node, use an index that owns no group.
             own_node: own.map_or(u16::MAX, |own| own as u16),
         }
     }
 
-    /// Looks at as many groups as can be compared at once, and plans what is missing.
+    /// Compares as many groups as fit in memory at once, and plans the missing chunks.
     pub(super) fn run(&self, state: &mut State) -> Surveyed {
         let groups = self.request.first_group..self.group_count;
         let wanted = groups.filter(|group| bitmap_get(&self.request.groups, *group as usize));
@@ -80,7 +80,7 @@ impl<'a> Survey<'a> {
         self.request.rows(group).0
     }
 
-    /// Asks every owner; `None` when they hold too much to be compared at once.
+    /// Lists the groups on every owner. Returns `None` if there are too many chunks to compare.
     fn look(&self, groups: &[u32]) -> Option<Look> {
         let mut look = Look::default();
         if groups.is_empty() {
@@ -167,7 +167,7 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// Notes what an owner holds, if it is an owner of that block, and the block can be rebuilt.
+    /// Records a listed block, if `node` is one of its owners and the block can be rebuilt.
     fn add(&self, node: u16, block: &ListedBlock, look: &mut Look) {
         let Some(space) = self.request.spaces.get(&block.space) else {
             return;

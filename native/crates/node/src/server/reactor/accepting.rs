@@ -17,7 +17,7 @@ use crate::connection::Connection;
 const HANDSHAKES_PART: usize = 16;
 const HANDSHAKES_MIN: usize = 128;
 const HANDSHAKES_MAX: usize = 1024;
-/// Connections taken in a row before others have their turn.
+/// The most connections that are accepted in a row before other work gets a turn.
 const ACCEPTS_PER_TURN: usize = 64;
 
 impl Reactor {
@@ -51,7 +51,7 @@ impl Reactor {
         let Ok(stream) = self.shared.tls.accept(stream) else {
             return;
         };
-        // With TLS, a refusal can only be sent after the handshake, in response to the hello.
+        // Refuse here only without TLS. A TLS connection is refused later, when its hello arrives.
         if self.shared.connection_slots.are_taken() && !stream.is_encrypted() {
             self.inbox.counters.connections_refused.add(1);
             refuse(&stream, &self.shared.connection_slots.refusal());

@@ -35,7 +35,8 @@ const LISTENERS: usize = 1;
 const RDMA_DEVICES: usize = 8;
 const CONNECTIONS: usize = RDMA_DEVICES + DEVICES_MAX;
 const EVENTS_MAX: usize = 256;
-/// The polling interval while queue pairs are closing, since new ones may be waiting for room.
+/// The polling interval while queue pairs are closing. It is short because they count against the
+/// limit on queue pairs until they are gone.
 const LOOK_AT_ENDING: Duration = Duration::from_millis(10);
 /// The interval between deadline checks while requests are in progress, in milliseconds.
 const TICK_BUSY_MS: u64 = 50;
@@ -54,7 +55,7 @@ pub(crate) struct Reactor {
     accepting: bool,
     poll: Poll,
     connections: HashMap<Token, Connection>,
-    /// Dropped after the connections, whose queue pairs use it.
+    /// Declared after `connections`, so that it outlives the queue pairs that use it.
     device_contexts: DeviceContexts,
     /// One bit for each device context that has signalled a completion event.
     devices_ready: u32,
@@ -168,8 +169,8 @@ impl Reactor {
         !self.is_over(now_us / 1000)
     }
 
-    /// Gives as many turns as there are ready connections, in fair order. While turns are short, it
-    /// returns after one quantum of work, so that a new small request is noticed quickly.
+    /// Runs as many turns as there are ready connections, in fair order. While a tenant makes small
+    /// requests, it returns after one short turn's worth of bytes, to notice new requests quickly.
     fn serve(&mut self) {
         let mut now_us = self.shared.clock.monotonic_us();
         while let Some(token) = self.scheduler.pop_due(now_us) {
@@ -289,7 +290,7 @@ impl Reactor {
             qos.counters.add_keys(keys_before, keys_after);
         }
         if let Some(look_ms) = connection.next_look_ms() {
-            // A newly parked request may expire long before an idle reactor's next tick.
+            // Advance the next tick, because a newly parked request may expire before it.
             self.tick_at_ms = self.tick_at_ms.min(look_ms);
         }
         if let Some(at_us) = connection.deferred_until_us() {

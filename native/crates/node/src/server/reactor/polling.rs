@@ -27,7 +27,7 @@ impl Polling {
         self.polled_us = now_us;
     }
 
-    /// Notes a round of work. `small_bytes` is its cost if it had a small request of a tenant.
+    /// Records a round of work. `small_bytes` is the round's cost if it served a small request.
     pub(super) fn note_work(&mut self, (began_us, now_us): (u64, u64), small_bytes: Option<u64>) {
         let since_work = |at_us: u64| Duration::from_micros(at_us.saturating_sub(self.worked_us));
         self.spin
