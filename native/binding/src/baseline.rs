@@ -118,7 +118,7 @@ pub fn raw_copy(
         .as_secs_f64())
 }
 
-/// Fills memory with incompressible bytes, the same for the same seed.
+/// Fills memory with incompressible bytes that depend only on `seed`.
 #[pyfunction]
 pub fn raw_fill(py: Python<'_>, destination: PyBuffer<u8>, seed: u64) -> PyResult<()> {
     let memory = bytes_mut(&destination)?;
@@ -130,7 +130,7 @@ fn bytes(buffer: &PyBuffer<u8>) -> PyResult<&[u8]> {
     if !buffer.is_c_contiguous() {
         return Err(PyOSError::new_err("the buffer is not contiguous"));
     }
-    // SAFETY: the buffer is contiguous and held by `buffer`; benches do not write it meanwhile.
+    // SAFETY: `buffer` keeps these contiguous bytes alive, and benchmarks do not change them.
     Ok(unsafe { std::slice::from_raw_parts(buffer.buf_ptr().cast(), buffer.len_bytes()) })
 }
 

@@ -10,7 +10,7 @@ use crate::durable_survey::{durable_spaces, survey_request};
 use crate::errors::{exactly, node_error};
 use crate::tls::trusting;
 
-/// One pass over the records of some groups, on all data nodes.
+/// A pass that counts the copies and shards of some groups' durable blocks on all data nodes.
 #[pyclass(module = "holdfast_native")]
 pub struct Census(holdfast_node::Census);
 

@@ -193,8 +193,10 @@ impl Client {
         py.detach(|| self.native.stale()).map_err(raised)
     }
 
-    /// Starts a call. `argument` is the first position of a put, the mode of a lookup, or the
-    /// milliseconds of a pin with its holder in the upper 32 bits.
+    /// Starts a batched call. The meaning of `argument` depends on `kind`:
+    /// - put: the position of the first block in its prefix;
+    /// - lookup: the lookup mode;
+    /// - pin: the duration in milliseconds, with the id of the pin's holder in the upper 32 bits.
     #[allow(clippy::too_many_arguments)]
     fn start(
         &self,
@@ -241,8 +243,8 @@ impl Client {
         operation.finish(py, deadline_ms)
     }
 
-    /// Deletes durable blocks by id: as `Keys::Seen` if `stamps` is given, or else as
-    /// `Keys::Garbage`.
+    /// Deletes durable blocks by id. With `stamps`, a block is kept if it was put again after its
+    /// stamp was read. Without `stamps`, the blocks must be garbage that nobody uses any more.
     fn delete_blocks<'py>(
         &self,
         py: Python<'py>,

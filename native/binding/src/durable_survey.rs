@@ -81,7 +81,7 @@ impl DurableSurvey {
     }
 }
 
-/// Sets the ticket that a pass presents to every node.
+/// Sets the ticket with which the survey authenticates to every node.
 pub(crate) fn use_ticket(request: &mut SurveyRequest, ticket: &[u8]) -> PyResult<()> {
     let ticket = exactly("ticket", ticket)?;
     for peer in &mut request.nodes {

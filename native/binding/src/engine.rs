@@ -51,7 +51,8 @@ impl Engine {
         Ok(Self { engine, spec })
     }
 
-    /// Puts blocks without writing their payload. Returns the seconds and the peak index bytes.
+    /// Puts blocks without writing their payload. Returns the elapsed seconds and the peak size of
+    /// the index in bytes.
     fn fill(&self, py: Python<'_>, first: u64, count: u64) -> PyResult<(f64, u64)> {
         let filled = py
             .detach(|| fill_engine(&self.engine, &self.spec, first, count))
@@ -65,7 +66,6 @@ impl Engine {
         looked.keys as f64 / looked.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
     }
 
-    /// The number of stored blocks.
     #[getter]
     fn blocks(&self, py: Python<'_>) -> u64 {
         py.detach(|| self.engine.stats().blocks)
@@ -100,7 +100,6 @@ impl Trace {
         Ok(Self { blocks, ends })
     }
 
-    /// The total number of block references in the trace.
     #[getter]
     fn references(&self) -> usize {
         self.blocks.len()
@@ -113,17 +112,14 @@ impl Trace {
             .map_err(|error| PyOSError::new_err(error.to_string()))
     }
 
-    /// Returns the number of hits under LRU eviction.
     fn lru_hits(&self, py: Python<'_>, capacity_blocks: u64) -> u64 {
         py.detach(|| lru_hits(self.requests(), capacity_blocks))
     }
 
-    /// Returns the number of hits under S3-FIFO eviction.
     fn s3fifo_hits(&self, py: Python<'_>, capacity_blocks: u64) -> u64 {
         py.detach(|| s3fifo_hits(self.requests(), capacity_blocks))
     }
 
-    /// Returns the number of hits under Belady's optimal eviction policy.
     fn belady_hits(&self, py: Python<'_>, capacity_blocks: u64) -> u64 {
         let requests: Vec<&[u64]> = self.requests().collect();
         py.detach(|| belady_hits(&requests, capacity_blocks))

@@ -77,7 +77,7 @@ pub fn value_error(error: impl Display) -> PyErr {
     PyValueError::new_err(error.to_string())
 }
 
-/// Converts an argument of a fixed length, or raises a `ValueError` that names it.
+/// Converts `bytes` into an array. Raises a `ValueError` that names `what` if the length is wrong.
 pub fn exactly<const N: usize>(what: &str, bytes: &[u8]) -> PyResult<[u8; N]> {
     bytes.try_into().map_err(|_| {
         value_error(format!(

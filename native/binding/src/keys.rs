@@ -37,7 +37,8 @@ impl<'py> HeldKeys<'py> {
         }
     }
 
-    /// Takes short keys in a list or in an array of bytes; None for any other form.
+    /// Takes the keys on the fast path. Returns `None` unless they are short, fit in one request,
+    /// and come as a list or a `uint8` array.
     pub fn plain(keys: &Bound<'py, PyAny>) -> Option<Self> {
         if let Ok(list) = keys.cast_exact::<PyList>() {
             if list.len() > KEYS_PER_REQUEST_MAX as usize {

@@ -456,7 +456,7 @@ pub(crate) fn surveyed_spaces(
     Ok(surveyed)
 }
 
-/// The ids of the cluster and the node whose flash store starts with these bytes.
+/// Returns the cluster id and the node id that are stored in `head`, the first bytes of a disk.
 #[pyfunction]
 pub fn flash_owner<'py>(py: Python<'py>, head: &[u8]) -> Option<(Bound<'py, PyBytes>, u64)> {
     let (cluster, node) = holdfast_node::owner_of(head)?;

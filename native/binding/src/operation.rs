@@ -13,7 +13,7 @@ use crate::owners::release_left_behind;
 
 /// The interval at which a waiting call checks for Python signals.
 pub const SIGNAL_PERIOD: Duration = Duration::from_millis(100);
-/// How long `finish` keeps waiting after the deadline, at which the call should time out by itself.
+/// A call should time out by itself at its deadline. `finish` waits this much longer for it.
 const GRACE_MS: u64 = 1000;
 
 /// (node, crc, write_id, position_class, touches, pinned, age_ms)

@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicPtr, Ordering};
 use pyo3::ffi;
 use pyo3::prelude::*;
 
-/// The queued objects, newest first. The list is lock-free, because a fork could copy a held lock.
+/// The queued objects, newest first. The list is lock-free: if the process forked while another
+/// thread held a lock, the child could never acquire that lock.
 static LEFT_BEHIND: AtomicPtr<Left> = AtomicPtr::new(ptr::null_mut());
 
 struct Left {
@@ -16,7 +17,7 @@ struct Left {
     next: *mut Left,
 }
 
-// `pyo3::ffi` declares this function with the "C" ABI, which forbids unwinding (see `let_go`).
+// This declaration permits unwinding, which `let_go` needs. The one in `pyo3::ffi` forbids it.
 unsafe extern "C-unwind" {
     fn Py_DecRef(object: *mut ffi::PyObject);
 }

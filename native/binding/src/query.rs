@@ -9,7 +9,8 @@ use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
-/// Returns a Parquet footer that has statistics only for those `columns` where they are sound.
+/// Returns the Parquet footer without the statistics that are unsafe to filter by. It also removes
+/// the statistics of all columns that are not in `columns`.
 #[pyfunction]
 pub fn sound_parquet_footer(
     py: Python<'_>,
@@ -21,7 +22,7 @@ pub fn sound_parquet_footer(
         .ok_or_else(|| PyValueError::new_err("the footer is malformed"))
 }
 
-/// Returns a Parquet footer without the mistakes of some writers.
+/// Returns the Parquet footer with the known mistakes of some Parquet writers corrected.
 #[pyfunction]
 pub fn repaired_parquet_footer(py: Python<'_>, footer: &[u8], data_end: i64) -> PyResult<Vec<u8>> {
     py.detach(|| repairs::repaired(footer, data_end))
@@ -35,7 +36,8 @@ pub fn parquet_footer_with_required_keys(footer: &[u8]) -> PyResult<Vec<u8>> {
         .ok_or_else(|| PyValueError::new_err("the footer is malformed"))
 }
 
-/// Supplies the input files of a loaded library, and encrypts the files that it spills.
+/// Intercepts the file I/O of a loaded shared library. The callback `read` supplies the library's
+/// input files, and the files that the library spills to disk are encrypted.
 #[pyfunction]
 pub fn intercept_engine_files(
     library: PathBuf,

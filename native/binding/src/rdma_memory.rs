@@ -89,7 +89,7 @@ impl RdmaRegistration {
 
 impl RdmaRegistration {
     fn of(registration: io::Result<Registration>) -> PyResult<Self> {
-        // `?` would turn ENOMEM, which here means the locked-memory limit, into a MemoryError.
+        // A plain `?` would raise MemoryError for ENOMEM, which here means the locked-memory limit.
         let registration = registration
             .map_err(|error| PyOSError::new_err((error.raw_os_error(), error.to_string())))?;
         Ok(Self {
@@ -98,8 +98,9 @@ impl RdmaRegistration {
         })
     }
 
-    /// Returns the callback with which a region deregisters its memory. An unclosed region may drop
-    /// it uncalled under the client's lock; `release_left_behind` then deregisters later.
+    /// Returns the callback with which a region deregisters its memory. A region that was never
+    /// closed can drop the callback without calling it, while the client's lock is held. In that
+    /// case, `release_left_behind` deregisters the memory later.
     pub(crate) fn into_deregister(this: Py<Self>) -> Deregister {
         let native = Arc::downgrade(&this.get().native);
         let owner = Owner::new(this.into_any());
@@ -117,7 +118,8 @@ impl Drop for RdmaRegistration {
         if self.process == std::process::id() {
             Python::attach(|py| self.close(py));
         } else {
-            // In a forked child, leak the parent's registration: its locks may be held forever.
+            // This is a forked child, so leak the parent's registration. Closing it could block
+            // forever on a lock that another thread held during the fork.
             std::mem::forget(Arc::clone(&self.native));
         }
     }

@@ -28,7 +28,8 @@ impl RdmaResolver {
     }
 }
 
-/// Returns the RDMA ports for connections from a local `address`, or all candidates without one.
+/// Returns the RDMA ports to use for connections from the local `address`. Without an address,
+/// returns all candidate ports.
 #[pyfunction]
 #[pyo3(signature = (choice = "", address = None))]
 pub fn rdma_ports(

@@ -9,8 +9,8 @@ use pyo3::types::{PyBytes, PyTuple};
 use crate::buffers::bytes_of;
 use crate::records::raised;
 
-/// The most input that one set of columns takes. Column offsets have 32 bits, and invalid UTF-8 in
-/// headers triples in size when it is replaced.
+/// The most input bytes for one set of columns. The output must fit 32-bit column offsets, even if
+/// it triples in size because invalid UTF-8 in headers is replaced.
 const BYTES_MAX: usize = 256 << 20;
 
 /// A column's name, type, precision, scale, whether it is required, and its children.

@@ -68,8 +68,7 @@ impl Region {
             )));
         }
         let owner = Owner::new(owner);
-        // SAFETY: the caller vouches that `owner` keeps the memory alive; that is this function's
-        // contract in Python.
+        // SAFETY: the Python caller guarantees that `owner` keeps the memory alive.
         let native = unsafe { NativeRegion::new(address, nbytes, readonly, Box::new(owner), None) };
         Ok(Self::of(native))
     }

@@ -10,10 +10,12 @@ use pyo3::types::{PyBytes, PyDict};
 
 type Bytes = Py<PyBytes>;
 type Row<'py> = (Bound<'py, PyBytes>, Bound<'py, PyBytes>);
-/// The changes to write: (key, old value, new value) of stored rows, then new keys and new values.
+/// Changes to write: (key, old value, new value) of each existing row, then the keys and the values
+/// of the new rows.
 type Unstored = (Vec<(Bytes, Bytes, Option<Bytes>)>, Vec<Bytes>, Vec<Bytes>);
 
-/// One gap is cached per key prefix of this length. Such keys, like inodes, often count upwards.
+/// For each key prefix of this length, the cache remembers one key range that has no rows. Keys
+/// with one prefix often count upwards, as inodes do, so the next new key lies in the same range.
 const GAP_PREFIX_BYTES: usize = 10;
 const KEY_BYTES_MAX: usize = 511;
 
@@ -31,8 +33,8 @@ struct Source {
 }
 
 impl Source {
-    /// Looks a key up with the cursor, or else with the Python callback, which alone reports
-    /// damage.
+    /// Looks a key up with the cursor. If there is no cursor or it gives no intact result, calls
+    /// the Python callback. Only the callback raises an error for a damaged row.
     fn find(&self, key: &Bound<'_, PyBytes>) -> PyResult<Found> {
         let py = key.py();
         let cursor = self.cursor.as_ref();
@@ -48,7 +50,8 @@ impl Source {
     }
 }
 
-/// Returns an intact row, or two intact neighbours that enclose `key`, or else `None`.
+/// Returns the value of `key`, or the two neighbouring keys if `key` is absent. Returns `None` if a
+/// row is damaged or the cursor cannot find both neighbours.
 fn seek(cursor: &Bound<'_, PyAny>, key: &Bound<'_, PyBytes>) -> Option<Found> {
     let (py, wanted) = (key.py(), key.as_bytes());
     let row_after = |moved: PyResult<Bound<'_, PyAny>>| -> Option<Row<'_>> {

@@ -6,7 +6,8 @@ use pyo3::types::PyBytes;
 
 type Bytes<'py> = Bound<'py, PyBytes>;
 
-/// Returns the stored rows, the sum of their checksums, and that of their fingerprints.
+/// Encodes rows for the metadata store by appending checksums to the `stored` values. Returns the
+/// encoded rows, the sum of their checksums, and the sum of their fingerprints.
 #[pyfunction]
 pub fn encode_rows<'py>(
     py: Python<'py>,

@@ -53,8 +53,8 @@ impl Segments {
         })
     }
 
-    /// The fast path of `Region.blocks`. Returns `None` for every input that is unusual or wrong;
-    /// the general path then handles or explains it.
+    /// The fast path of `Region.blocks`. Returns `None` for any unusual or invalid input. The
+    /// caller then takes the general path, which handles the input or raises an error.
     #[staticmethod]
     fn plain(
         region: &Region,

@@ -53,7 +53,7 @@ impl Forwarder {
 fn keep_thread_state() {
     thread_local!(static IS_KEPT: Cell<bool> = const { Cell::new(false) });
     if !IS_KEPT.replace(true) {
-        // SAFETY: the thread is attached, so this only raises the thread state's use count.
+        // SAFETY: the thread holds the GIL, so this only raises the thread state's use count.
         unsafe { pyo3::ffi::PyGILState_Ensure() };
     }
 }
@@ -70,8 +70,9 @@ fn nanoseconds(time: TimeOrNow) -> i64 {
     }
 }
 
-// One entry for each operation: the parameters between the request and the reply, the kind of
-// reply, and the arguments that Python receives. `clears` asks to clear the set-ID bits.
+// Defines the methods that forward an operation to Python. Each entry gives the method's parameters
+// (without the request and the reply), its kind of reply, and the arguments that Python receives. A
+// parameter named `clears` is true if the operation must clear the file's set-ID bits.
 macro_rules! forwarded {
     ($($name:ident($($input:tt: $type:ty),*) -> $kind:ident($reply:ty) = $arguments:expr;)*) => {
         $(fn $name(&self, request: &Request, $($input: $type,)* reply: $reply) {

@@ -162,7 +162,7 @@ fn send_directory(mut reply: ReplyDirectoryPlus, value: &Bound<'_, PyAny>) -> Py
     Ok(())
 }
 
-/// Returns the attributes, how long they are valid, and how long the name is valid.
+/// Converts a directory entry from Python into (attributes, their TTL, the TTL of the name).
 fn entry(value: &Bound<'_, PyAny>) -> PyResult<(FileAttr, Duration, Duration)> {
     let (stat, attr_s, entry_s): (Bound<'_, PyAny>, f64, f64) = value.extract()?;
     let (inode, mode, nlink, uid, gid, rdev, size, blocks, atime, mtime, ctime) = stat.extract()?;

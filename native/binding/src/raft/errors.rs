@@ -11,7 +11,6 @@ use crate::errors::{
     RaftMessageError, RaftStateError, RaftStoppedError, RemovesLeaderError,
 };
 
-/// The exception for an error of the core.
 pub(super) fn core_error(error: CoreError) -> PyErr {
     let text = error.to_string();
     match error {
@@ -34,7 +33,6 @@ pub(super) fn core_error(error: CoreError) -> PyErr {
     }
 }
 
-/// The exception for an error of the log.
 pub(super) fn log_error(error: LogError) -> PyErr {
     let text = error.to_string();
     match error {

@@ -20,7 +20,6 @@ pub struct RaftLog(EngineLog);
 #[pyclass(module = "holdfast_native", frozen)]
 pub struct RaftMemoryLog(MemoryLog);
 
-/// Defines the Python methods that both log classes share.
 macro_rules! log_methods {
     ($class:ident, { $($own:tt)* }) => {
         #[pymethods]

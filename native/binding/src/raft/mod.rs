@@ -23,7 +23,7 @@ pub struct RaftCore(Mutex<Core>);
 
 impl RaftCore {
     fn with<T>(&self, call: impl FnOnce(&mut Core) -> T) -> T {
-        // The core stops itself when an assertion fails, so a poisoned lock adds nothing.
+        // Lock poisoning can be ignored, because the core refuses all input after it panicked.
         call(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 

@@ -114,8 +114,8 @@ fn next<'a>(set: &'a [u8], cursor: &mut usize, bytes: usize) -> &'a [u8] {
     piece
 }
 
-/// Returns a random block of the source data, so that its bytes are as unlikely to be in the CPU
-/// cache as those that a data node serves.
+/// Returns a random block of the source data. A random block is unlikely to be in the CPU cache,
+/// like the blocks that a data node serves.
 fn random_block<'a>(set: &'a [u8], place: &mut u64, bytes: usize) -> &'a [u8] {
     // A full-period generator (Knuth's MMIX); its upper bits are the random ones.
     *place = place

@@ -22,7 +22,7 @@ pub(crate) fn huge_memory(bytes: usize) -> Vec<u8> {
     memory
 }
 
-/// How a stream is read. All but `Plain` wake the reader only when 512 KiB have arrived.
+/// How a stream is read. Except with `Plain`, the reader wakes only when 512 KiB have arrived.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reader {
     Plain,

@@ -11,7 +11,7 @@ pub enum Waiting {
 }
 
 impl Waiting {
-    /// Fills `buffer`. The stream must be non-blocking exactly if the policy is `Spinning`.
+    /// Fills `buffer`. The stream must be non-blocking for `Spinning`, and blocking otherwise.
     ///
     /// # Errors
     /// Returns the socket's error, or `UnexpectedEof` if the peer closes first.
@@ -31,7 +31,8 @@ impl Waiting {
         Ok(())
     }
 
-    /// Writes all of `bytes`. The stream must be non-blocking exactly if the policy is `Spinning`.
+    /// Writes all of `bytes`. The stream must be non-blocking for `Spinning`, and blocking
+    /// otherwise.
     pub(crate) fn write_all(self, stream: &mut TcpStream, bytes: &[u8]) -> Result<()> {
         use std::io::Write;
         let mut done = 0;

@@ -4,16 +4,16 @@ use super::Crc32c;
 #[cfg(target_arch = "x86_64")]
 use super::fused;
 
-/// Batches of at least this size use non-temporal stores. They exceed a core's own caches, so
-/// ordinary stores would only evict useful data.
+/// Batches of at least this size use non-temporal stores. Such a batch does not fit in a core's
+/// caches, so ordinary stores would only evict useful data.
 const STREAMED_BYTES_MIN: usize = 4 << 20;
 /// Without a fused kernel, data is copied and then checksummed in cache-sized pieces of this size.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// CRC-32C of bytes while they are copied, in one pass where the processor has carry-less
-/// multiplication: a second one over the copy costs a fifth of the time.
+/// Copies bytes and computes their CRC-32C. If the processor has carry-less multiplication, both
+/// happen in one pass. A second pass over the copy would take a fifth of the time.
 ///
-/// The checksum is that of the bytes that were stored, whatever happens to the source meanwhile.
+/// The checksum matches the bytes that were stored, even if the source changes during the copy.
 pub struct ChecksumCopy {
     /// The complement of the checksum so far.
     register: u32,

@@ -26,8 +26,8 @@ const FOLDED_BYTES: usize = ROUNDS * STRIDE_BYTES;
 const STREAM_BYTES: usize = ROUNDS * WORDS_BYTES;
 
 const NEXT_STRIDE: [i64; 2] = ahead(STRIDE_BYTES);
-/// The factors that shift the CRCs of the folded part and all but the last stream to the block's
-/// end.
+/// The factors that shift each partial CRC to the end of the block: first for the folded part, then
+/// for each stream. The last stream already ends there and needs no factor.
 const TO_THE_END: [i64; STREAMS] = {
     let mut factors = [0; STREAMS];
     let mut part = 0;
@@ -38,7 +38,6 @@ const TO_THE_END: [i64; STREAMS] = {
     factors
 };
 
-/// Whether this processor has the instructions.
 pub(super) fn is_possible() -> bool {
     is_x86_feature_detected!("avx2")
         && is_x86_feature_detected!("vpclmulqdq")
@@ -69,12 +68,13 @@ unsafe fn sum_block(block: &[u8; BLOCK_BYTES], register: u32) -> u32 {
     let mut sums = [0u64; STREAMS];
     for round in 0..ROUNDS {
         for line in (0..ROUND_BYTES).step_by(LANE_BYTES) {
-            // Prefetch the next block: the hardware prefetcher misses so many short streams.
+            // Prefetch the next block. The hardware prefetcher cannot track this many streams.
             let next = folded.wrapping_add(BLOCK_BYTES + round * ROUND_BYTES + line);
             _mm_prefetch::<_MM_HINT_T0>(next.cast());
         }
         for (lane, sum) in lanes.iter_mut().enumerate() {
-            // SAFETY: inside of the folded part; the instructions are enabled here.
+            // SAFETY: the load lies in the block's folded part, and this function enables AVX2 and
+            // VPCLMULQDQ.
             *sum = unsafe {
                 let next = Lane::load(folded.add(round * STRIDE_BYTES + lane * LANE_BYTES));
                 match (round, lane) {
@@ -87,7 +87,7 @@ unsafe fn sum_block(block: &[u8; BLOCK_BYTES], register: u32) -> u32 {
         for word in (0..WORDS_BYTES).step_by(8) {
             for (stream, sum) in sums.iter_mut().enumerate() {
                 let at = stream * STREAM_BYTES + round * WORDS_BYTES + word;
-                // SAFETY: inside of the streamed part.
+                // SAFETY: the eight bytes at `at` lie inside the block, after its folded part.
                 let next = unsafe { streamed.add(at).cast::<u64>().read_unaligned() };
                 *sum = _mm_crc32_u64(*sum, next);
             }

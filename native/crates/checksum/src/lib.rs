@@ -61,8 +61,8 @@ impl Crc32c {
         self.register = !(digest.finalize() as u32);
     }
 
-    /// Adds the part of `bytes` for which a kernel here is faster than `crc-fast`; returns the
-    /// rest.
+    /// Checksums the start of `bytes`, as far as this crate's kernels are faster than `crc-fast`.
+    /// Returns the remaining bytes.
     #[cfg(target_arch = "x86_64")]
     fn update_quickly<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
         let mut rest = bytes;

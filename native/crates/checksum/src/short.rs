@@ -5,7 +5,6 @@ use std::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u64};
 /// The longest input for which this kernel is the fastest.
 pub(super) const BYTES_MAX: usize = 256;
 
-/// Whether this processor has the instruction.
 pub(super) fn is_possible() -> bool {
     is_x86_feature_detected!("sse4.2")
 }

@@ -72,7 +72,7 @@ pub struct CommittedEntry {
 /// A snapshot to install.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Snapshot {
-    /// Index, term and configuration that the state machine has after installing it.
+    /// The index, term and configuration of the state machine once the snapshot is installed.
     pub start: Compaction,
     /// The descriptor that the leader's host provided: where to fetch the state machine's copy.
     pub data: Vec<u8>,
@@ -83,7 +83,7 @@ pub struct Snapshot {
 pub struct ReadPoint {
     /// The context that was passed to `read_index`.
     pub context: Vec<u8>,
-    /// Everything committed when the read was asked is at or below this index.
+    /// Every entry that was committed when the read was requested is at or below this index.
     pub index: u64,
 }
 
@@ -92,7 +92,7 @@ pub struct ReadPoint {
 pub struct SnapshotWanted {
     /// The member that needs the snapshot.
     pub member_id: u64,
-    /// A snapshot must be at this index or later to help.
+    /// The lowest snapshot index that lets the member catch up.
     pub index: u64,
 }
 
@@ -103,7 +103,8 @@ pub struct Effects {
     pub number: u64,
     /// The hard state, if it has changed. It must be persisted together with `entries`.
     pub hard_state: Option<HardStateRecord>,
-    /// The entries to append. One whose index is already in the log truncates the log from there.
+    /// The entries to append. If an entry's index is already in the log, the log is first truncated
+    /// at that index.
     pub entries: Vec<EntryRecord>,
     /// Whether the host must sync the log before it sends `messages_after_persist` and calls
     /// `advance`. It is false if only the commit index changed.
@@ -119,9 +120,9 @@ pub struct Effects {
     /// Messages that may be sent before anything is persisted. These are a leader's appends, so
     /// that the leader and its followers write to their disks in parallel.
     pub messages: Vec<Envelope>,
-    /// PERSIST BEFORE YOU SEND. These votes and acknowledgements promise what `hard_state` and
-    /// `entries` hold. If a crash loses that state after they were sent, the group can elect two
-    /// leaders or lose a committed entry.
+    /// Votes and acknowledgements that the host must send only AFTER it has persisted `hard_state`
+    /// and `entries`. If it sent them first and lost that state in a crash, the group could elect
+    /// two leaders or lose a committed entry.
     pub messages_after_persist: Vec<Envelope>,
     /// The entries to apply, in order and once each. They are persisted here and on a quorum.
     pub committed: Vec<CommittedEntry>,

@@ -1,4 +1,4 @@
-//! Election timeouts from the host's seed, in place of the `raft` crate's own thread generator.
+//! Election timeouts that are drawn from the host's seed, so that runs are reproducible.
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
@@ -6,10 +6,10 @@ use rand_xoshiro::rand_core::{Rng, SeedableRng};
 /// The term and role for which a timeout was drawn.
 type Era = (u64, raft::StateRole);
 
-/// Draws a seeded timeout for each term and role, which overrides that of the `raft` crate.
+/// Draws election timeouts from a seed. They override the `raft` crate's unseeded timeouts.
 ///
-/// The crate draws a new timeout whenever it becomes follower, candidate or leader, which always
-/// changes the term or the role. Watching those two values keeps the sequence reproducible.
+/// The `raft` crate draws a new timeout whenever the member becomes follower, candidate or leader.
+/// That always changes the term or the role, so this type draws whenever one of them changes.
 #[derive(Debug)]
 pub(crate) struct ElectionTimeouts {
     random: SplitMix64,
@@ -44,7 +44,6 @@ impl ElectionTimeouts {
         self.current_ticks = ticks;
     }
 
-    /// Whether `ticks` is within the range from which timeouts are drawn.
     pub(crate) fn allows(&self, ticks: u64) -> bool {
         (self.least_ticks..2 * self.least_ticks).contains(&ticks)
     }

@@ -165,7 +165,7 @@ impl Envelope {
 
     fn validate(&self) -> Result<(), CoreError> {
         let message = &self.message;
-        // A follower forwards a read to the leader, which by now may be the requester itself.
+        // Only a forwarded read can be addressed to its own sender, who may have become the leader.
         let to_itself = message.from == message.to && self.kind != MessageKind::ReadIndex;
         if message.from == 0 || message.to == 0 || to_itself {
             return Err(malformed(format!(

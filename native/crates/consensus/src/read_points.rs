@@ -11,11 +11,10 @@ use crate::ReadPoint;
 
 const PREFIX_BYTES: usize = 24;
 
-/// The most reads that a member may have pending, and that a leader queues for a quorum's
-/// confirmation. A host batches many reads into one read point, so it needs far fewer.
+/// The limit on a member's pending reads, and on the reads that a leader queues until a quorum
+/// confirms them. A host batches many reads into one read point, so it stays far below the limit.
 pub(crate) const READS_PENDING_MAX: usize = 4096;
 
-/// Wraps and unwraps one member's read contexts.
 #[derive(Debug)]
 pub(crate) struct ReadPoints {
     member_id: u64,

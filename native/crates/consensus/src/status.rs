@@ -59,7 +59,7 @@ pub struct Status {
     pub commit: u64,
     /// Applied index.
     pub applied: u64,
-    /// Lowest index in the in-memory window.
+    /// The lowest log index that is kept in memory.
     pub first_index: u64,
     /// The index of the last entry in the log.
     pub last_index: u64,

@@ -77,7 +77,7 @@ impl LogWindow {
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// Appends; an index already here replaces that entry and all after it.
+    /// Appends entries. If an index is already in the window, the window is first truncated there.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else {
             return;
@@ -133,7 +133,6 @@ impl LogWindow {
         }
     }
 
-    /// Configuration in force at an applied index.
     pub(crate) fn configuration_at(&self, index: u64) -> Configuration {
         self.configurations
             .range(..=index)
@@ -239,7 +238,8 @@ impl Storage for LogWindow {
                 Ok(given.clone())
             }
             _ => {
-                // A member always rejects a snapshot that was taken before it joined the group.
+                // A member rejects a snapshot from before it joined the group, so ask for one that
+                // includes the latest membership change.
                 let added = self.configurations.last_key_value();
                 let added = added.map_or(least, |(index, _)| *index);
                 self.wanted.borrow_mut().insert(to, least.max(added));

@@ -172,9 +172,9 @@ impl Arena {
         Ok(())
     }
 
-    /// Backs a new extent with huge pages, as far as the kernel has any. By default the kernel
-    /// gives shared memory none. This is faster than faulting in small pages, and a disk can
-    /// transfer a physically contiguous block in one request.
+    /// Backs a new extent with huge pages, if the kernel has any. By default, shared memory gets
+    /// only small pages. Huge pages are faster to fault in, and they make a block physically
+    /// contiguous, so that a disk can transfer it in one request.
     fn collapse(&self, extent: u32) {
         let start = self.extent_ptr(extent);
         for offset in (0..self.extent_bytes).step_by(huge_page_bytes()) {

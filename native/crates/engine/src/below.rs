@@ -1,4 +1,4 @@
-//! The engine's calls for the flash tier.
+//! The engine's methods that the flash tier calls.
 
 use std::sync::Arc;
 
@@ -22,10 +22,9 @@ impl Engine {
         self.reserve_all(put.keeping_terms(), now, out);
     }
 
-    /// Commits a block that was read from flash, and returns one pin for each of `readers`. Unless
-    /// `stays` is set or another request uses the block, it is dropped with its last pin. The
-    /// result is empty if the block was deleted, or its space or group was dropped, during the
-    /// read.
+    /// Commits a block that was read from flash, and returns `readers` pins on it. The block is
+    /// dropped when its last pin is released, unless `stays` is set or another request uses it.
+    /// Returns no pins if the block, its space or its group was deleted during the read.
     ///
     /// # Panics
     /// Panics if the slot belongs to another engine.

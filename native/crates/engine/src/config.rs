@@ -16,19 +16,19 @@ pub const SLOTS_MAX: u64 = holdfast_index::SLOTS_MAX;
 pub struct EngineConfig {
     /// Memory for payload, bytes; a multiple of `extent_bytes`.
     pub arena_bytes: u64,
-    /// The size of an arena extent, the unit in which memory is assigned to a tenant and block
-    /// size. It is a power of two from 1 to 256 MiB, and limits a block's size. Each holds a file
-    /// descriptor.
+    /// The size of an arena extent: a power of two from 1 to 256 MiB. Memory is assigned to a
+    /// tenant and block size in whole extents, and a block must fit in one extent. Each extent uses
+    /// one file descriptor.
     pub extent_bytes: u64,
-    /// Touch every page at start, so that no request waits for one.
+    /// Whether to touch every page at start-up, so that no request waits for a page fault.
     pub prefault: bool,
     /// Asks the kernel for huge pages. The engine also works if the kernel grants none.
     pub huge_pages: bool,
     /// Aligns and pads the slots of blocks of 64 KiB or more to whole pages, so that a disk can
     /// read directly into them. This costs less than one page per block.
     pub page_slots: bool,
-    /// The most bytes that one tenant may hold with timed pins. The pins of a tenant above its
-    /// share of the arena can end early; see [`crate::Engine::pin`].
+    /// The most bytes that one tenant may pin with [`crate::Engine::pin`]. Pins can end early if
+    /// the tenant uses more than its equal share of the arena.
     pub pin_bytes_max: u64,
     /// The number of blocks to size the index for at start-up. This is a hint, not a limit.
     pub index_blocks_max: Option<u64>,
@@ -54,14 +54,14 @@ impl Default for EngineConfig {
 /// The settings that control which blocks are evicted.
 #[derive(Debug, Clone)]
 pub struct EvictionConfig {
-    /// Creates the policy that ranks the blocks of one class.
+    /// Creates the policy that ranks the blocks of one class (one tenant and slot size).
     pub policy: PolicyFactory,
     /// The number of slots examined per eviction, from 2 to 1024. Victims come from the
     /// worst-ranked 1/`scan_slots` of their class.
     pub scan_slots: u32,
-    /// The most slots examined for one round of victims, from 1024 to 2^24. A larger class is
-    /// scanned in parts. The list of victims takes 16 x `window_slots_max` / `scan_slots` bytes per
-    /// class.
+    /// The most slots that are scanned to choose one batch of eviction victims, from 1024 to 2^24.
+    /// A class with more slots is scanned in parts. The list of victims takes 16 x
+    /// `window_slots_max` / `scan_slots` bytes per class.
     pub window_slots_max: u32,
 }
 

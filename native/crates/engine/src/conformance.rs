@@ -70,7 +70,7 @@ fn reserve<S: ChunkStore>(
     out
 }
 
-/// Puts blocks whose bytes are all `fill`, and uses `fill` as the write id too.
+/// Puts blocks, using `fill` both as the value of every byte and as the write id.
 fn put<S: ChunkStore>(store: &S, spec: &SpaceSpec, ids: &[BlockId], fill: u8, now: Millis) {
     for reservation in reserve(store, spec, ids, u32::from(fill), now) {
         let Reservation::Write(mut slot) = reservation else {

@@ -84,7 +84,6 @@ impl Engine {
         Arc::ptr_eq(shared, &self.shared)
     }
 
-    /// Wraps a block that the state has already pinned.
     pub(crate) fn held(&self, found: &Found) -> PinnedBlock {
         PinnedBlock::new(self.shared.clone(), found)
     }
@@ -132,8 +131,8 @@ impl Engine {
         }
     }
 
-    /// Works like [`Engine::exists`], and records a use of each block, which the caller read
-    /// elsewhere.
+    /// Works like [`Engine::exists`], but also counts as a use of each block. This is for blocks
+    /// whose bytes the caller has read from somewhere else.
     ///
     /// # Panics
     /// Panics if `out` and `ids` differ in length.
@@ -161,8 +160,8 @@ impl Engine {
     }
 
     /// Returns the memory file of an extent, for a client of `tenant` to map read-only. Returns
-    /// `None` if the extent has since changed its file or tenant, and the located block then counts
-    /// as a miss.
+    /// `None` if the extent's file or tenant has changed since [`Engine::locate`] returned `view`.
+    /// The caller must then treat the block as a miss.
     pub fn export_view(&self, extent: u32, view: u32, tenant: u32) -> Option<Arc<OwnedFd>> {
         self.state().export_view(extent, view, tenant)
     }
@@ -316,8 +315,8 @@ impl Engine {
         self.state().delete(space, ids, out);
     }
 
-    /// Drops committed blocks, and leaves every write in progress alone. The caller has the blocks
-    /// elsewhere or is about to write them again.
+    /// Drops committed blocks without cancelling any write in progress. This is for a caller that
+    /// has stored the blocks elsewhere or is about to write them again.
     pub fn forget(&self, space: u32, ids: &[BlockId]) {
         self.state().forget(space, ids);
     }
@@ -335,8 +334,9 @@ impl Engine {
     /// Pins blocks against eviction until `until`, within the tenant's `pin_bytes_max`, and reports
     /// success for each id. A time that is not after `now` removes the pin.
     ///
-    /// If a pinned block's extent is needed, the block moves to another slot. Without a free slot,
-    /// the pin ends if its tenant exceeds its share, or if a few pins would shut out a block size.
+    /// If another tenant or block size needs a pinned block's extent, the block moves to another
+    /// slot. If no slot is available, the pin ends early in two cases: its tenant uses more than an
+    /// equal share of the arena, or a few scattered pins leave no extent for another block size.
     ///
     /// # Panics
     /// Panics if `out` and `ids` differ in length.
@@ -344,9 +344,9 @@ impl Engine {
         self.pin_for(space, ids, PinTerms { holder: 0, until }, now, out);
     }
 
-    /// Works like [`Engine::pin`] for one of several holders. A block stays pinned until the last
-    /// of them has released it or run out of time. Holders other than 0 retain blocks, which is
-    /// limited to half of the tenant's memory instead of `pin_bytes_max`.
+    /// Works like [`Engine::pin`] for one of several holders. A block stays pinned until every
+    /// holder's pin is released or has expired. A nonzero holder id stands for a KV lease. The pins
+    /// of KV leases are limited to half of the tenant's memory instead of `pin_bytes_max`.
     ///
     /// # Panics
     /// Panics if `out` and `ids` differ in length.
@@ -403,9 +403,10 @@ impl Engine {
             .retain_groups(cursor, budget, group_count, keep)
     }
 
-    /// Appends up to `limit` live blocks of wanted groups, from `cursor` (0 to begin). Returns the
-    /// next cursor, 0 at the end; a call may append few or none and still not be at the end.
-    /// `wanted` is called under the engine's lock, as in [`Engine::retain_groups`].
+    /// Appends to `out` up to `limit` live blocks of the groups that `wanted` accepts. Pass 0 as
+    /// the first `cursor`. The call returns the next cursor, or 0 at the end, and can append
+    /// nothing even before the end. `wanted` runs under the engine's lock, as in
+    /// [`Engine::retain_groups`].
     pub fn list(
         &self,
         cursor: u64,
@@ -422,8 +423,8 @@ impl Engine {
     /// Drops expired blocks and returns their number. One call examines at most `budget` slots, and
     /// never more than 65,536. The next call continues where this one stopped.
     ///
-    /// The caller must sweep all slots within 500 times the shortest time to live, because a
-    /// block's creation time is stored modulo twice that period.
+    /// The caller must sweep all slots within 500 times the shortest time to live. Stored creation
+    /// times wrap around after twice that period, so an expired block could look new again.
     pub fn sweep(&self, now: Millis, budget: usize) -> usize {
         self.state_at(now).sweep(now, budget)
     }

@@ -71,7 +71,6 @@ impl ArenaExtent {
         self.freed = 0;
     }
 
-    /// Takes the empty extent from its class.
     pub(crate) fn detach(&mut self) {
         debug_assert!(self.used == 0 && self.partial_index.is_none());
         debug_assert!(self.held == 0 && self.pinned == 0);
@@ -129,7 +128,6 @@ impl ArenaExtents {
         }
     }
 
-    /// Most slots that one extent may be cut into.
     pub(crate) fn slots_per_extent_max(&self) -> u64 {
         1 << self.shift
     }

@@ -51,7 +51,7 @@ impl PinnedBlock {
     pub fn from_buffer(buffer: BlockBuffer, crc: u32, write_id: u32) -> Self {
         let location = BlockLocation {
             extent: 0,
-            // No memory file has this number.
+            // The block is outside the arena, and no memory file has the number 0.
             view: 0,
             offset: 0,
             block_bytes: (*buffer).as_ref().len() as u32,

@@ -6,9 +6,9 @@ use std::slice;
 use crate::record::Record;
 use holdfast_index::AnonymousMap;
 
-/// Records of this total size or more get a mapping of their own, so that creating them takes
-/// constant time. The mapping uses small pages, because faulting in a huge page would hold the
-/// engine's lock for milliseconds.
+/// An extent's records get their own memory mapping if they total at least this many bytes, because
+/// a mapping is created in constant time. It uses small pages, because faulting in a huge page
+/// would hold the engine's lock for milliseconds.
 const PAGES_BYTES_MIN: usize = 256 << 10;
 
 #[derive(Debug)]

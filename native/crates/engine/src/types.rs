@@ -15,7 +15,8 @@ pub struct SpaceSpec {
     pub block_bytes: u32,
     /// Time to live, seconds; 0 for none.
     pub ttl_s: u32,
-    /// A higher priority keeps blocks longer. Each step counts as half of a cache turnover in age.
+    /// A higher priority keeps blocks longer. Each step makes a block count as younger by half the
+    /// time that it takes to replace all cached blocks of its tenant and size.
     pub priority: u8,
 }
 
@@ -112,7 +113,7 @@ pub enum RefusedReason {
     },
     /// The node's table of spaces is full.
     TooManySpaces,
-    /// The write would replace a block, which its writer may not do.
+    /// The write would replace an existing block, and the writer lacks the permission for that.
     NotPermitted,
 }
 

@@ -18,7 +18,7 @@ use holdfast_erasure::{
 use reed_solomon_simd::ReedSolomonEncoder;
 
 const SHARD_BYTES: usize = 256 << 10;
-/// The run length of a paged KV cache: one layer of a small page.
+/// A run length that is typical of a paged KV cache: the bytes of one model layer in a small page.
 const SHORT_RUN_BYTES: usize = 4 << 10;
 /// The number of blocks in the `memory` measurements, which together exceed the CPU caches.
 const MEMORY_BLOCKS: usize = 96;

@@ -17,8 +17,8 @@ pub(crate) struct Cut {
 }
 
 impl Cut {
-    /// Returns a cursor for the shard of `used` bytes that starts at byte `begin` of the block.
-    /// `from` is an earlier cursor with its position, from which the search can start.
+    /// Returns a cursor for the shard of `used` bytes that starts at byte `begin` of the block. To
+    /// shorten the search, `from` can give an earlier cursor and its byte offset in the block.
     pub(crate) fn at(runs: &[Run], from: Option<(Self, usize)>, begin: usize, used: usize) -> Self {
         let (mut cut, before) = from.unwrap_or_default();
         cut.used = usize::MAX;
@@ -38,7 +38,6 @@ impl Cut {
         (address, (run.bytes - self.offset).min(self.used))
     }
 
-    /// Advances the cursor by `bytes` bytes.
     pub(crate) fn skip(&mut self, runs: &[Run], bytes: usize) {
         self.walk(runs, bytes, |_, _, _| ());
     }

@@ -47,8 +47,8 @@ impl Decoder {
     }
 
     /// Rebuilds a block's missing data shards in place, and returns the checksums of all its data
-    /// shards. They must combine to the writer's checksum of the block, which verifies the block
-    /// end to end without another pass.
+    /// shards. To verify the block without reading it again, this function combines those checksums
+    /// and compares the result with the checksum that the writer recorded.
     ///
     /// # Errors
     /// [`ErasureError`] if there are too few shards, their versions or sizes differ, or the result
@@ -94,7 +94,8 @@ impl Decoder {
             workspace.outputs.extend(outputs);
             let mut sums = [0; DATA_SHARDS_MAX as usize];
             let sums = &mut sums[..made.len()];
-            // SAFETY: the caller guarantees the runs, and `check` has verified the shards' sizes.
+            // SAFETY: the caller guarantees that the runs are valid, and `check` verified the shard
+            // sizes.
             unsafe { self.pass(workspace, from, made, version.shard_bytes(), sums) };
             for (index, sum) in made.each().zip(sums) {
                 data_checksums[index] = *sum;

@@ -49,7 +49,8 @@ impl Encoder {
             inputs: Some(data_checksums),
             outputs: Some(parity_sums),
         };
-        // SAFETY: the caller guarantees the runs, and `prepare` has checked the parity sizes.
+        // SAFETY: the caller guarantees that the runs are valid; `prepare` checked the parity
+        // sizes.
         unsafe { self.make(workspace, shard_bytes, sums) };
         let block = self
             .scheme
@@ -119,7 +120,6 @@ impl Encoder {
     }
 }
 
-/// The number of possible schemes.
 pub(crate) const SCHEMES: usize = DATA_SHARDS_MAX as usize * PARITY_SHARDS_MAX as usize;
 
 /// Returns a scheme's index, which is below [`SCHEMES`].

@@ -75,10 +75,11 @@ pub enum TailError {
 /// Why a stripe was not encoded or rebuilt.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ErasureError {
-    /// The block is empty, too large, or not of the size that its version states.
+    /// The buffers that hold the block have the wrong total size. To encode, they must not be empty
+    /// or exceed the block size limit. To rebuild, they must have the size of the original block.
     #[error("the block's segments have {found} bytes, expected {expected}")]
     BlockBytes {
-        /// The total length of the runs in bytes.
+        /// The total size of the buffers in bytes.
         found: u64,
         /// The allowed size or range of sizes, as text.
         expected: String,

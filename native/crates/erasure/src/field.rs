@@ -2,7 +2,6 @@
 
 const POLYNOMIAL: u8 = 0x1D;
 
-/// The product of two elements.
 pub(crate) const fn product(left: u8, right: u8) -> u8 {
     let (mut sum, mut shifted, mut rest) = (0, left, right);
     while rest != 0 {
@@ -15,7 +14,6 @@ pub(crate) const fn product(left: u8, right: u8) -> u8 {
     sum
 }
 
-/// The element to the given power.
 pub(crate) const fn power(element: u8, exponent: u32) -> u8 {
     let mut result = 1;
     let mut step = 0;

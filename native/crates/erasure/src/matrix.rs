@@ -25,12 +25,10 @@ impl Matrix {
         powers.times(&top.expect("powers of unlike elements are independent"))
     }
 
-    /// The number of inputs.
     pub(crate) fn columns(&self) -> usize {
         self.columns
     }
 
-    /// Every row in order.
     pub(crate) fn each_row(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         self.factors.chunks_exact(self.columns)
     }

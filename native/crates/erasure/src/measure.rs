@@ -22,7 +22,8 @@ pub unsafe fn encode_without_checksums(
         inputs: None,
         outputs: None,
     };
-    // SAFETY: the caller guarantees the runs, and `prepare` has checked the parity sizes.
+    // SAFETY: the caller guarantees that the runs are valid, and `prepare` checked the parity
+    // sizes.
     unsafe { encoder.make(workspace, shard_bytes, sums) };
     Ok(())
 }

@@ -27,7 +27,6 @@ impl ShardSet {
         self.0.count_ones() as usize
     }
 
-    /// The shards in order.
     pub(crate) fn each(self) -> impl Iterator<Item = usize> {
         (0..64).filter(move |index| self.contains(*index))
     }
@@ -36,7 +35,8 @@ impl ShardSet {
 /// A cache of the decoding matrices of one scheme.
 pub(crate) struct Plans {
     all: Matrix,
-    /// The matrices by (inputs, outputs). The lock is only tried, as a fork may copy it locked.
+    /// The matrices by (inputs, outputs). Never block on this lock: a forked child can inherit it
+    /// in the locked state.
     known: RwLock<HashMap<(ShardSet, ShardSet), Arc<Factors>>>,
 }
 

@@ -9,9 +9,9 @@ const CHECKED_BYTES: usize = SHARD_TAIL_BYTES - 4;
 const MAGIC: [u8; 4] = *b"HFS1";
 /// The format version of newly written tails.
 const VERSION: u8 = 2;
-/// The number of bits by which a version 2 tail rotates its own CRC-32C. Bytes that end in their
-/// plain CRC, as version 1 tails do, always have the same CRC. The checksum of a chunk then did not
-/// depend on its tail, so it could not tell apart different shards with equal bytes.
+/// The number of bits by which a version 2 tail rotates its own CRC-32C. Data that ends in its
+/// unrotated CRC always has the same overall CRC. In version 1, a chunk's checksum was therefore
+/// independent of its tail, and was equal for two different shards with the same bytes.
 const CHECK_TURN: u32 = 16;
 
 /// Identifies the write of a block that a shard belongs to. Different versions are never mixed.

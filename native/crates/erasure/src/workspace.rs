@@ -25,11 +25,8 @@ pub(crate) enum Shard {
 /// calls.
 #[derive(Default)]
 pub struct Workspace {
-    /// The runs of the block that is being processed.
     pub(crate) runs: Vec<Run>,
-    /// Shards that a pass reads.
     pub(crate) inputs: Vec<Shard>,
-    /// The shards that a pass computes.
     pub(crate) outputs: Vec<Shard>,
     room: Vec<Line>,
 }
@@ -126,7 +123,8 @@ impl Workspace {
         }
     }
 
-    /// Returns the size of the next step: what is contiguous in every shard, unless that is tiny.
+    /// Returns the size of the next step. It is the length that is contiguous in every shard. If
+    /// that is below `DIRECT_BYTES_MIN`, the step has its full size and goes through buffers.
     fn piece_bytes(&self, left: usize) -> usize {
         let most = left.min(PIECE_BYTES);
         let shards = self.inputs.iter().chain(&self.outputs);
@@ -143,7 +141,7 @@ impl Workspace {
 }
 
 impl Shard {
-    /// Returns the number of contiguous bytes ahead. Padding and flat shards impose no limit.
+    /// Returns the number of contiguous bytes ahead, or `PIECE_BYTES` in padding or a `Flat` shard.
     fn together(&self, runs: &[Run]) -> usize {
         match self {
             Self::Flat(_) => PIECE_BYTES,
@@ -183,7 +181,8 @@ impl Shard {
             }
             (Self::Cut(cut), None) if cut.next(runs).1 == 0 => ZEROS.0.as_ptr(),
             (Self::Cut(cut), None) => {
-                // SAFETY: the caller guarantees the runs, and `room` is as large as any step.
+                // SAFETY: the caller guarantees that the runs are readable, and `room` fits any
+                // step.
                 unsafe { cut.read(runs, room.0.as_mut_ptr(), bytes) };
                 room.0.as_ptr()
             }

@@ -1,7 +1,8 @@
-//! Hit rate and bytes written of a trace through the flash store, beside the memory engine of the
-//! same size.
+//! Replays a trace through the flash store, and prints the hit rate and the bytes written. For
+//! comparison, it also replays the trace through a memory engine of the same size.
 //!
-//! `cargo run --release -p holdfast-flash --example replay_flash -- TRACE [PERCENT [BASE:CREDIT ...]]`
+//! `cargo run --release -p holdfast-flash --example replay_flash --
+//! TRACE [PERCENT [BASE:CREDIT ...]]`
 
 use std::collections::HashSet;
 use std::error::Error;

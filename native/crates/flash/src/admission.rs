@@ -3,16 +3,17 @@ use holdfast_index::NumberMap;
 
 use crate::AdmissionConfig;
 
-/// How often the admitted prompt depth halves while one half of the token bucket drains.
+/// The position limit for admitted blocks halves this many times while half of the bucket drains.
 const DEPTH_DOUBLINGS: f64 = 16.0;
 
 /// Limits the cache blocks written to flash with a token bucket for each tenant. Tenants share the
 /// rate equally. Prefixes that were seen before are preferred, and so are the starts of prompts.
 ///
 /// New blocks may use only the upper half of the bucket, so a one-time scan does not wear out the
-/// device. Blocks that an earlier put or miss named may use all of it. As each half drains, prompts
-/// are admitted to a smaller depth, until the writes match the budget. Nodes under the same load
-/// settle at the same depth, so together they store whole prefixes.
+/// device. Blocks that were seen in an earlier put or miss may use all of it. A block is admitted
+/// only if its position in the prompt is below a limit, the depth. The depth falls as the bucket
+/// drains, until the writes match the budget. Nodes under the same load reach the same depth, so
+/// together they store whole prefixes.
 #[derive(Debug)]
 pub(crate) struct Admission {
     rate: f64,
@@ -60,8 +61,9 @@ impl Admission {
         (cell as usize, hash as u32 | 1)
     }
 
-    /// Computes how deep the blocks of a put, given as hashes and positions, are admitted. Blocks
-    /// that precede a previously seen one count as seen, because it is useless without them.
+    /// Sets the position limits for admitting a put's blocks. `keys` holds each block's hash and
+    /// position. If a block was seen before, all blocks before it in the prefix count as seen too,
+    /// because a block is useless without them.
     pub(crate) fn begin_put(
         &mut self,
         tenant: u32,
@@ -96,7 +98,6 @@ impl Admission {
         std::mem::replace(&mut self.ghost[cell], tag) == tag
     }
 
-    /// Charges the budget for bytes that are written.
     pub(crate) fn charge(&mut self, tenant: u32, bytes: u64) {
         if self.is_limited() {
             let saved = self.saved.entry(tenant).or_insert(self.saved_max);

@@ -5,8 +5,8 @@ use thiserror::Error;
 
 use crate::layout::{Geometry, PAGE_BYTES, pages_of};
 
-/// The fewest flash segments that a store needs: one open for cache blocks and one for durable
-/// blocks, two in reserve, and two to alternate between.
+/// The fewest flash segments that a store needs: one open for cache blocks, one open for durable
+/// blocks, two in reserve, and two that are filled and reclaimed in turn.
 pub const SEGMENTS_MIN: u32 = 6;
 /// The most blocks that one store can index, because slot numbers have 28 bits.
 pub const BLOCKS_MAX: u64 = holdfast_index::SLOTS_MAX;
@@ -31,8 +31,8 @@ pub struct FlashConfig {
     /// The size limit of one write, including its header. It is 64 KiB to 64 MiB, and at most a
     /// quarter of a flash segment. A larger block is written on its own.
     pub batch_bytes_max: u32,
-    /// The most concurrent writes for each kind of flash segment, from 1 to 64. A batch of 4 MiB
-    /// holds three blocks of 1 MiB, so the default keeps more than 64 MiB in flight.
+    /// The most concurrent writes for each kind of flash segment, from 1 to 64. The default keeps
+    /// more than 64 MiB in flight, even though a 4 MiB write fits only three blocks of 1 MiB.
     pub writes_in_flight_max: u32,
     /// The most concurrent reads, from 1 to 4,096.
     pub reads_in_flight_max: u32,
@@ -41,13 +41,14 @@ pub struct FlashConfig {
     /// The disk counts as unresponsive after this many milliseconds without a completion, from 10
     /// to 600,000.
     pub unresponsive_after_ms: u32,
-    /// The disk failed when the store was last open. Its cache blocks are dropped, because deletes
-    /// may not have reached it.
+    /// Whether the disk failed when the store was last open. If so, its cache blocks are dropped,
+    /// because the disk may have missed deletes.
     pub distrusted: bool,
-    /// A marker file, on another disk, that is created when this disk fails and before any caller
-    /// learns of the failure. An owner that finds the file must open the store with `distrusted`.
+    /// The path of a marker file on another disk. If this disk fails, the store creates the file
+    /// before it reports the failure. If the file exists, the caller must set `distrusted`.
     pub failed_file: Option<PathBuf>,
-    /// The store is reserved for durable blocks: its owner does not write cache blocks back to it.
+    /// Whether the store is only for durable blocks. The data node then writes no cache blocks to
+    /// it.
     pub durable_only: bool,
     /// The master keys of an encrypted store. Any of them opens it, and the data key is then
     /// wrapped with the first. Whether a store is encrypted is decided when it is created.
@@ -70,9 +71,9 @@ pub struct AdmissionConfig {
     pub ghost_ids: u32,
 }
 
-/// The rule for which cache blocks survive the reuse of their segment. A block survives if its last
-/// use is within `base_percent` + `credit_percent` x log2(1 + uses) percent of a residence time. A
-/// residence time is the time that it takes to write all cache segments once.
+/// The rule for which cache blocks are kept when their segment is reclaimed. A block is kept if it
+/// has been idle for at most `base_percent` + `credit_percent` x log2(1 + uses) percent of a
+/// residence time. A residence time is the time that it takes to write all cache segments once.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ReclaimConfig {
     /// How recently any block must have been used, in percent of a residence time (0 to 400).
@@ -223,7 +224,6 @@ impl FlashConfig {
         ((1 << self.segment_bytes.ilog2()) / 4 - PAGE_BYTES as u64) as u32 - self.trailer_bytes()
     }
 
-    /// Pages that a block of this size takes on the disk.
     pub(crate) fn stored_pages(&self, block_bytes: u32) -> u32 {
         pages_of(u64::from(block_bytes) + u64::from(self.trailer_bytes()))
     }

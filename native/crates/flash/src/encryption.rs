@@ -53,7 +53,8 @@ impl Encryption {
     }
 
     /// Masks or unmasks (by XOR) the checksums and write ids of entries, using their segment's
-    /// salt. Both are digests of the plaintext, which would let an attacker confirm a guess of it.
+    /// salt. Unmasked, these digests of the plaintext would let an attacker confirm a guessed
+    /// plaintext.
     pub(crate) fn toggle_mask(&self, salt: u64, entries: &mut [Entry]) {
         let Some(key) = &self.0 else {
             return;
@@ -72,7 +73,7 @@ impl Encryption {
     }
 }
 
-/// Binds a payload to its block, so that it cannot be passed off as another one.
+/// Returns the associated data that binds a ciphertext to its block, so that it cannot be swapped.
 fn context(space: u32, id: &BlockId) -> [u8; 20] {
     let mut context = [0; 20];
     context[..4].copy_from_slice(&space.to_le_bytes());

@@ -13,8 +13,9 @@ pub struct FlashStats {
     pub cache: KindStats,
     /// The statistics of the durable segments.
     pub durable: KindStats,
-    /// The value of `durable.live_bytes` at which callers' puts are refused, if further blocks have
-    /// the sizes of those that are stored (1 MiB while there are none). Repair may add 3 % more.
+    /// The value of `durable.live_bytes` at which clients' puts are refused. Repair may add 3%
+    /// more. The estimate assumes that new blocks are sized like the stored ones, or 1 MiB if there
+    /// are none.
     pub durable_limit_bytes: u64,
     /// Tombstones of durable spaces that have not been collected.
     pub tombstones: u64,

@@ -46,7 +46,7 @@ pub struct FlashStore {
     waker: Waker,
     thread: Mutex<Option<JoinHandle<()>>>,
     ended: Arc<Ended>,
-    /// The spaces and ids of uses that are not recorded yet.
+    /// The (space, id) of each block use that `note_use` deferred because the lock was busy.
     late_uses: Mutex<Vec<(u32, BlockId)>>,
 }
 
@@ -188,8 +188,8 @@ impl FlashStore {
         self.shared.state.lock().holds(space, id, write_id)
     }
 
-    /// Returns the longest idle time that a new block of a space may have, if its tenant is at its
-    /// quota. An older block would be refused.
+    /// If the space's tenant is at its quota, returns the idle time of its next block to be
+    /// evicted. The store would refuse a new block that has been idle for longer.
     #[must_use]
     pub fn idle_ms_max(&self, spec: &SpaceSpec, now: Millis) -> Option<u64> {
         let mut state = self.shared.state.lock();
@@ -203,8 +203,8 @@ impl FlashStore {
         self.shared.state.lock().holds_durably(space, id)
     }
 
-    /// Records a use of blocks that were read from memory. If the lock is busy, a later call
-    /// records it, because losing it would let this node evict a prompt that other nodes keep.
+    /// Records a use of blocks that were read from memory. If the lock is busy, the use is deferred
+    /// to a later call. Skipping it could make this node evict a prompt that other nodes keep.
     pub fn note_use(&self, space: u32, ids: &[BlockId], now: Millis) {
         let Some(mut state) = self.shared.state.try_lock() else {
             let mut late = self.late_uses.lock();
@@ -299,8 +299,9 @@ impl FlashStore {
     }
 
     /// Deletes blocks on behalf of a client. `written_by` holds their write ids, or 0 where
-    /// unknown, which [`FlashStore::take_deletions`] returns after a restart. `done` is called when
-    /// the tombstones are synced, or at once if there are none or the store has stopped.
+    /// unknown. After a restart, [`FlashStore::take_deletions`] returns the deletes with a write
+    /// id. `done` is called when the tombstones are synced, or at once if there are none or the
+    /// store has stopped.
     pub fn delete_durable(
         &self,
         space: u32,
@@ -325,8 +326,8 @@ impl FlashStore {
         }
     }
 
-    /// Returns false while too many tombstones are queued. No write budget limits them, so they
-    /// could otherwise fill memory.
+    /// Returns whether callers may issue more deletes. It is false while too many tombstones are
+    /// queued. The store does not refuse tombstones itself, so they could otherwise fill memory.
     #[must_use]
     pub fn takes_deletes(&self) -> bool {
         self.shared.state.lock().waiting_tombstones() < WAITING_FOR_DELETES_MAX

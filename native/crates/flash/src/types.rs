@@ -37,7 +37,8 @@ pub struct Append {
     pub block: Box<dyn StoredBlock>,
 }
 
-/// What is known of a put whose blocks reach the store late, and perhaps in several appends.
+/// Describes the original put of blocks that are written to flash later, possibly in several
+/// appends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PutFacts {
     /// When the blocks were last used. For a client's put, this is the time when it arrived.
@@ -75,7 +76,7 @@ pub struct RecordChange {
     pub id: BlockId,
     /// The record that is expected.
     pub from: Record,
-    /// The same content with a newer stamp, a tombstone, or nothing.
+    /// The new record: the same content with a newer stamp, a tombstone, or no record at all.
     pub to: Record,
 }
 
@@ -173,7 +174,7 @@ pub struct ReadInto {
 
 /// The result of one read.
 pub struct ReadEnd {
-    /// The caller's tag, which the read's result repeats.
+    /// The tag that the caller gave in [`ReadInto`].
     pub tag: u64,
     /// The block that was asked for.
     pub location: Location,

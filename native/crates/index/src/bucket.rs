@@ -34,8 +34,8 @@ impl Bucket {
 
     #[inline]
     pub(crate) fn slot(&self, entry: usize) -> Slot {
-        // Read four bytes, starting one before the entry's three, and shift the first out. Starting
-        // at the entry would read past the bucket for the last one.
+        // Read the entry's three bytes and the byte before them as one word, and shift that byte
+        // out. Reading the byte after them instead would overrun the bucket at the last entry.
         let at = LOW_AT - 1 + 3 * entry;
         let word = [
             self.bytes[at],

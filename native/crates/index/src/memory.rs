@@ -8,7 +8,8 @@ fn page_bytes() -> usize {
     usize::try_from(bytes).expect("Linux always reports a page size")
 }
 
-/// Returns the size of a transparent huge page, which is what one page of 8-byte entries maps.
+/// Returns the size of a transparent huge page. It is the memory that one page table maps, and a
+/// page table is one page of 8-byte entries.
 #[must_use]
 pub fn huge_page_bytes() -> usize {
     page_bytes() * (page_bytes() / 8)

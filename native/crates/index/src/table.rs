@@ -6,12 +6,12 @@ use crate::memory::{AnonymousMap, prefetch};
 
 /// The table starts to grow when this percentage of its entries is in use.
 const LOAD_PERCENT_MAX: u64 = 95;
-/// Buckets of the smallest table.
 const BUCKETS_MIN: u32 = 64;
 /// Each growth adds 1/N of the table's size.
 const GROWTH_PARTS: u32 = 16;
-/// The number of old buckets that each insertion migrates while the table grows. A growth adds 14 *
-/// 0.95 / 16 = 0.8 entries per old bucket, so it ends long before the next one starts.
+/// The number of old buckets that each insertion migrates while the table grows. Migration takes
+/// 0.5 insertions per old bucket, so it ends before the next growth is due, which takes about 0.8
+/// (14 entries x 0.95 / 16).
 const BUCKETS_CARRIED: u32 = 2;
 /// An insertion fails after it has displaced this many entries.
 const MOVES_MAX: u32 = 500;
@@ -41,9 +41,9 @@ pub struct Probe {
 /// A cuckoo hash table whose buckets are one cache line each. Every entry has two possible buckets.
 ///
 /// The table grows in place by a sixteenth at a time, without a stall. A bucket's number is the
-/// hash scaled to the number of buckets, so growth moves every entry to the right or not at all.
-/// Each insertion migrates two old buckets, from the last to the first. The first `old_left`
-/// buckets have not been migrated yet.
+/// hash scaled to the number of buckets, so growth never moves an entry to a lower bucket. Each
+/// insertion migrates two old buckets, from the last to the first. The first `old_left` buckets
+/// have not been migrated yet.
 #[derive(Debug)]
 pub struct Table {
     memory: AnonymousMap,

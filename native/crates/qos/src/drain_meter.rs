@@ -1,18 +1,19 @@
 //! Predicts how long a new request would wait in a queue, from the rate at which the queue drains.
 
-/// As in CoDel, only a standing queue counts as overload: work must have waited for this part of a
-/// request's deadline. A burst into an idle queue says nothing about the queue's capacity.
+/// A queue counts as overloaded only once work has waited in it for 1/N of a request's deadline. As
+/// in CoDel, this ignores a short burst, which says nothing about the queue's capacity.
 const STANDING_PART: u64 = 4;
 
-/// Watches one first-in, first-out queue. It needs the queue's level only when requests arrive.
+/// Measures how fast one first-in, first-out queue drains. It needs the queue's level (the queued
+/// bytes) only when requests arrive.
 ///
-/// A period lasts until all that was queued at its start has drained, so its length is a delay that
-/// work has really had.
+/// It measures in periods. A period ends when all that was queued at its start has drained, so its
+/// length is a delay that some request really had.
 #[derive(Debug, Default)]
 pub struct DrainMeter {
     level: u64,
-    /// The largest request since the queue was empty. Requests leave the queue whole, so this much
-    /// more may have been served than the level shows.
+    /// The size of the largest request since the queue was empty. The level drops only when a whole
+    /// request is done, so up to this many more bytes may have been served than it shows.
     largest: u64,
     period_start_us: u64,
     period_level: u64,
@@ -56,8 +57,8 @@ impl DrainMeter {
         self.period_level = self.period_level.saturating_sub(bytes).max(1);
     }
 
-    /// Returns the microseconds that `bytes` take to drain, if the queue is a standing one for a
-    /// request with this deadline.
+    /// Returns the microseconds that `bytes` take to drain. Returns `None` unless work has recently
+    /// waited in the queue for a quarter of `deadline_us`.
     #[must_use]
     pub fn drain_time_us(&self, bytes: u64, deadline_us: u64, now_us: u64) -> Option<u64> {
         let (age_us, (previous_us, previous_drained)) = (self.age_us(now_us), self.previous);

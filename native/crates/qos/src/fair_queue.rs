@@ -1,5 +1,5 @@
-//! Start-time fair queueing (Goyal, Vin and Cheng, 1996), with the warp of borrowed-virtual-time
-//! scheduling (Duda and Cheriton, 1999) for latency-bound work.
+//! Start-time fair queueing (Goyal, Vin and Cheng, 1996). Latency-bound work gets a head start, the
+//! "warp" of borrowed-virtual-time scheduling (Duda and Cheriton, 1999).
 //!
 //! Each flow has a tag: the service that it has received, divided by its weight. The backlogged
 //! flow with the lowest tag is served next. Costs are charged after the work, when they are known.
@@ -10,7 +10,7 @@ use foldhash::HashMap;
 
 /// Units of virtual time for one unit of cost at weight 1.
 const SCALE: i128 = 1 << 16;
-/// Urgent items that may pass a waiting bulk item of their own flow.
+/// The most urgent items in a row that are served ahead of a bulk item of the same flow.
 const URGENT_IN_A_ROW_MAX: u32 = 8;
 /// The minimum number of flows at which idle ones are removed from the table.
 const FLOWS_KEPT_MIN: usize = 64;
@@ -36,10 +36,10 @@ impl Flow {
 /// Whether an item is latency-bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
-    /// Served before the bulk items of its flow, and before other flows unless its flow is well
-    /// ahead of its share. Its cost counts in full, so urgency gains no throughput.
+    /// Served before the bulk items of its flow. It is also served before other flows, unless its
+    /// flow has had far more than its share. Its full cost is charged, so it gains no throughput.
     Urgent,
-    /// Served in the order of the tags.
+    /// Served when it is its flow's turn.
     Bulk,
 }
 
@@ -69,7 +69,7 @@ struct Order {
     flows: BTreeSet<(i128, u32)>,
     /// The highest tag at which any service has started.
     now: i128,
-    /// The lowest tag with which a flow may return from idleness.
+    /// The lowest tag that a flow can have when it becomes active after being idle.
     floor: i128,
     credit: u64,
 }
@@ -78,7 +78,8 @@ impl Order {
     fn place<T>(&mut self, state: &mut FlowState<T>) {
         let key = state.next_priority().map(|priority| match priority {
             Priority::Bulk => state.tag,
-            // A larger warp would let an urgent flow push the floor past the flows that it passes.
+            // The head start is at most `credit`. With more, serving this flow would raise `floor`
+            // above the tags of the flows that it overtakes.
             Priority::Urgent => state.tag - state.flow.virtual_time_of(self.credit),
         });
         if let Some(old) = std::mem::replace(&mut state.key, key) {
@@ -99,8 +100,8 @@ pub struct FairQueue<T> {
 }
 
 impl<T> FairQueue<T> {
-    /// Returns an empty queue. A flow that pauses keeps its claim on the last `credit` units of
-    /// cost that were served to another, so short gaps in its demand do not cost it its share.
+    /// Returns an empty queue. A flow that was idle can catch up on at most `credit` units of cost
+    /// that another flow was served meanwhile. A short pause thus does not cost a flow its share.
     #[must_use]
     pub fn new(credit: u64) -> Self {
         Self {

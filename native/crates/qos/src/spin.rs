@@ -6,19 +6,19 @@ use crate::SMALL_BYTES_MAX;
 
 /// Waking a sleeping thread takes about a third of a small get's time, so short waits poll.
 const ADAPTIVE_SPIN: Duration = Duration::from_micros(200);
-/// The number of waits that sleep without polling after this thread has lost its core. A thread
-/// that yields to a busy one waits a whole time slice, whereas a sleeping thread is woken at once.
-/// The pause keeps such delays well below one call in a hundred.
+/// The number of waits that skip polling after this thread was descheduled while it polled. A
+/// polling thread that yields to a busy one waits a whole time slice, whereas a sleeping thread is
+/// woken at once. This pause keeps such delays well below one call in a hundred.
 const WAITS_AFTER_LOSS: u32 = 1000;
-/// Losing the core after this many undisturbed waits counts as a one-off, and starts no pause.
+/// Polling is not paused if the thread had this many undisturbed waits before it was descheduled.
 const CALM_WAITS: u32 = 200;
 
-/// A fixed polling time, or else adaptive polling: only while recent waits were short.
+/// Decides how long to poll: for a fixed time, or adaptively, only if the last wait was short.
 pub struct Spin {
     fixed: Option<Duration>,
     was_short: bool,
     paused_waits: u32,
-    /// The number of undisturbed waits since the thread last lost its core, excluding the pause.
+    /// The undisturbed waits since the thread was last descheduled, not counting paused ones.
     calm_waits: u32,
 }
 

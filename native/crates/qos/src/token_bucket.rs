@@ -9,8 +9,9 @@ pub struct Position(i128);
 
 /// Limits a rate of cost, such as bytes or operations.
 ///
-/// A request may start once the requests before it are paid for, so one that is larger than the
-/// burst is not refused forever. A new rate also applies to the requests that are waiting.
+/// A request may start once tokens have accrued for all earlier requests. Its own cost becomes
+/// debt, so even a request that is larger than the burst can start. A new rate also applies to the
+/// requests that are waiting.
 #[derive(Debug)]
 pub struct TokenBucket {
     /// Tokens per second; 0 means no limit.
@@ -22,7 +23,8 @@ pub struct TokenBucket {
 }
 
 impl TokenBucket {
-    /// Returns a bucket without a limit. With one, it saves up `burst_us` worth of tokens at most.
+    /// Returns a bucket without a limit. Once a rate is set, it saves up tokens for at most
+    /// `burst_us`.
     #[must_use]
     pub fn new(burst_us: u64) -> Self {
         Self {

@@ -1,9 +1,10 @@
 //! Intercepts the SQL engine's file I/O.
 //!
-//! The engine's Python binding takes neither an object store nor a store for temporary files, and a
-//! gateway may not mount a file system. So the engine's calls of `read`, `pread` and `write` come
-//! here. Files below `input/` are empty, sparse stand-ins whose bytes a [`Reader`] supplies. Files
-//! below `spill/` are encrypted. All other calls go on to the C library.
+//! The engine's Python binding accepts neither an object store nor a store for temporary files, and
+//! a gateway cannot rely on mounting a file system. So the engine's calls of `read`, `pread` and
+//! `write` are redirected to this module. Files below `input/` are empty, sparse stand-ins whose
+//! bytes a [`Reader`] supplies. Files below `spill/` are encrypted. All other calls go on to the C
+//! library.
 
 use std::ffi::{CStr, c_int, c_void};
 use std::fs::{self, File};

@@ -1,8 +1,11 @@
 //! Removes from a Parquet footer the statistics that do not describe all values of their column.
 //!
-//! The engine answers queries from statistics. It takes the bounds of some row groups for those of
-//! the file, a missing null count for zero, and the bounds of floats to cover NaN. The numbers of
-//! fields are those of `parquet.thrift`.
+//! The SQL engine answers some queries from statistics alone, and makes three unsafe assumptions:
+//! - If only some row groups have bounds, it treats those as the bounds of the whole file.
+//! - It treats a missing null count as zero.
+//! - It assumes that the bounds of floats include NaN.
+//!
+//! The field numbers are those of `parquet.thrift`.
 
 use std::collections::HashSet;
 
@@ -22,8 +25,8 @@ const STATISTICS_BOUNDS: [i16; 2] = [5, 6];
 /// INT96 has no order, and the bounds of FLOAT and DOUBLE leave out NaN.
 const UNORDERED_TYPES: [i64; 3] = [3, 4, 5];
 
-/// Returns the footer with statistics only for those of the top-level columns `wanted` whose every
-/// row group has sound ones. Returns `None` if it is malformed.
+/// Returns the footer with all statistics removed, except those of the top-level columns in
+/// `wanted` that are reliable in every row group. Returns `None` if the footer is malformed.
 #[must_use]
 pub fn with_sound_statistics(footer: &[u8], wanted: &HashSet<&[u8]>) -> Option<Vec<u8>> {
     let file = fields(footer)?;

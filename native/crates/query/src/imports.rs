@@ -26,7 +26,7 @@ pub unsafe fn redirect(path: &CStr, name: &CStr, replacement: *const ()) -> io::
     for address in words.step_by(8) {
         let (slot, start) = (address as *mut usize, address / page * page);
         // SAFETY: the slot is aligned and in a mapped segment, which is made writable before the
-        // write. The dynamic linker protects only the segment's whole pages.
+        // write. A partial last page stays writable, as the dynamic linker left it.
         unsafe {
             if original != 0 && slot.read() == original {
                 protect(start, page, libc::PROT_READ | libc::PROT_WRITE)?;

@@ -1,7 +1,7 @@
-//! Repairs the Parquet footers that some writers got wrong, and that other engines read.
+//! Repairs Parquet footers that some writers got wrong, but that other query engines accept.
 //!
-//! The numbers of fields are those of `parquet.thrift`. Every function returns `None` for a
-//! malformed footer.
+//! The field numbers are those of `parquet.thrift`. Every function returns `None` for a malformed
+//! footer.
 
 use crate::footer::{CHUNK_METADATA, FILE_ROW_GROUPS, GROUP_CHUNKS};
 use crate::thrift::{self, Field, fields, find, integer, items};

@@ -33,10 +33,12 @@ impl Holder {
 }
 
 /// Returns the holders of a group in a space with `count` owners: first the owners in order, then
-/// the previous owners. `owners` and `previous` are the group's whole rows, with -1 for no node.
+/// the previous owners. `owners` and `previous` are the group's node lists from the cluster map, at
+/// full length and with -1 for no node.
 ///
-/// A node that is no longer in `owners` counts at any position of `previous`, because an owner that
-/// is lost during a move is recorded at any free position.
+/// Beyond the first `count` entries of `previous`, a node is a holder only if it is not in
+/// `owners`. It is included because an owner that is lost during a move is recorded at any free
+/// position.
 pub fn holders(
     owners: &[i32],
     previous: &[i32],

@@ -1,10 +1,11 @@
-//! The replication rules of durable spaces, shared by clients and data nodes. No I/O.
+//! The replication rules of durable spaces, shared by clients and data nodes. The crate does no
+//! I/O.
 //!
-//! Each key is a Paxos register. A writer picks a stamp, has the key's nodes promise to acknowledge
-//! no lower one, learns their records from the same answers, and then writes to a write quorum. It
-//! proposes other bytes only if the newest record is a tombstone or a block that can never be read.
-//! So the newest record in a read quorum is always the truth: readers return it, and repair copies
-//! it. `docs/guides/durability.md` states the contract that follows.
+//! Each key is a Paxos register. A writer picks a stamp, and the key's nodes promise to acknowledge
+//! no lower one. Their replies also carry their records. The writer then writes to a write quorum.
+//! It proposes different bytes only if the newest record is a tombstone or a block that can never
+//! be read. So the newest record in a read quorum is always authoritative: readers return it, and
+//! repair copies it. `docs/guides/durability.md` states the resulting guarantees.
 #![warn(missing_docs)]
 
 mod holder;

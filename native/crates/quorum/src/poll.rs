@@ -64,8 +64,9 @@ impl Poll<'_> {
             || self.replies().any(|reply| reply.trust.has_lease)
     }
 
-    /// Whether a writer that has the promises of these holders may go ahead. While the group moves,
-    /// no majority of its former owners may be left to answer a reader by the older map.
+    /// Returns whether a writer may proceed with the promises of the holders that replied. While
+    /// the group moves, the former owners that are up and did not reply must not be a majority.
+    /// They could otherwise give a stale answer to a reader with the older cluster map.
     #[must_use]
     pub fn may_write(&self) -> bool {
         let may_lag = |it: &&Holder| it.reply.is_none() && it.is_up && !it.is_entering;
@@ -74,9 +75,9 @@ impl Poll<'_> {
         self.is_conclusive() && !(is_moving && 2 * lagging > self.rules.owners)
     }
 
-    /// Returns whether the group may finish moving without the holders that did not reply. They
-    /// must be down, so that their node leases have expired, and no majority. See
-    /// [`Poll::is_recent`].
+    /// Returns whether the group may finish moving without the holders that did not reply. Those
+    /// holders must be down, so that their node leases have expired, and must not be a majority.
+    /// Otherwise their replies could satisfy [`Poll::is_recent`] for a reader with an old map.
     #[must_use]
     pub fn may_move_on(&self) -> bool {
         let is_awaited = |holder: &Holder| holder.reply.is_none() && holder.is_up;
@@ -121,7 +122,8 @@ impl Poll<'_> {
             Some(reply) => {
                 let has_it = (reply.record.content)
                     .is_some_and(|content| self.rules.is_same_block(block, content));
-                // Once all have replied, a recovering node can find no part that is not listed.
+                // A recovering node may still get the part from a holder that has not replied. Once
+                // all have replied, every part that it could get is already counted.
                 reply.trust.sync == SyncState::Recovering && !has_it && self.unheard() > 0
             }
         };
@@ -152,7 +154,8 @@ impl Poll<'_> {
         let rank = self.newest().rank();
         let is_older = move |reply: Reply| match rank {
             (_, true) => reply.record.rank() < rank,
-            // Tombstones are collected at different times.
+            // The newest record is a tombstone. Nodes collect tombstones at different times, so
+            // only an owner that still has a block is outdated.
             (_, false) => reply.record.content.is_some(),
         };
         let is_outdated = move |it: &Holder| it.place.is_some() && it.reply.is_some_and(is_older);

@@ -26,9 +26,9 @@ pub enum Step {
 /// The decision of a put.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PutPlan {
-    /// The key holds other bytes.
+    /// The put is refused, because the key already has a block with different bytes.
     Refuse,
-    /// The key may hold other bytes. Only holders that have not replied can settle that.
+    /// The key might have a block with different bytes. The put must wait for more replies.
     Wait,
     /// The put can proceed with these steps.
     Write {

@@ -1,5 +1,5 @@
-//! What an owner does to bring its record of a key up to date. Rebuilding after a loss, catching up
-//! after an absence and taking over from a previous owner are all this one decision.
+//! Decides what an owner must do to bring its record of a key up to date. The same decision covers
+//! rebuilding after a loss, catching up after downtime, and taking over from a previous owner.
 
 use holdfast_wire::{Content, Record, Stamp};
 
@@ -30,7 +30,7 @@ pub enum Repair {
     Change(Record),
     /// Store a copy or chunk in place of whatever it has.
     Fetch(Fetch),
-    /// Holders that did not answer may have what makes the block readable.
+    /// Wait for the holders that have not replied. They may have the missing copies or chunks.
     Wait,
     /// The owner stores a chunk of a block that cannot be read unless a put completes it.
     Incomplete,
@@ -56,7 +56,8 @@ impl Poll<'_> {
                 Repair::Change(Record::tombstone(newest.stamp))
             }
             KeyState::Incomplete(_) => Repair::Nothing,
-            // The most frequent of different copies with one stamp wins, so wait for all.
+            // This owner has a different copy with the same stamp. The most frequent copy wins, so
+            // wait until all holders have replied.
             KeyState::Readable(block) if !has(block) && !is_older && self.unheard() > 0 => {
                 Repair::Wait
             }
@@ -71,7 +72,8 @@ impl Poll<'_> {
         }
     }
 
-    /// The tombstone that a node which is not a holder should put in place of its block, if any.
+    /// For a node that has `record` but is not a holder: returns the newer tombstone that should
+    /// replace its block, if the block was deleted.
     #[must_use]
     pub fn delete_that_supersedes(&self, record: Record) -> Option<Record> {
         let newest = self.newest();

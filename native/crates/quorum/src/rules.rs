@@ -18,8 +18,9 @@ impl Rules {
         self.data.max(1)
     }
 
-    /// Whether a read quorum is larger than what it takes to read a block. Such a space can also be
-    /// read through a *witness*: one owner that has never been marked down since it was repaired.
+    /// Returns whether a read quorum has more nodes than are needed to decode a block. If so, a
+    /// read can skip the quorum by asking a witness: an owner that was not marked down since its
+    /// repair.
     #[must_use]
     pub fn uses_witnesses(&self) -> bool {
         self.owners + 1 > self.write_quorum + self.needed()

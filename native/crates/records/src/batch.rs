@@ -102,8 +102,8 @@ impl<'a> Batch<'a> {
             .decompress(&self.0[HEADER_BYTES..], expanded_bytes_max)
     }
 
-    /// Returns the records of `body` with their offsets. Stored deltas are used only if there are
-    /// gaps.
+    /// Returns the records of `body` with their offsets. The records are numbered consecutively,
+    /// unless the batch has gaps. In that case, each record's stored offset delta is used.
     pub fn records<'b>(
         self,
         body: &'b [u8],
@@ -197,7 +197,6 @@ pub(crate) fn set(batch: &mut [u8], start: usize, value: &[u8]) {
     batch[start..start + value.len()].copy_from_slice(value);
 }
 
-/// Makes the checksum of a batch match its bytes.
 pub(crate) fn seal(batch: &mut [u8]) {
     let crc = crc32c(&batch[ATTRIBUTES..]);
     set(batch, CRC, &crc.to_be_bytes());
@@ -231,7 +230,7 @@ pub fn inspect(data: &[u8], expanded_bytes_max: usize) -> Result<Contents, Error
     Ok(contents)
 }
 
-/// The index's metadata for a topic segment, from which its batches get their offsets.
+/// The metadata of a topic segment, from which its batches get their offsets.
 pub struct Placement {
     /// The offset of the segment's first batch.
     pub start_offset: u64,

@@ -22,7 +22,7 @@ pub struct KeyMap {
 /// The result of compacting a topic segment.
 #[derive(Default)]
 pub struct Cleaned {
-    /// Batches that have their offsets. It is empty if no record remains.
+    /// The remaining batches, with their offsets written in. It is empty if no record remains.
     pub data: Vec<u8>,
     /// The offset of the first batch.
     pub start_offset: u64,
@@ -52,7 +52,8 @@ impl KeyMap {
         self.offsets.len()
     }
 
-    /// Notes the keys of batches that have their offsets. Returns false if some did not fit.
+    /// Records the newest offset of each key in `data`, whose batches must already have their
+    /// offsets. Returns false if the map is too small for all keys.
     pub fn add(&mut self, mut data: &[u8]) -> Result<bool, Error> {
         let (mut is_complete, mut expanded) = (true, 0);
         while !data.is_empty() {
@@ -120,8 +121,8 @@ impl KeyMap {
         if count == batch.count() {
             cleaned.data.extend(batch.0);
         } else {
-            // Recompressing may grow a batch. Limit that, so that a producer cannot evade its
-            // quota.
+            // Recompressing can make a batch larger than the size that its producer was charged
+            // for. Limit the growth, so that a producer cannot evade its quota.
             let compressed = batch.codec()?.compress(&kept)?;
             if compressed.len() > batch.0.len() + batch.0.len() / 2 {
                 return Err(Error::Grows);

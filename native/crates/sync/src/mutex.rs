@@ -4,8 +4,8 @@ use std::thread;
 
 use crate::wakeups::{self, Deferral};
 
-/// How often a thread yields before it sleeps. Most holders need the lock for one system call,
-/// which is less than it takes to sleep and be woken.
+/// The number of times that a thread yields before it sleeps. Most holders keep the lock for one
+/// system call, which takes less time than sleeping and being woken.
 const YIELDS_MAX: usize = 10;
 
 pub(crate) fn lock<T>(mutex: &sync::Mutex<T>) -> sync::MutexGuard<'_, T> {
@@ -78,7 +78,8 @@ impl<T> Mutex<T> {
 /// Holds a [`Mutex`] until it is dropped.
 pub struct MutexGuard<'a, T> {
     mutex: &'a Mutex<T>,
-    /// `None` only inside `unlocked` and `bump`. The lock is dropped before the deferral.
+    /// `None` only inside `unlocked` and `bump`. The lock comes first in the tuple, so that it is
+    /// released before the `Deferral` wakes other threads.
     held: Option<(sync::MutexGuard<'a, T>, Deferral)>,
 }
 

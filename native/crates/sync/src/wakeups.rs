@@ -37,7 +37,6 @@ pub(crate) fn wake(thread: &Thread) {
     }
 }
 
-/// Whether the calling thread has deferred any wake-up.
 pub(crate) fn are_pending() -> bool {
     PENDING.try_with(|it| !it.borrow().is_empty()) == Ok(true)
 }

@@ -13,8 +13,8 @@ use crate::read_coalescing::BlockName;
 const PAGE_BYTES: usize = 4096;
 
 /// The destination of a flash read. A block whose slot is not whole pages goes through a bounce
-/// buffer. Dropping this value before `take` ends the read, and its waiters learn that the block is
-/// absent.
+/// buffer. If this value is dropped without a call of `take`, the read ends, and its waiters are
+/// told that the block is absent.
 pub(crate) struct ArenaRead {
     slot: Option<WriteSlot>,
     bounce: Option<PageMemory>,
@@ -43,8 +43,8 @@ impl ArenaRead {
         if let Some(bounce) = &self.bounce {
             slot.as_mut_slice().copy_from_slice(&bounce[..bytes]);
         } else {
-            // No checksum covers the rest of the last page, where a torn write may have left
-            // another tenant's bytes.
+            // Zero the rest of the last page. No checksum covers it, and a torn write may have left
+            // another tenant's bytes there.
             slot.as_mut_whole_slot()[bytes..].fill(0);
         }
         Some(slot)
@@ -59,7 +59,7 @@ impl ArenaRead {
         let Some(mut slot) = self.slot.take() else {
             return Vec::new();
         };
-        // A failed read may leave another tenant's bytes, and the slot's tenant can map the arena.
+        // Zero the slot: a failed read can leave another tenant's bytes, and clients can map it.
         slot.as_mut_whole_slot().fill(0);
         // End the read before freeing the slot. Otherwise a new read of the same block could start,
         // and be ended in place of this one.

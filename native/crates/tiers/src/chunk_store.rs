@@ -6,7 +6,6 @@ use holdfast_engine::{BlockId, ChunkStore, Millis, PinnedBlock, PutKey, Reservat
 
 use crate::{ReservedBlock, TieredStore};
 
-/// The deadline of a blocking read.
 const READ_DEADLINE: Duration = Duration::from_secs(30);
 
 impl ChunkStore for TieredStore {

@@ -104,11 +104,11 @@ impl FlashSettings {
     }
 }
 
-/// The segment size for a new store on a disk of this size.
+/// Returns the segment size for a new store on a disk of this size.
 ///
-/// A segment is at least a 32nd longer than a power of two. That leaves room for its metadata and
-/// for the last pages of erasure chunks, so blocks of 2^n and 2^n + 32 bytes fill it without a gap
-/// as large as a block. It is stretched further until the segments cover the disk.
+/// The size is at least 33/32 of a power of two. The extra 32nd holds the segment's metadata and
+/// the last page of each erasure chunk. Blocks of 2^n or 2^n + 32 bytes thus fill a segment without
+/// wasting the room of a whole block. The size is then raised until the segments cover the disk.
 fn segment_bytes_for(disk_bytes: u64) -> u64 {
     let (least, most) = SEGMENT_BYTES;
     let wanted = (disk_bytes / SEGMENTS_WANTED).clamp(least, most);

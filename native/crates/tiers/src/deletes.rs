@@ -27,8 +27,8 @@ impl TieredStore {
         let written_by = self.written_by(space, ids, now).into_iter();
         let written_by: Vec<u32> = written_by.map(Option::unwrap_or_default).collect();
         let now = tier.time(now);
-        // Update flash first, because a finishing read checks flash before it commits its block to
-        // memory.
+        // Delete from flash first. A concurrent read checks flash before it commits its block to
+        // memory, so it cannot bring the block back.
         tier.flash
             .delete_durable(space, ids, &written_by, now, &mut on_flash, done);
         self.memory().delete(space, ids, out);

@@ -68,7 +68,7 @@ pub type DurableDone = Arc<dyn Fn(u32, Result<(), NotDurable>) + Send + Sync>;
 /// The most blocks passed to the flash store in one call, which holds that store's lock.
 const GROUP_BLOCKS_MAX: usize = 1024;
 
-/// A block with its place in the call and its checksum.
+/// A block's index in the call, the block, and its checksum.
 type Numbered = (u32, ReservedBlock, u32);
 
 /// A block in memory that stays invisible until it is synced to flash.
@@ -151,11 +151,11 @@ impl TieredStore {
         let found = tier.lookup(spec.space, &ids, now, false);
         let lacking = ids.iter().zip(found).filter(|(_, found)| found.is_none());
         let lacking: Vec<BlockId> = lacking.map(|(id, _)| *id).collect();
-        // Use `forget`, because `delete` would also cancel other callers' writes in progress, which
-        // would mistake that for a client's delete.
+        // Use `forget`, not `delete`. A delete would also cancel other callers' writes in progress,
+        // and they would conclude that a client had deleted their blocks.
         self.memory().forget(spec.space, &lacking);
-        // Reserve as copies, which a delete cancels. A put would commit a block that flash has
-        // deleted.
+        // Reserve the blocks as copies, because a delete cancels only those. An ordinary put would
+        // still commit its block to memory after the delete has removed it from flash.
         self.reserve_copies(spec, writes, write_id, 0, now, out);
         Ok(())
     }
@@ -208,8 +208,8 @@ impl FlashTier {
         let at = self.time(now);
         let mut known = Vec::new();
         let (mut filled, mut blocks) = (Vec::new(), Vec::new());
-        // Under this lock, a delete either came earlier and is seen here, or comes later and
-        // reaches flash.
+        // This lock orders the write against deletes. An earlier delete has cancelled the slot,
+        // which is checked below. A later delete finds the block on flash.
         let order = self.order.lock();
         for (key, reserved, crc) in group {
             if !reserved.slot.is_wanted() {

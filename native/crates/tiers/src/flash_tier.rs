@@ -36,7 +36,7 @@ pub(crate) struct FlashTier {
     /// Whether flash held blocks when the store was opened.
     pub(crate) began_with_blocks: bool,
     pub(crate) takes_cache: bool,
-    /// A random 30-bit number that identifies the cursors of this process.
+    /// A random 30-bit id of this process. List cursors include it, so that a restart is detected.
     pub(crate) process: u64,
     /// The latest time that was passed in.
     latest: AtomicU64,
@@ -79,8 +79,8 @@ impl FlashTier {
         now + self.ahead_ms
     }
 
-    /// Returns the blocks' locations on flash. A block that memory could never hold is reported as
-    /// absent, because it cannot be read.
+    /// Returns the blocks' locations on flash. A block that is too large for the memory tier is
+    /// reported as absent, because every read goes through memory.
     pub(crate) fn lookup(
         &self,
         space: u32,
@@ -98,7 +98,6 @@ impl FlashTier {
         found
     }
 
-    /// Queues blocks that were committed in memory.
     pub(crate) fn queue_write_back(&self, names: &[PendingWrite]) {
         if self.takes_cache {
             self.write_back.push(names);
@@ -263,7 +262,7 @@ impl FlashTier {
             self.memory.get(name.0, &[name.1], now, &mut found);
             found.pop().flatten()
         };
-        // This hold keeps the block from being evicted until every waiter has its own.
+        // This pin keeps the block from being evicted until every waiter has its own pin.
         let Some(_held) = get() else { return false };
         tell_all(self.end_read(name), &|| {
             get().map_or(Fetched::Absent, Fetched::Block)
@@ -271,7 +270,6 @@ impl FlashTier {
         true
     }
 
-    /// Ends a read and returns its waiters.
     pub(crate) fn end_read(&self, name: &BlockName) -> Vec<Waiter> {
         self.coalescer.lock().end(name)
     }
@@ -314,7 +312,8 @@ impl FlashTier {
         let name = name_of(location);
         let waiters = self.end_read(&name);
         match result {
-            // A block that left flash while it was read was deleted, or its group or space dropped.
+            // Serve the block only if it is still on flash. It may have been deleted during the
+            // read.
             Ok(()) if self.flash.holds(name.0, &name.1, name.2) => {
                 self.count_hits(&waiters);
                 let buffer: BlockBuffer = Arc::new(buffer);

@@ -7,8 +7,8 @@ use holdfast_engine::{BlockId, ListedBlock, Millis, PinnedBlock, SpaceSpec};
 use crate::{Cold, TieredStore};
 
 impl TieredStore {
-    /// Works like [`TieredStore::get`] for another node. A replica that stays here must not become
-    /// younger because it was copied.
+    /// Works like [`TieredStore::get`] for blocks that another node copies. It records no use on
+    /// flash, because copying a block must not delay the eviction of the replica that stays here.
     pub fn get_for_copy(
         &self,
         space: u32,

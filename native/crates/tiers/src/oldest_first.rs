@@ -1,8 +1,8 @@
-//! The order in which a move copies blocks.
+//! The order in which a move copies blocks: the least recently used ones first.
 //!
-//! Flash evicts in the order of its log, and a node lists its blocks in no order of age. A move
-//! therefore walks over the list several times, and copies the oldest band of ages each time. A
-//! list is tiny beside the blocks that it names.
+//! Flash evicts blocks in the order in which they were written, but a node does not list its blocks
+//! by age. A move therefore walks over the list several times, and each walk copies the oldest of
+//! the remaining blocks. That is cheap, because the list is tiny compared with the blocks.
 
 /// The last walk takes every block. The first takes none, and only finds the oldest.
 const WALKS: u64 = 9;

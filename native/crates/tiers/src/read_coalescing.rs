@@ -36,7 +36,6 @@ impl ReadCoalescer {
         }
     }
 
-    /// Ends a read and returns its waiters.
     pub(crate) fn end(&mut self, name: &BlockName) -> Vec<Waiter> {
         self.waiting.remove(name).unwrap_or_default()
     }

@@ -49,8 +49,8 @@ impl TieredStore {
             return vec![false; changes.len()];
         };
         let _order = tier.order.lock();
-        // Update flash first, because a finishing read checks flash before it commits its block to
-        // memory.
+        // Update flash first. A concurrent read checks flash before it commits its block to memory,
+        // so it cannot bring a deleted block back.
         let applied = (tier.flash).change_records(space, changes, tier.time(now), done);
         let gone = changes.iter().zip(&applied);
         let gone = gone.filter(|(change, applied)| **applied && change.to.content.is_none());

@@ -130,9 +130,12 @@ impl TieredStore {
         self.below(space, ids, now, true, |key| out[key].is_some())
     }
 
-    /// Pins blocks in memory, as [`Engine::pin_for`] does, and returns those that are only on
-    /// flash, to be fetched and pinned later. A KV lease (a pin with a holder) stops at the first
-    /// such block, and returns none if it reaches its limit before that. A release returns none.
+    /// Pins blocks in memory, as [`Engine::pin_for`] does. Returns the blocks that are only on
+    /// flash, for the caller to fetch and pin later.
+    ///
+    /// A KV lease (a pin with a holder) pins only the blocks before the first one that is only on
+    /// flash. The result is empty if the lease reaches its limit there, or if the call releases
+    /// pins.
     ///
     /// # Panics
     /// When `out` is not as long as `ids`.
@@ -148,7 +151,7 @@ impl TieredStore {
             true => self.touch(space, ids, now, out),
             false => Vec::new(),
         };
-        // Spend the KV lease limit on the head of the prompt, even if that is still on flash.
+        // Stop at the first block on flash, so that later blocks do not use up the lease's limit.
         let first_cold = cold.first().filter(|_| terms.holder != 0);
         let end = first_cold.map_or(ids.len(), |cold| cold.key as usize);
         let stored = out[..end].iter().filter(|it| **it).count();
@@ -305,7 +308,8 @@ impl TieredStore {
             None => Vec::new(),
         };
         let mut stored = vec![false; writes.len()];
-        // Do not record a use here, or the flash write limit would treat every put as a repeat.
+        // This lookup must not count as a use. Flash would remember each miss, and its write
+        // admission would then treat every new block as one that it has seen before.
         let cold = found_too(
             self.below(spec.space, &ids, now, false, |_| false),
             &mut stored,
@@ -418,8 +422,9 @@ impl TieredStore {
             .unwrap_or_else(|| self.memory.stats().evictions)
     }
 
-    /// Returns whether one more block of this space is certain to evict another from this node.
-    /// Flash evicts whole segments later, which only [`TieredStore::evictions`] shows.
+    /// Returns whether one more block of this space is certain to evict another from this node. It
+    /// is always false if flash takes cache blocks, because flash evicts later, in whole segments.
+    /// Only [`TieredStore::evictions`] shows those evictions.
     #[must_use]
     pub fn would_evict(&self, spec: &SpaceSpec) -> bool {
         !self.memory.has_free_slot(spec) && self.flash_evictions().is_none()
@@ -468,7 +473,7 @@ impl Drop for TieredStore {
     }
 }
 
-/// Marks blocks on flash as found.
+/// Sets `out` to true for each block in `cold`, and returns `cold`.
 fn found_too(cold: Vec<Cold>, out: &mut [bool]) -> Vec<Cold> {
     for cold in &cold {
         out[cold.key as usize] = true;

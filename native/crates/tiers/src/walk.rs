@@ -66,7 +66,8 @@ impl TieredStore {
             return memory.retain_groups(cursor, budget, group_count, keep);
         };
         if part == 1 && !tier.flash.takes_deletes() {
-            // Each dropped block queues a tombstone, and the walk is faster than the disk.
+            // Make no progress until the disk catches up, because each dropped block queues a
+            // tombstone.
             return cursor;
         }
         let next = if part == 1 {

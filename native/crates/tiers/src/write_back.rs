@@ -11,7 +11,8 @@ use crate::write_order::{Put, WriteOrder};
 
 /// The limit on queued ids. Beyond it, puts with the deepest prompt positions are dropped.
 const NAMES_MAX: usize = 1 << 20;
-/// Blocks are passed to flash in runs of at least 1/N of the budget, which keeps small ones cheap.
+/// One call passes flash up to 1/N of the pinning budget from a single put, even if other puts have
+/// priority. That avoids a call for each small block.
 const RUN_PART: u64 = 256;
 /// The longest time for which the write-back thread sleeps.
 const LOOK: Duration = Duration::from_secs(1);
@@ -100,7 +101,6 @@ impl WriteBackQueue {
         }
     }
 
-    /// Requeues blocks that flash could not take yet.
     pub(crate) fn put_back(&self, put: Put) {
         let mut state = self.state.lock();
         if !state.stopping {
@@ -120,7 +120,6 @@ impl WriteBackQueue {
         }
     }
 
-    /// Waits until no copy is queued or `until` passes.
     pub(crate) fn wait_for_copies(&self, until: Instant) {
         let mut state = self.state.lock();
         while state.order.copies() > 0 && !self.changed.wait_until(&mut state, until).timed_out() {}

@@ -1,10 +1,10 @@
 //! The order in which waiting blocks are written to flash.
 //!
-//! When puts outrun the disk, memory evicts some blocks before they are written. Each node
-//! therefore writes the lowest prompt positions first, and among those the newest put. All nodes
-//! then lose the tails of prompts, and what they do write forms whole prefixes. Prefixes that were
-//! put before and lost go ahead of new ones, because they are known to be reused. Tenants take
-//! turns.
+//! When puts arrive faster than the disk writes, memory evicts some blocks before they are written.
+//! Each node therefore writes the lowest prompt positions first, and among those the newest put.
+//! All nodes then lose only the ends of prompts, and the written blocks form whole prefixes. A
+//! prefix that is put again after it was lost goes first, because it is known to be reused. Tenants
+//! take turns.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ pub(crate) struct Put {
     pub(crate) born: Millis,
     pub(crate) facts: PutFacts,
     pub(crate) is_copy: bool,
-    /// The deepest position whose block was put before.
+    /// The highest position among the blocks that an earlier put also stored.
     known: Option<u32>,
     /// In descending order of position while the put waits, and ascending once it is taken.
     pub(crate) keys: Vec<PutKey>,
@@ -59,7 +59,6 @@ struct Waiting {
 }
 
 impl WriteOrder {
-    /// The number of blocks that wait.
     pub(crate) fn blocks(&self) -> usize {
         self.blocks
     }
@@ -145,7 +144,6 @@ impl WriteOrder {
         put.keys.len()
     }
 
-    /// Updates the counts for blocks of a put that left or arrived.
     fn count(&mut self, put: &Put, left: usize, arrived: usize) {
         self.blocks = self.blocks + arrived - left;
         if put.is_copy {

@@ -8,8 +8,9 @@ use crate::configuration::conf_change;
 use crate::{Change, ChangeKind, Configuration, CoreError, Position};
 
 impl Core {
-    /// Proposes a membership change on the leader. Several changes, or `joint`, go through joint
-    /// consensus, which the leader leaves by itself. Adding a learner as voter promotes it.
+    /// Proposes a membership change on the leader. Joint consensus is used if there are several
+    /// changes or `joint` is set, and the leader later leaves the joint configuration by itself.
+    /// Adding a learner as a voter promotes it.
     ///
     /// # Errors
     /// [`CoreError::NotLeader`], [`CoreError::ChangePending`], [`CoreError::RemovesLeader`],
@@ -35,12 +36,12 @@ impl Core {
         })
     }
 
-    /// Puts a committed membership change into force; call it once for each committed entry of kind
-    /// configuration, in order, when the host applies it. Returns the configuration now in force.
+    /// Applies a committed membership change, and returns the new configuration. The host must call
+    /// this once for each committed configuration entry, in log order, as it applies the entry.
     ///
     /// # Errors
     /// [`CoreError::OutOfOrder`] if `index` is not the next such entry; [`CoreError::Malformed`];
-    /// [`CoreError::InconsistentState`] if it contradicts the configuration in force;
+    /// [`CoreError::InconsistentState`] if the change contradicts the current configuration;
     /// [`CoreError::Stopped`].
     pub fn apply_configuration_change(&mut self, index: u64) -> Result<Configuration, CoreError> {
         self.input(|core| {

@@ -21,11 +21,11 @@ use crate::{
 
 pub use snapshots::SNAPSHOT_DESCRIPTOR_BYTES_MAX;
 
-/// One member's protocol state (tikv `raft`; pre-vote and check-quorum on).
+/// One member's Raft state. It wraps TiKV's `raft` crate, with pre-vote and check-quorum enabled.
 ///
-/// Pure: the same construction and the same inputs in the same order give the same effects.
-/// Every input is refused with [`CoreError::OutOfOrder`] while effects wait for
-/// [`Self::advance`], and with [`CoreError::Stopped`] after a failed assertion inside the protocol.
+/// The core is deterministic: the same arguments and the same sequence of inputs give the same
+/// effects. It refuses every input with [`CoreError::OutOfOrder`] between [`Self::ready`] and
+/// [`Self::advance`], and with [`CoreError::Stopped`] after an assertion in `raft` has failed.
 pub struct Core {
     config: CoreConfig,
     node: RawNode<LogWindow>,
@@ -93,8 +93,8 @@ impl Core {
     /// Handles a message from another member. Messages that Raft has no use for are ignored.
     ///
     /// # Errors
-    /// [`CoreError::Malformed`], [`CoreError::WrongRecipient`]; [`CoreError::MemberOutdated`] when
-    /// the leader counts on entries that this log does not hold; [`CoreError::OutOfOrder`],
+    /// [`CoreError::Malformed`], [`CoreError::WrongRecipient`]; [`CoreError::MemberOutdated`] if
+    /// this member's log lacks entries that it once acknowledged; [`CoreError::OutOfOrder`],
     /// [`CoreError::Stopped`].
     pub fn step(&mut self, message: &[u8]) -> Result<(), CoreError> {
         let envelope = Envelope::decode(message)?;
@@ -133,8 +133,9 @@ impl Core {
         outcome
     }
 
-    /// Appends one entry on the leader. It is committed when an entry with this index AND this term
-    /// is handed out as committed; another term at that index means that it was lost.
+    /// Appends one entry on the leader, and returns its index and term. The proposal has committed
+    /// when [`Effects::committed`](crate::Effects::committed) has an entry with that index AND that
+    /// term. If the entry at that index has another term, the proposal was lost.
     ///
     /// # Errors
     /// [`CoreError::NotLeader`], [`CoreError::EntryTooLarge`], [`CoreError::ProposalDropped`] (no
@@ -309,9 +310,8 @@ impl Core {
         progress
     }
 
-    /// Runs `change`, unless the core has stopped or effects are waiting for `advance`. A panic in
-    /// the `raft` crate stops the core permanently. Afterwards, restores the seeded election
-    /// timeout.
+    /// Runs `change`, and then restores the seeded election timeout. Fails if the core has stopped
+    /// or effects are waiting for `advance`. A panic in the `raft` crate stops the core for good.
     fn input<T>(
         &mut self,
         change: impl FnOnce(&mut Self) -> Result<T, CoreError>,
@@ -353,9 +353,9 @@ impl Core {
         raft.set_randomized_election_timeout(ticks);
     }
 
-    /// Detects a wiped disk: a heartbeat's commit index never exceeds what this member
-    /// acknowledged. Without this check, an assertion in the `raft` crate would stop the member
-    /// without a reason.
+    /// Detects a wiped disk. A leader's heartbeat never has a commit index above what this member
+    /// acknowledged, so a commit index beyond the log's end means that entries were lost. Without
+    /// this check, an assertion in the `raft` crate would stop the member with no useful message.
     fn refuse_lost_log(&self, envelope: &Envelope) -> Result<(), CoreError> {
         let raft = &self.node.raft;
         let message = envelope.message();

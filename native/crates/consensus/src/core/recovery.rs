@@ -11,7 +11,6 @@ use slog::{Discard, Logger, o};
 use crate::window::LogWindow;
 use crate::{Compaction, Configuration, CoreConfig, CoreError, Recovered};
 
-/// Builds the protocol state at `applied`.
 pub(super) fn start(
     config: &CoreConfig,
     recovered: Recovered,
@@ -29,8 +28,8 @@ pub(super) fn start(
     }
     let configurations = configurations_up_to(config, &recovered, applied)?;
     let mut hard_state = recovered.hard_state.0.clone();
-    // The commit index is not synced on its own, so it can lag after a crash. Every applied entry
-    // is known to be committed.
+    // A change of only the commit index is not synced, so the stored index can be too low after a
+    // crash. Raise it to `applied`, because only committed entries are ever applied.
     hard_state.commit = hard_state.commit.max(applied);
     let window = LogWindow::new(recovered, hard_state, configurations);
     new_node(config, window, applied)

@@ -64,8 +64,8 @@ impl Core {
         })
     }
 
-    /// Withdraws the offered snapshot because its copy is gone. A lagging member then causes a new
-    /// request.
+    /// Withdraws the offered snapshot, for when the host no longer has its data. If a lagging
+    /// member needs a snapshot after that, the core asks the host for a new one.
     ///
     /// # Errors
     /// Returns [`CoreError::OutOfOrder`] or [`CoreError::Stopped`].

@@ -52,11 +52,11 @@ impl Default for EngineLogConfig {
     }
 }
 
-/// One group's log in one directory.
+/// One Raft group's log, stored in one directory.
 ///
-/// Recovery tolerates a broken tail: a record that a crash tore was never acknowledged and is
-/// dropped. Damage before the tail is an error. When a sync fails nothing more is written: what is
-/// on disk is unknown until the log is opened again.
+/// Recovery drops a last record that a crash left incomplete, because that record was never
+/// acknowledged. Damage to an earlier record is an error. After a failed sync, the content of the
+/// disk is unknown, so the log refuses writes until it is opened again.
 pub struct EngineLog<F: FileSystem = DefaultFileSystem> {
     directory: PathBuf,
     /// Encrypts the data of entries.
@@ -80,8 +80,8 @@ impl EngineLog {
     /// Opens or creates the log in `directory`.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::InUse`], [`LogError::Io`], [`LogError::Misuse`] for sizes
-    /// that do not fit.
+    /// [`LogError::Corrupt`], [`LogError::InUse`], [`LogError::Io`], or [`LogError::Misuse`] if the
+    /// sizes in `config` are invalid.
     pub fn open(directory: &Path, config: EngineLogConfig) -> Result<Self, LogError> {
         Self::open_on(directory, config, Arc::new(DefaultFileSystem))
     }
@@ -100,7 +100,7 @@ impl EngineLog {
 }
 
 impl<F: FileSystem> EngineLog<F> {
-    /// Opens on a file system of the caller's, so that tests can inject faults.
+    /// Opens the log on the given file system, so that tests can inject faults.
     ///
     /// # Errors
     /// As [`EngineLog::open`].
@@ -285,7 +285,9 @@ impl<F: FileSystem> DurableLog for EngineLog<F> {
             batch.add_command(GROUP, Command::Clean);
             self.put(&mut batch, START_KEY, encode_start(start))?;
         }
-        // `Command::Clean` also drops the hard state, and raft-engine cannot sync an empty batch.
+        // Even an unchanged hard state is written in two cases: after `Command::Clean`, which drops
+        // it, and to fill a batch that must be synced, because raft-engine cannot sync an empty
+        // one.
         let sync_of_nothing = sync && state.dirty && entries.is_empty();
         if hard_state.is_some() || start.is_some() || sync_of_nothing {
             self.put(&mut batch, HARD_STATE_KEY, hard_state_after.encode())?;
@@ -323,8 +325,8 @@ impl<F: FileSystem> DurableLog for EngineLog<F> {
                 index: compaction.index + 1,
             },
         );
-        // raft-engine deletes files based on its in-memory state. Without this sync, a power
-        // failure could lose the latest start or hard state after the older one has been deleted.
+        // Sync before purging, because raft-engine deletes old files even if the records that
+        // supersede them are unsynced. A power failure could then lose the start or the hard state.
         self.write_batch(&mut state, batch, true)?;
         state.range = range;
         self.require_engine(&state)?
@@ -411,7 +413,7 @@ fn open_engine<F: FileSystem>(
         recovery_threads: 1,
         target_file_size: ReadableSize(config.file_bytes),
         purge_threshold: ReadableSize(config.purge_bytes),
-        // A recycled file has stale records after its last one, which obscure where the log ends.
+        // A recycled file keeps old records after the new ones, so the log's end is ambiguous.
         enable_log_recycle: false,
         ..raft_engine::Config::default()
     };

@@ -77,7 +77,6 @@ impl IndexRange {
         })
     }
 
-    /// The range after dropping everything up to `index`.
     pub(super) fn compact(self, directory: &Path, index: u64) -> Result<Self, LogError> {
         if index > self.last_index {
             return Err(misuse(

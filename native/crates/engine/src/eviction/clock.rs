@@ -1,6 +1,6 @@
 /// The most ticks in one residence time (see [`Clock`]), which limits the resolution of ages.
 const TICKS_PER_RESIDENCE: u64 = 4096;
-/// The number of ticks between two marks, at which the clock records the engine time.
+/// The ticks between two marks. A mark is a sample of the engine-wide clock; see `Clock::marks`.
 const TICKS_PER_MARK: u32 = 64;
 /// The number of marks that the clock keeps, which covers two residence times.
 const MARKS: usize = 128;
@@ -15,8 +15,8 @@ pub struct Clock {
     inserts_per_tick: u64,
     blocks: u64,
     tick: u32,
-    /// The engine time (bytes inserted in all classes) of each mark's last batch, used to compare
-    /// ages across classes.
+    /// The engine time (total bytes inserted in all classes), sampled once per `TICKS_PER_MARK`
+    /// ticks at the last batch of that period. It makes the ages of different classes comparable.
     marks: [u64; MARKS],
     marked: u32,
 }
@@ -56,7 +56,8 @@ impl Clock {
             }
             self.marked = mark;
         }
-        // Refresh the mark: a small class stays at one for long, and its new blocks would look old.
+        // Update the current mark on every batch. A class with few inserts stays at one mark for a
+        // long time, and an outdated engine time would make its new blocks look old.
         self.marks[mark as usize % MARKS] = engine_time;
     }
 

@@ -43,8 +43,8 @@ impl EvictionMetadata {
         )
     }
 
-    /// Returns the metadata after a use at `tick`. `counted` is false if the use is part of the
-    /// previous one. A counted use makes a deepest block ordinary.
+    /// Returns the metadata after a use at `tick`. `counted` is false if the use is so soon after
+    /// the previous one that both count as one. A counted use makes a deepest block ordinary.
     pub fn touched(self, tick: u32, counted: bool) -> Self {
         let touches = (self.touches() + u32::from(counted)).min(TOUCHES_MAX);
         let mut kept = self.0 & !(TICK_MASK | TOUCHES_MAX << TOUCHES_SHIFT);

@@ -5,8 +5,8 @@ const DEPTH_BITS: u32 = 4;
 /// The offset that keeps the ranks of young and often-used blocks positive.
 const RANK_ZERO: i32 = 1 << 26;
 
-/// The parameters that rank blocks. They are fixed for one round of victims, so that its ranks are
-/// comparable.
+/// The parameters that rank blocks for eviction. They stay fixed while one batch of victims is
+/// chosen, so that the ranks of all candidates are comparable.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Ranking {
     /// The tick at which the ages of blocks are measured.
@@ -20,7 +20,8 @@ pub struct Ranking {
 }
 
 impl Ranking {
-    /// Returns a block's rank. The highest rank is evicted first, and the deeper block loses a tie.
+    /// Returns a block's rank. The highest rank is evicted first. Of two blocks with equal ages,
+    /// the one that is later in its prefix ranks higher.
     #[inline]
     pub fn rank(&self, metadata: EvictionMetadata, priority: u8) -> u32 {
         let mut age = metadata.age(self.tick) - self.credit_ticks[metadata.touches() as usize];
@@ -55,7 +56,7 @@ pub trait EvictionPolicy: Send {
     fn admit(&mut self, clock: &Clock, admission: Admission) -> EvictionMetadata;
     /// Returns the new metadata of a block that is used.
     fn touch(&mut self, clock: &Clock, metadata: EvictionMetadata) -> EvictionMetadata;
-    /// Returns the rule by which the next round of victims is chosen.
+    /// Returns the parameters by which the next batch of eviction victims is chosen.
     fn ranking(&mut self, clock: &Clock) -> Ranking;
     /// Called when the number of slots in the class changes.
     fn resize(&mut self, _slots: u64) {}

@@ -2,16 +2,15 @@ use super::ghost::Ghost;
 use super::metadata::TOUCHES_MAX;
 use super::{Admission, BlockKind, Clock, EvictionMetadata, EvictionPolicy, Ranking};
 
-/// The share of late returns (see [`ReusePolicy`]) up to which recency alone decides.
+/// Reuse earns no credit while the share of late returns (see [`ReusePolicy`]) is at most this.
 const RETURNS_FREE: f64 = 0.035;
-/// The reuse credit, in residence times, is this factor times the share of late returns above
-/// `RETURNS_FREE`.
+/// The credit for reuse is this factor x (share of late returns - `RETURNS_FREE`) residence times.
 const CREDIT_PER_RETURN: f64 = 12.0;
 /// The largest credit for each doubling of the use count, in residence times.
 const CREDIT_MAX: f64 = 0.65;
 /// Two uses count as one if they are less than 1/N of a residence time apart.
 const SAME_USE_PARTS: u32 = 64;
-/// The policy observes this many sampled deepest blocks before it may penalize deepest blocks.
+/// The policy penalizes deepest blocks only after this many sampled ones were reused or evicted.
 const ENDS_MIN: f64 = 48.0;
 /// Deepest blocks are penalized if their reuse rate is below this fraction of that of other blocks.
 const DEEPEST_REUSE_PART: f64 = 0.2;
@@ -39,8 +38,8 @@ pub(crate) struct ReusePolicy {
     uses: f64,
     regrets: f64,
     rescues: f64,
-    /// The outcomes of blocks that were used once, for the sampled deepest blocks and for ordinary
-    /// blocks.
+    /// How often new blocks get a second use: `sample` counts the sampled deepest blocks, and
+    /// `ordinary` counts the ordinary blocks.
     sample: ReuseCounts,
     ordinary: ReuseCounts,
 }
@@ -93,8 +92,8 @@ impl ReusePolicy {
         }
     }
 
-    /// Returns the counters for a block's first outcome, or `None` if the block is penalized or was
-    /// reused.
+    /// Returns the counters that record whether this block gets a second use. Returns `None` if it
+    /// already had one, or if it is a deepest block outside the sample.
     fn reuse_counts(&mut self, metadata: EvictionMetadata) -> Option<&mut ReuseCounts> {
         match metadata.kind() {
             _ if metadata.touches() > 1 => None,

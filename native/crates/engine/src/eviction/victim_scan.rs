@@ -23,11 +23,11 @@ pub(crate) trait SlotRanks {
 
 /// Finds the worst-ranked slots at a constant cost per victim, without a sorted list of all slots.
 ///
-/// Victims are chosen in rounds. Each time a victim of the current round is taken, the scan
-/// examines a little more of the next window of slots, and keeps that window's worst
-/// 1/`scan_slots`. Those become the next round when the current one runs out. A class of up to
-/// `window_slots_max` slots is one window, so a round is its true worst part. The scan visits
-/// chunks in a scattered order, so a window of a larger class is a fair sample.
+/// The scan divides the slots into windows of at most `window_slots_max`. The worst-ranked
+/// 1/`scan_slots` of one window form a round of victims. Each time a victim is taken, the scan
+/// examines a little more of the next window, so the next round is ready in time. A class that fits
+/// in one window evicts its truly worst slots. In a larger class, each window is a fair sample,
+/// because the scan visits the slots in a scattered order.
 #[derive(Debug, Default)]
 pub(crate) struct VictimScan {
     scan_slots: u64,
@@ -57,9 +57,8 @@ impl VictimScan {
         }
     }
 
-    /// Returns the next victim, or `None` if nothing in the class may be evicted now.
-    ///
-    /// `ranking` is called once for each window.
+    /// Returns the next victim, or `None` if nothing in the class may be evicted now. Calls
+    /// `ranking` once for each window.
     pub(crate) fn next(
         &mut self,
         slots: &impl SlotRanks,
@@ -119,8 +118,8 @@ impl VictimScan {
         self.pace_slots = if self.victims.is_empty() {
             self.window_slots
         } else {
-            // One victim has been taken already. At this pace, the scan of the window ends before
-            // the remaining victims run out.
+            // Spread the scan of this window over the remaining victims, plus the one that was just
+            // taken, so that the scan ends before they run out.
             self.window_slots.div_ceil(self.victims.len() as u64 + 1)
         };
         self.worst_ranking = ranking;

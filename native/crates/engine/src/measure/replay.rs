@@ -32,7 +32,7 @@ pub enum ReplayError {
 /// What a replay through the engine counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ReplayResult {
-    /// Blocks that were found together with their whole prefix.
+    /// The number of blocks that were found, along with all earlier blocks of their request.
     pub hits: u64,
     /// The number of blocks that the trace requested.
     pub references: u64,
@@ -57,8 +57,8 @@ pub fn request_id(number: u64) -> BlockId {
 
 /// Replays a trace of requests through a real engine, and counts the hits.
 ///
-/// The engine evicts only when exactly `capacity_blocks` slots are in use: a tenant quota excludes
-/// the rest of the last extent. Each block contains its number, which every read verifies.
+/// A tenant quota limits the engine to exactly `capacity_blocks` blocks, even if its last extent
+/// has more room. Each block contains its number, which every read verifies.
 ///
 /// # Errors
 /// The engine could not be created, or the capacity is zero.

@@ -19,7 +19,6 @@ const PAGE_BYTES: u64 = 4096;
 /// sixteenth.
 const PAGE_SLOT_BYTES_MIN: u64 = 64 << 10;
 
-/// Returns the size of the slot for a block of `block_bytes`, including its padding.
 pub(crate) fn slot_bytes(block_bytes: u32, page_slots: bool) -> u64 {
     let block_bytes = u64::from(block_bytes);
     if page_slots && block_bytes >= PAGE_SLOT_BYTES_MIN {
@@ -45,7 +44,7 @@ pub(crate) struct Class {
     pub(crate) partial: Vec<u32>,
     pub(crate) clock: Clock,
     pub(crate) policy: Box<dyn EvictionPolicy>,
-    /// The number of evictions until this class next checks whether to take another's extent.
+    /// The evictions left until this class next checks whether to take another class's extent.
     pub(crate) evictions_to_review: u32,
     victim_scan: VictimScan,
     turn: u64,
@@ -115,14 +114,12 @@ impl Class {
         }
     }
 
-    /// Updates the clock and the policy with the class's new number of slots.
     fn resized(&mut self) {
         let slots = self.extents.len() as u64 * u64::from(self.extent_slots);
         self.clock.resize(slots);
         self.policy.resize(slots);
     }
 
-    /// The slot to evict next, if any may be.
     pub(crate) fn victim(&mut self, extents: &ArenaExtents, spaces: &Spaces) -> Option<Slot> {
         let slots = ClassSlots {
             class: self.number,

@@ -8,7 +8,7 @@ use crate::record::{Slot, SlotState};
 
 /// The most blocks that are evicted or relocated in one step while an extent is emptied.
 const DRAIN_SLOTS: u32 = 1024;
-/// The most evictions that are tried to find a block a slot outside the extent being emptied.
+/// The most blocks that are evicted to free a slot for one block that must leave its extent.
 const VICTIMS_MAX: u32 = 16;
 /// How long an extent that still has readers or writers stays reserved for a put's retry.
 const AWAIT_MS: Millis = 1000;
@@ -25,7 +25,8 @@ pub(super) enum Claim {
     Waits,
 }
 
-/// An extent that stays closed to new blocks between two puts of the class that waits for it.
+/// An extent that a put could not empty, because readers or writers still held slots. It accepts no
+/// new blocks until the next put of the class `taker` continues, or until the time `until`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Awaited {
     /// The extent, and the class that owns it.
@@ -43,9 +44,9 @@ pub(super) enum Drained {
 }
 
 impl State {
-    /// Removes some of an extent's blocks. They move to free slots of their class if there are any.
-    /// If not, other blocks are evicted to make room for those that are pinned or belong to the
-    /// put's tenant, and the rest are evicted themselves.
+    /// Takes one step in emptying an extent. Its blocks move to free slots of their class. If no
+    /// slot is free, a block that is pinned or belongs to the put's tenant gets one by evicting
+    /// another block. Any other block is evicted itself.
     pub(super) fn drain(&mut self, number: u32, put: &Put<'_>) -> Drained {
         let extent = self.extents.extent_mut(number);
         if extent.held > 0 && put.claim != Claim::Waits {
@@ -99,8 +100,9 @@ impl State {
         }
     }
 
-    /// Takes a slot for a block that leaves its extent. An extent mixes old and new blocks, so the
-    /// class evicts its next victims to make room. Returns `None` if the block is one of them.
+    /// Takes a new slot for the block in `slot`, which must leave its extent. The block may be
+    /// recently used, so the policy's next victims are evicted to make room for it. Returns `None`
+    /// if the block is itself evicted, or no slot becomes free.
     fn slot_for_unpinned(&mut self, class: u32, slot: Slot) -> Option<Slot> {
         for _ in 0..VICTIMS_MAX {
             if self.partial_extent(class).is_some() || self.evict_from(class)? == slot {
@@ -143,7 +145,8 @@ impl State {
         self.reopen(replaced.map(|it| it.draining));
     }
 
-    /// Hands the awaited extent to a put of its class, or reopens it if none has come in time.
+    /// Lets a put continue to empty the extent that its class is waiting for. If the wait has timed
+    /// out, the extent accepts new blocks again instead.
     pub(super) fn resume_drain(&mut self, class: u32, put: &mut Put<'_>) {
         if let Some(awaited) = self.awaited.take_if(|it| it.until <= put.now) {
             self.reopen(Some(awaited.draining));

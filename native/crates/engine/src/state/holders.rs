@@ -3,10 +3,10 @@
 use crate::Millis;
 
 /// The most holders that are tracked individually for one block. Thousands of sessions may retain
-/// one system prompt. Further holders share one entry, which can only expire.
+/// one system prompt. Further holders share one expiry time, and cannot release their pin early.
 const HOLDERS_MAX: usize = 16;
 
-/// Who keeps a block pinned, and until when. The pin ends with the last of them.
+/// The holders of a block's timed pin, with their end times. The pin ends at the latest of them.
 #[derive(Debug, Clone)]
 pub(crate) struct Holders {
     /// Whether the pin counts against the tenant's retention limit rather than `pin_bytes_max`. The
@@ -38,7 +38,6 @@ impl Holders {
         }
     }
 
-    /// Returns the time at which the last holder's pin ends.
     pub(crate) fn until(&self) -> Millis {
         let times = self.named.iter().map(|it| it.1);
         times.fold(self.others_until, Millis::max)

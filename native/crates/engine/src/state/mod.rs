@@ -39,7 +39,7 @@ pub(crate) use read::Found;
 pub(crate) use relocate::Relocation;
 pub(crate) use write::{KeyResult, Put, Step};
 
-/// Ids looked up together, so that their cache misses overlap.
+/// The number of ids that are looked up together, so that their CPU cache misses overlap.
 const LOOKUP_KEYS: usize = 64;
 
 pub(crate) struct State {
@@ -62,7 +62,7 @@ pub(crate) struct State {
     engine_time: u64,
     view_next: u32,
     swept: u64,
-    /// The lowest scan position that a block was relocated to since the last `retain_groups`.
+    /// The lowest slot that a block was relocated to since the last `retain_groups`, as a cursor.
     relocated: u64,
     awaited: Option<drain::Awaited>,
     /// The latest time that any caller has passed to the engine.
@@ -134,16 +134,14 @@ impl State {
         }
     }
 
-    /// Looks up one id of a space, in whatever state.
     fn find(&self, space: SpaceHandle, id: &BlockId) -> Option<Slot> {
         let probe = self.table.probe(self.hash.of(id));
         self.table
             .find(probe, |slot| self.extents.record(slot).is_block(id, space))
     }
 
-    /// Records the time of a call. After a pause so long that stored creation times could have
-    /// wrapped around, every block with a time to live has expired, and the spaces of such blocks
-    /// are reset.
+    /// Records the time of a call. After a long pause between calls, stored creation times can wrap
+    /// around, and expired blocks would look new. The affected spaces are therefore dropped.
     #[inline]
     pub(crate) fn note_time(&mut self, now: Millis) {
         if now.saturating_sub(self.noted) >= spaces::PAUSE_MS_MIN {
@@ -165,7 +163,6 @@ impl State {
         self.extents.extent(self.extents.extent_of(slot)).class
     }
 
-    /// Records a use of a block with the eviction policy.
     fn touch(&mut self, slot: Slot) {
         let class = self.class_of(slot) as usize;
         let record = self.extents.record_mut(slot);

@@ -39,7 +39,6 @@ pub(crate) enum Released {
 pub(crate) struct Pins {
     by_slot: NumberMap<Slot, Pin>,
     timed: BTreeSet<(Millis, Slot)>,
-    /// The holders of each timed pin.
     pub(crate) holders: NumberMap<Slot, Holders>,
     readers: u64,
 }

@@ -48,7 +48,7 @@ impl State {
         }
         let begun = self.still_draining(put.draining).map(|it| (it, put.claim));
         if let Some(placed) = self.place_in_free_extent(class, put) {
-            // If the last relocation freed the extent that the put was emptying, count a move.
+            // If the extent that the put was emptying has become free, count it as moved.
             let was_emptied = put.draining.take_if(|_| begun.is_none()).is_some();
             self.counters.extents_moved +=
                 u64::from(was_emptied && matches!(placed, Placed::Slot(_)));
@@ -273,9 +273,7 @@ impl State {
 }
 
 pub(crate) enum Cleared {
-    /// The extent has a new memory file.
     Replaced(OwnedFd),
-    /// The extent was filled with zeros.
     Zeroed,
     /// The kernel refused a new memory file.
     Failed,

@@ -18,8 +18,9 @@ pub(crate) struct Relocation {
 }
 
 impl State {
-    /// Returns the classes that may take the pinned blocks of an extent: its own, and then its
-    /// tenant's classes with larger slots, as long as the blocks fill at most half an extent there.
+    /// Returns the classes to which an extent's pinned blocks can move. The extent's own class
+    /// comes first. The tenant's classes with larger slots follow, but only those in which the
+    /// pinned blocks would fill at most half an extent.
     pub(super) fn hosts_of(&self, number: u32) -> Vec<u32> {
         let extent = self.extents.extent(number);
         let own = &self.classes[extent.class as usize];
@@ -33,8 +34,8 @@ impl State {
         hosts
     }
 
-    /// Returns whether other extents have enough unpinned slots for an extent's pinned blocks.
-    /// Slots that readers and writers hold count only for a put that can wait for them.
+    /// Returns whether other extents have enough unpinned slots for an extent's pinned blocks. A
+    /// slot that is being read or written counts as available only if `can_wait` is set.
     pub(super) fn can_relocate_pins(&self, number: u32, can_wait: bool) -> bool {
         let mut needed = self.extents.extent(number).pinned;
         if needed == 0 {
@@ -96,7 +97,7 @@ impl State {
         if record.is_visible() && self.table.insert(hash, to, &hashes) {
             let (host, holders) = (self.class_of(to), self.pins.holders.get(&from).cloned());
             if host != self.class_of(from) {
-                // Ticks are not comparable across classes, so the new class admits the block again.
+                // Ticks are not comparable across classes, so create new eviction metadata.
                 self.begin_batch(host);
                 record.metadata = self.classes[host as usize].admit(Admission {
                     hash,

@@ -13,7 +13,6 @@ impl State {
         }
     }
 
-    /// Deletes each block only if it still has the given write id.
     pub(crate) fn delete_writes(
         &mut self,
         space: u32,
@@ -26,7 +25,6 @@ impl State {
         }
     }
 
-    /// Drops committed blocks, and leaves every write in progress alone.
     pub(crate) fn forget(&mut self, space: u32, ids: &[BlockId]) {
         let Some(handle) = self.spaces.handle(space) else {
             return;

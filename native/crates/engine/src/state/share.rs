@@ -4,25 +4,27 @@ use super::write::Put;
 use crate::extent::ArenaExtent;
 
 impl State {
-    /// Returns an extent that should move to this class from another one. The check runs
-    /// periodically, and whenever the class has no extent.
+    /// Chooses an extent that should move to this class from another class, the donor. The check
+    /// runs periodically, and whenever this class has no extent.
     ///
-    /// The first choice of donor is a class that is at most half full, because it loses no block.
-    /// Otherwise each tenant is entitled to an equal share of the arena. One below its share takes
-    /// from the tenant furthest above it, and any other from its own least recently used class.
+    /// The preferred donor is a class that is at most half full, because it loses no block.
+    /// Otherwise, each tenant is entitled to an equal share of the arena. A tenant below its share
+    /// takes from the tenant that is furthest above its share. Any other tenant takes from its own
+    /// least recently used class.
     pub(super) fn review(&mut self, class_number: u32, put: &Put<'_>) -> Option<(u32, Claim)> {
         let class = &self.classes[class_number as usize];
         if class.evictions_to_review > 0 && !class.extents.is_empty() {
             return None;
         }
-        // A put that already failed to find room skips this search, which is too slow for each key.
+        // This search is too slow to repeat for each key, so skip it once a put has found no room.
         if !put.stuck
             && let Some(extent) = self.spare_extent(class_number)
         {
             return Some((extent, Claim::Yields));
         }
         let found = self.extent_of_donor(class_number, put);
-        // Delay the next check only if there is no donor, whose blocks are older than this class's.
+        // As long as there is a donor, check again without delay. Its blocks should be evicted
+        // before this class's.
         if found.is_none() {
             let class = &mut self.classes[class_number as usize];
             class.evictions_to_review = class.extent_slots;
@@ -62,7 +64,8 @@ impl State {
         sparse.find_map(|(number, _)| self.emptiest(number, |extent| extent.held == 0))
     }
 
-    /// Returns the extent of a class with the fewest pins, and then blocks, that `is_fit` accepts.
+    /// Returns the class's extent with the fewest pins among those that `is_fit` accepts. Of
+    /// extents with equally many pins, the one with the fewest blocks is chosen.
     fn emptiest(&self, class: u32, is_fit: impl Fn(&ArenaExtent) -> bool) -> Option<u32> {
         let numbers = self.classes[class as usize].extents.iter();
         let extents = numbers.map(|&number| (number, self.extents.extent(number)));
@@ -112,8 +115,9 @@ impl State {
         self.last_resort(&sources, put)
     }
 
-    /// Chooses an extent to wait for, if only its readers and writers keep it in use. If pins block
-    /// every extent but fill under half of their tenant's memory, chooses the one with the fewest.
+    /// Chooses an extent when none can be emptied right away. It prefers to wait for an extent that
+    /// only readers and writers keep in use. Failing that, it ends the pins of the extent that has
+    /// the fewest, but only if pins fill less than half of their tenant's memory.
     fn last_resort(&self, sources: &[u32], put: &Put<'_>) -> Option<(u32, Claim)> {
         let class = |number: u32| &self.classes[number as usize];
         let held = sources.iter().filter_map(|&it| self.relocatable(it, true));
@@ -148,9 +152,9 @@ impl State {
         classes
     }
 
-    /// Picks an extent of a tenant that is above its share. It prefers an unpinned extent of the
-    /// least recently used class. Otherwise it takes the extent with the fewest timed pins, because
-    /// one pin in each extent would lock out every other tenant.
+    /// Picks an extent to take from a tenant that is above its share. It prefers an unpinned extent
+    /// of the least recently used class, and otherwise takes the one with the fewest timed pins. If
+    /// pinned extents were exempt, one pin in each extent would lock out every other tenant.
     fn extent_above_share(&mut self, donor: u32, put: &Put<'_>) -> Option<u32> {
         let (_, stalest) = self.stalest_class(donor, None)?;
         let given = self.classes[stalest as usize].extent_to_give(&self.extents);
@@ -196,8 +200,9 @@ impl State {
         (staleness > own + own / 8).then_some(donor)
     }
 
-    /// Returns the staleness and number of the tenant's least recently used class. Staleness is
-    /// sampled, so computing it again could give a very different value.
+    /// Returns the staleness and number of the tenant's least recently used class. The caller
+    /// should reuse this staleness: it comes from a sample, so a second estimate could differ a
+    /// lot.
     fn stalest_class(&mut self, tenant: u32, except: Option<u32>) -> Option<(u64, u32)> {
         self.classes_with_extents(tenant)
             .into_iter()

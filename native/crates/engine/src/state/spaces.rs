@@ -9,14 +9,14 @@ const AGE_UNIT_MS: u64 = 60_000;
 
 /// Shortest time to live, milliseconds.
 const TTL_MS_MIN: u64 = 1000;
-/// The longest time to live, in units of age. It is half the counter's cycle, so an expired block
-/// is recognized as expired for another full time to live.
+/// The longest time to live, in units of `Space::unit_ms`. It is half the range of a 16-bit age, so
+/// an expired block looks expired for at least as long again before its age wraps around.
 const TTL_UNITS_MAX: u16 = 1 << 15;
 /// The shortest pause, in milliseconds, after which a stored creation time may have wrapped around.
 pub(super) const PAUSE_MS_MIN: u64 = TTL_MS_MIN / AGE_PARTS * TTL_UNITS_MAX as u64;
 
-/// Once this many dropped spaces still hold blocks, no further space is dropped to make room for a
-/// new one.
+/// When the table of spaces is full, an old space is dropped to make room for a new one. That stops
+/// while this many dropped spaces still hold blocks.
 const LEAVING_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy)]
@@ -31,7 +31,7 @@ pub(crate) struct Space {
     pub(crate) priority: u8,
     /// The number of records with this space's handle, in any state.
     pub(crate) records: u64,
-    /// The number of those records that are being written.
+    /// The number of the space's records whose blocks are being written.
     pub(crate) writing: u32,
     /// The space was dropped. Its remaining blocks are unreachable, and are evicted first.
     pub(crate) dropped: bool,
@@ -63,7 +63,6 @@ impl Space {
         self.units(now).wrapping_sub(age_units as u16)
     }
 
-    /// Returns whether a block with this creation time has expired at `now_units`.
     #[inline]
     pub(crate) fn is_expired(&self, birth: u16, now_units: u16) -> bool {
         self.ttl_units != 0 && now_units.wrapping_sub(birth) >= self.ttl_units
@@ -143,7 +142,6 @@ impl Spaces {
         Some(handle)
     }
 
-    /// Updates the priority and the time to live of a registered space.
     pub(crate) fn renew(&mut self, handle: SpaceHandle, spec: &SpaceSpec) {
         let space = self.get_mut(handle);
         space.priority = spec.priority;

@@ -7,9 +7,10 @@ use crate::{BlockId, Millis, PinTerms};
 
 /// The most expired timed pins that one call removes.
 const ENDED_PER_CALL: usize = 64;
-/// The number of times that expired pins are removed before a new pin is refused.
+/// The most batches of expired pins that are removed to make room before a new pin is refused.
 const REFUSAL_ROUNDS: usize = 64;
-/// The least that a retained block counts for, which bounds the bookkeeping for tiny blocks.
+/// Each retained block is charged at least this many bytes against the tenant's limit. That bounds
+/// the number of tiny retained blocks, and thus the memory for their bookkeeping.
 const RETAINED_BYTES_MIN: u64 = 4096;
 
 impl State {
@@ -63,7 +64,8 @@ impl State {
         if is_new && !self.has_pin_capacity(slot, retention, now) {
             return false;
         }
-        // If the limit has fallen since the block was retained, the retention cannot be extended.
+        // A tenant can be over its limit if the limit was lowered. It then cannot extend a
+        // retention.
         let retained_bytes = self.tenants.get(self.pin_charge(slot).0).retained_bytes;
         let is_over_limit = retention.is_some_and(|bytes_max| retained_bytes > bytes_max);
         if is_over_limit && holders.until() > self.pins.get(slot).until {
@@ -73,8 +75,9 @@ impl State {
         true
     }
 
-    /// Ends retentions, the deepest blocks first, until they fill at most half of a new quota. The
-    /// tenant could otherwise store nothing until they end.
+    /// Ends retentions until they fill at most half of the tenant's new quota, starting with the
+    /// blocks that are latest in their prefix. Retained blocks could otherwise fill the whole
+    /// quota.
     pub(super) fn fit_retentions(&mut self, tenant: u32, limit_bytes: u64) {
         let is_over = |state: &Self| state.tenants.get(tenant).retained_bytes > limit_bytes / 2;
         if !is_over(self) {
@@ -169,7 +172,6 @@ impl State {
         }
     }
 
-    /// Removes a bounded number of expired timed pins.
     pub(super) fn expire_pins(&mut self, now: Millis) {
         for _ in 0..ENDED_PER_CALL {
             let Some(slot) = self.pins.ended(now) else {

@@ -28,7 +28,6 @@ pub(crate) enum KeyResult {
 
 /// The action that the caller must take before a put can continue.
 pub(crate) enum Step {
-    /// All keys have a result.
     Done,
     /// Release the lock briefly for other threads, then continue.
     Again,
@@ -119,7 +118,6 @@ impl<'a> Put<'a> {
         self.stays = true;
     }
 
-    /// Whether a slot was reserved earlier in this batch.
     fn owns(&mut self, slot: Slot) -> bool {
         let results = &self.results;
         self.own_slots
@@ -192,8 +190,8 @@ impl State {
         let mut uses = 0;
         for (write, recalled) in put.writes.iter().zip(&mut put.recalled).rev() {
             if write.position >= deeper.position {
-                // Positions fall along one prefix in this reverse walk, so a new prefix starts
-                // here.
+                // Within one prefix, positions decrease in this reverse loop. This position did
+                // not, so it belongs to another prefix.
                 uses = 0;
             }
             uses = uses.max(policy.recall(self.hash.of(&write.id)));
@@ -264,7 +262,6 @@ impl State {
         Ok(())
     }
 
-    /// Checks that the engine could ever hold a block of this space.
     pub(crate) fn check_fits(&self, spec: &SpaceSpec) -> Result<(), RefusedReason> {
         self.check_size(spec)?;
         let needed = slot_bytes(spec.block_bytes, self.page_slots);
@@ -351,7 +348,6 @@ impl State {
         }
     }
 
-    /// Prefetches the record that a commit or an abort will update.
     pub(crate) fn prefetch_slot(&self, slot: Slot) {
         prefetch(self.extents.record_address(slot));
     }
@@ -409,7 +405,6 @@ impl State {
         !self.extents_free.is_empty()
     }
 
-    /// Returns whether one more block of this space fits without an eviction.
     pub(crate) fn has_free_slot(&mut self, spec: &SpaceSpec) -> bool {
         let tenant = self.tenants.get(spec.tenant);
         let used_bytes = tenant.used_bytes + slot_bytes(spec.block_bytes, self.page_slots);

@@ -59,7 +59,8 @@ impl Fold {
         }
     }
 
-    /// Returns the checksum after the remaining `bytes`, which are whole lanes short of a stride.
+    /// Adds the last `bytes` bytes, a multiple of 64 below `STRIDE_BYTES`, and returns the
+    /// checksum.
     ///
     /// # Safety
     /// `from` must point to `bytes` readable bytes.

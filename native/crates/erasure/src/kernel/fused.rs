@@ -1,7 +1,7 @@
 //! A kernel that multiplies, adds and computes CRC-32C in one pass. Each 64 input bytes are loaded
 //! once, multiplied into up to four outputs in registers, and folded into the input's checksum.
-//! Outputs are folded as they are stored. Separate passes take 50% longer, because coding and
-//! checksumming use different execution units and so can overlap.
+//! Outputs are folded as they are stored. Coding and checksumming use different execution units, so
+//! one pass runs them in parallel. Separate passes take 50% longer.
 //!
 //! Multiplying by a constant is linear over the bits, so it takes one `vgf2p8affineqb` with that
 //! constant's bit matrix, whatever the field's polynomial.
@@ -17,7 +17,7 @@ use super::{Factors, Piece, Sums};
 use crate::DATA_SHARDS_MAX;
 
 const INPUTS_MAX: usize = DATA_SHARDS_MAX as usize;
-/// The most outputs that one pass computes. A stride of each must fit in the registers.
+/// The most outputs that one pass computes. `STRIDE_BYTES` of each must fit in the registers.
 const OUTPUTS_MAX: usize = 4;
 
 /// # Safety

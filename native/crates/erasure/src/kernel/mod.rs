@@ -68,7 +68,6 @@ impl Factors {
 /// An implementation of [`apply`].
 type Kernel = unsafe fn(&Factors, &Piece<'_>, &mut Sums<'_>);
 
-/// Returns the kernels that this processor supports, fastest first.
 fn kernels() -> impl Iterator<Item = (&'static str, Kernel)> {
     special_kernels()
         .into_iter()
@@ -102,7 +101,6 @@ fn special_kernels() -> [(bool, &'static str, Kernel); 0] {
     []
 }
 
-/// Returns the fastest supported kernel and its name.
 fn fastest() -> &'static (&'static str, Kernel) {
     static KERNEL: OnceBox<(&str, Kernel)> = OnceBox::new();
     KERNEL.get_or_init(|| Box::new(kernels().next().expect("one runs anywhere")))
@@ -127,7 +125,6 @@ pub(crate) unsafe fn apply(factors: &Factors, piece: &Piece<'_>, sums: &mut Sums
     unsafe { fastest().1(factors, piece, sums) }
 }
 
-/// Extends a running checksum by `bytes`.
 fn add(sum: &mut u32, bytes: &[u8]) {
     let mut digest = Crc32c::after(*sum);
     digest.update(bytes);

@@ -57,7 +57,7 @@ unsafe fn apply<R: Register, const L: usize>(
                     1 => part.make::<R, 1, L>(at, bytes),
                     2 => part.make::<R, 2, L>(at, bytes),
                     3 => part.make::<R, 3, L>(at, bytes),
-                    // Four outputs and their tables leave room for only one register each.
+                    // There are too few registers for four outputs of `L` registers each.
                     4 => part.make::<R, 4, 1>(at, bytes),
                     outputs => unreachable!("{outputs} outputs in a pass"),
                 }

@@ -259,7 +259,7 @@ impl CrashImage {
         let mut image = self.0.lock();
         image.random = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
         let unsynced = std::mem::take(&mut image.unsynced);
-        // Undo the writes from last to first, because an earlier write restores older contents.
+        // Undo the writes in reverse order, so that the oldest lost write is undone last.
         for write in unsynced.into_iter().rev() {
             let fate = image.next() % 3;
             for (sector, before) in write.before {

@@ -33,8 +33,8 @@ pub trait Disk: Send {
     fn submit(&mut self, operations: &mut VecDeque<Operation>) -> io::Result<()>;
 
     /// Waits for a completion, a wake-up or the timeout, and appends finished operations to
-    /// `completions`. A wake-up since the previous wait counts too, and a signal may end the wait
-    /// early.
+    /// `completions`. Returns at once if the waker was called since the previous wait. A signal can
+    /// also end the wait early.
     ///
     /// # Errors
     /// The whole disk has failed.
@@ -156,7 +156,6 @@ pub struct Completion {
     pub result: io::Result<()>,
 }
 
-/// Turns a short transfer into an error.
 fn whole(moved: usize, asked: usize) -> io::Result<()> {
     if moved == asked {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Tracks each block's last use, which decides what a tenant at its quota loses first.
+//! Tracks each block's last use, which decides the order of eviction for a tenant at its quota.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -9,16 +9,16 @@ use holdfast_index::{AnonymousMap, Slot};
 
 /// The clock's steps per millisecond, so that calls within one millisecond are still ordered.
 const STEPS_PER_MS: u64 = 64;
-/// The clock starts this long before the store was opened, and then lasts for 59 years.
+/// The clock's zero is this long before the store was opened. It overflows 59 years after opening.
 const PAST_MS: u64 = 10 * 365 * 86_400_000;
 /// The largest prefix position that a rank can hold. Larger positions are clamped to it.
 const POSITION_MAX: u32 = 0xFFFF;
 const STEP_SHIFT: u32 = 17;
-/// Set when a block's rank has risen above that of its entry in the heap.
+/// A flag in a block's stored rank: the block was used after its heap entry was last updated.
 const RAISED: u64 = 1;
 
-/// A block's eviction rank. The lowest goes first: the oldest last use, and among equals the
-/// deepest position. Every node ranks alike, so all of them drop the same prompts.
+/// A block's eviction rank. The lowest rank is evicted first: the oldest last use, and among equals
+/// the latest position in the prefix. All nodes use this rule, so they evict the same prompts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank(u64);
 
@@ -118,11 +118,12 @@ struct HeapEntry {
 const COMPACTED_PER_INSERT: usize = 8;
 /// The outdated entries that one insertion takes from the top of the heap.
 const TRIMMED_PER_INSERT: usize = 2;
-/// A heap is compacted when its entries exceed 125% of its blocks by this number.
+/// A heap is compacted when it has more than 1.25 entries per block plus this many.
 const SPARE_ENTRIES: usize = 64;
 
 /// A min-heap of one tenant's cache blocks by rank. Uses and removals do not update it, so entries
-/// may be outdated. The `is_own` argument tests whether a slot still holds such a block.
+/// may be outdated. The methods take `is_own`, which tests whether a slot still holds a cache block
+/// of this tenant.
 #[derive(Debug, Default)]
 pub(crate) struct EvictionOrder {
     heap: BinaryHeap<Reverse<HeapEntry>>,

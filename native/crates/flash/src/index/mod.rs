@@ -20,10 +20,10 @@ use slots::RecordHashes;
 pub(crate) use slots::{Record, Slots};
 pub(crate) use spaces::{AGE_UNIT_MS, Space, SpaceConflict, Spaces};
 
-/// Ids looked up together, so that their cache misses overlap.
+/// The number of ids that are looked up together, so that their CPU cache misses overlap.
 const LOOKUP_KEYS: usize = 64;
 
-/// The most outdated entries that one search for a tenant's lowest block corrects.
+/// The most outdated heap entries that are fixed in one search for the next block to evict.
 const SEARCH_STEPS_MAX: u32 = 8192;
 
 /// The index counts as nearly full from this percentage of `blocks_max`.
@@ -38,7 +38,6 @@ pub(crate) struct Index {
     pub(crate) uses: LastUses,
     /// The readable cache blocks of each tenant that has any.
     orders: NumberMap<u32, EvictionOrder>,
-    /// The number of readable blocks.
     blocks: u64,
     blocks_max: u64,
 }
@@ -114,7 +113,6 @@ impl Index {
         record.id == *id && record.place.space() == space
     }
 
-    /// Prefetches the part of the table that [`Index::find`] will read.
     pub(crate) fn prefetch(&self, id: &BlockId) {
         self.table.probe(self.hash.of(id));
     }
@@ -154,7 +152,6 @@ impl Index {
         }
     }
 
-    /// Registers a space; see [`Spaces::admit`].
     pub(crate) fn admit_space(
         &mut self,
         spec: &SpaceSpec,
@@ -190,7 +187,6 @@ impl Index {
         Some(slot)
     }
 
-    /// Sets a record's checksum and write id.
     pub(crate) fn describe(&mut self, slot: Slot, crc: u32, write_id: u32) {
         let record = self.slots.get_mut(slot);
         record.crc = crc;
@@ -243,7 +239,6 @@ impl Index {
         }
     }
 
-    /// Removes a readable block.
     pub(crate) fn remove(&mut self, slot: Slot) {
         let record = *self.slots.get(slot);
         debug_assert!(record.place.page().is_some());
@@ -263,7 +258,6 @@ impl Index {
         self.slots.free(slot);
     }
 
-    /// Points a block's record at its new page.
     pub(crate) fn move_to(&mut self, slot: Slot, page: u64) {
         let record = self.slots.get_mut(slot);
         debug_assert!(record.place.page().is_some());
@@ -278,7 +272,6 @@ impl Index {
     }
 }
 
-/// Returns a test for whether a slot holds a readable cache block of a tenant.
 fn cache_blocks_of(tenant: u32, slots: &Slots, spaces: &Spaces) -> impl Fn(Slot) -> bool {
     move |slot| {
         let place = slots.get(slot).place;

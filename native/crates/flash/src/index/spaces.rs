@@ -9,8 +9,8 @@ use crate::layout::SegmentKind;
 const AGE_PARTS: u64 = 64;
 /// Unit of age in a space without a time to live, milliseconds.
 pub(crate) const AGE_UNIT_MS: u64 = 60_000;
-/// The longest time to live, in units of age. It is half the counter's cycle, so an expired block
-/// is recognized as expired for another full time to live.
+/// The longest time to live, in units of `Space::unit_ms`. It is half the range of an 8-bit age, so
+/// an expired block looks expired for at least as long again before its age wraps around.
 const TTL_UNITS_MAX: u8 = 128;
 
 #[derive(Debug, Clone, Copy)]
@@ -65,7 +65,8 @@ impl Space {
         self.ttl_units = units.min(TTL_UNITS_MAX.into()) as u8;
     }
 
-    /// Converts the time `born` to the space's units, modulo 256. An expired block stays expired.
+    /// Converts the creation time `born` to units of `unit_ms`, modulo 256. The age is capped at
+    /// the time to live, so that it cannot wrap around and make an expired block look new.
     pub(crate) fn birth(&self, born: Millis, now: Millis) -> u8 {
         let age_units = (now / self.unit_ms).saturating_sub(born / self.unit_ms);
         let age_units = age_units.min(self.ttl_units.into()) as u8;

@@ -28,8 +28,8 @@ pub struct BatchHead {
     pub entries: u32,
     /// Pages of head, entries and payloads together.
     pub pages: u32,
-    /// The number of the segment's leading batches that were known to be synced when this one was
-    /// written.
+    /// When this batch was written, the segment's batches below this number were known to be
+    /// synced.
     pub synced: u32,
 }
 

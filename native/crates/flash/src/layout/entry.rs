@@ -17,8 +17,8 @@ pub const FLAG_REINSERTED: u8 = 4;
 /// The block had the largest position of those it was appended with.
 pub const FLAG_DEEPEST: u8 = 8;
 
-/// Together with [`FLAG_TOMBSTONE`]: the entry deletes nothing, but gives the stored block with its
-/// checksum a newer stamp.
+/// Set only together with [`FLAG_TOMBSTONE`]. The entry then deletes nothing. It gives the stored
+/// block a newer stamp, if that block has the same checksum as the entry.
 pub const FLAG_RESTAMP: u8 = 16;
 
 /// The payload is encrypted, and its trailer follows it.

@@ -57,7 +57,6 @@ pub(super) fn version(bytes: &[u8], what: &'static str) -> Result<(), LayoutErro
     Ok(())
 }
 
-/// Checks that `bytes` hold at least the `needed` bytes of a structure.
 pub(super) fn check_length(
     bytes: &[u8],
     what: &'static str,

@@ -8,10 +8,10 @@ pub(crate) const PAGES_MAX: u64 = (1 << 34) - 2;
 /// The bytes before the first flash segment, if the segment size is not a power of two.
 const SHORT_LEAD_IN_BYTES: u64 = 128 << 10;
 
-/// How a disk is divided: a lead-in, then the segments. The lead-in is as long as a segment if that
-/// is a power of two, and 128 KiB otherwise.
+/// How a disk is divided: a lead-in that holds the superblocks, then the segments. The lead-in has
+/// the size of a segment if that size is a power of two, and 128 KiB otherwise.
 ///
-/// Payload is named by its *page*: counted from the first segment on, over all segments.
+/// A payload is addressed by its page number, which counts through all segments from the first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Geometry {
     segment_bytes: u64,

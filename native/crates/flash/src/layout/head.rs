@@ -11,7 +11,7 @@ const WHAT: &str = "segment head";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum SegmentKind {
-    /// Blocks that may be given up when room is needed.
+    /// Blocks that may be evicted when room is needed.
     Cache = 1,
     /// Blocks that stay until they are deleted.
     Durable = 2,
@@ -35,9 +35,8 @@ pub struct SegmentHead {
     pub store: StoreId,
     /// Number of the segment in the order in which segments were opened.
     pub sequence: u64,
-    /// A random number for this use of the segment, repeated in its batches and footer. The
-    /// sequence alone is not unique, because it is issued again if a crash loses the segment's
-    /// head.
+    /// A random number that changes each time the segment is reused. Its batches and footer repeat
+    /// it. `sequence` is not unique enough, because it is issued again if a crash loses the head.
     pub salt: u64,
     /// Whether the segment holds cache or durable blocks.
     pub kind: SegmentKind,

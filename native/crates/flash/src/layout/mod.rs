@@ -21,8 +21,8 @@ pub use geometry::Geometry;
 pub use head::{SegmentHead, SegmentKind};
 pub use superblock::Superblock;
 
-/// Version that every structure of the store is written with. Version 1 is read as well: it is the
-/// same without stamps.
+/// The format version that this release writes. It also reads version 1, which differs only in
+/// having no stamps.
 pub const FORMAT_VERSION: u16 = 2;
 /// Unit of everything that is read or written, bytes. Independent of the kernel's page size.
 pub const PAGE_BYTES: usize = 4096;

@@ -8,7 +8,8 @@ use crate::state::{
     Cleaning, Pending, Queue, RESERVE_SEGMENTS, SegmentState, State, Target, of_kind,
 };
 
-/// The most durable batches in flight while another tenant's small writes would queue behind them.
+/// The limit on durable batches in flight while one tenant's small writes compete with another's
+/// large ones. A deeper queue at the drive would delay the small writes.
 const CONTENDED_WRITES_MAX: u32 = 4;
 
 impl Log {
@@ -33,7 +34,7 @@ impl Log {
         }
     }
 
-    /// Returns whether the next record is a caller's durable one that must wait for cleaning.
+    /// Returns whether the next record is a new durable write that must wait until reclaim is done.
     fn must_wait(&self, state: &State, kind: SegmentKind) -> bool {
         kind == SegmentKind::Durable
             && state.queues[of_kind(kind)].moves.is_empty()
@@ -87,8 +88,8 @@ impl Log {
             }
             self.writers[at].stage = Stage::Closing;
         }
-        // Only moved records may use the reserved segments, or exceed the durable limit by one
-        // segment. Both are restored when the segment that they come from is freed.
+        // Only records that reclaim moves may use a reserved segment, or exceed the durable limit
+        // by one segment. That is temporary, because reclaim then frees their old segment.
         let durable_full = kind == SegmentKind::Durable
             && state.segments.in_use(kind) >= state.durable_segments_max();
         if durable_full && !moving {
@@ -130,8 +131,8 @@ impl Log {
             let (writer, count) = (&self.writers[at], items.len() + 1);
             let more = next.entry.payload_pages();
             let fits = writer.fits(&self.geometry, count, pages + more);
-            // Count the heads too, because the kernel splits a write that exceeds the device's
-            // largest request.
+            // Count the heads against the size limit too. Otherwise the write could exceed the
+            // device's largest request, and the kernel would split it.
             let full = writer.write_pages(count, pages + more) > pages_max;
             if !items.is_empty() && (full || !fits) {
                 return items;
@@ -158,8 +159,8 @@ impl Log {
                     // The key was appended again, and a tombstone written now would hide the new
                     // record too.
                     Some(slot) if state.index.record(slot).place.page().is_some() => true,
-                    // The new record is still in flight, and would also precede the tombstone in
-                    // the log.
+                    // A newer record of the key is being written. The tombstone would follow it in
+                    // the log and hide it too.
                     Some(_) if self.is_flying(&next.entry) => false,
                     _ => return,
                 },
@@ -170,7 +171,6 @@ impl Log {
         }
     }
 
-    /// Whether a record of the same block is being written.
     fn is_flying(&self, entry: &Entry) -> bool {
         let same = |item: &Pending| item.entry.id == entry.id && item.entry.space == entry.space;
         let mut batches = self.writers.iter().flat_map(|writer| &writer.batches);
@@ -187,7 +187,8 @@ impl Log {
         }
         let moves = std::mem::take(&mut state.queues[of_kind(kind)].moves);
         if !moves.is_empty() {
-            // Cache blocks that cannot be moved are evicted, which makes room.
+            // A failed move blocks only the reclaim of a durable segment. Cache blocks that cannot
+            // be moved are simply evicted.
             self.cleaning_hopeless |= kind == SegmentKind::Durable;
             for pending in moves {
                 self.settle_move(pending.target, false);
@@ -228,7 +229,6 @@ impl Log {
         }
     }
 
-    /// Handles the completion of a footer's write.
     pub(super) fn end_footer(&mut self, state: &mut State, segment: u32, written: bool) {
         let Some(at) = self
             .writers
@@ -247,9 +247,9 @@ impl Log {
     }
 }
 
-/// Returns whether a durable segment stays open although a caller's record of `pages` pages does
-/// not fit. If no new segment can be opened, the remaining space is kept for moved blocks and
-/// tombstones, unless this segment is itself worth reclaiming.
+/// Returns whether to keep a durable segment open although a new record of `pages` pages does not
+/// fit in it. If no other segment can be opened, its remaining space is needed for moved blocks and
+/// tombstones. It is closed anyway if reclaiming it would be worthwhile.
 fn stays_open(writer: &Writer, state: &State, pages: u32) -> bool {
     let segments = &state.segments;
     let is_victim =

@@ -51,13 +51,11 @@ impl Flights {
         flights.any(|(flight, _)| !matches!(flight, Flight::Read { .. }))
     }
 
-    /// Returns how long the oldest operation has been in flight.
     pub(super) fn oldest(&self) -> Option<Duration> {
         let begun = self.list.iter().flatten().map(|(_, begun)| *begun);
         begun.min().map(|begun| begun.elapsed())
     }
 
-    /// Returns the callers' reads that are still in flight.
     pub(super) fn into_reads(self) -> impl Iterator<Item = QueuedRead> {
         self.list
             .into_iter()
@@ -68,7 +66,6 @@ impl Flights {
             })
     }
 
-    /// Registers an operation and returns its token.
     pub(super) fn add(&mut self, flight: Flight) -> u64 {
         let place = self.vacant.pop().unwrap_or_else(|| {
             self.list.push(None);
@@ -78,7 +75,6 @@ impl Flights {
         place as u64
     }
 
-    /// Removes and returns the operation with this token.
     pub(super) fn take(&mut self, token: u64) -> Option<Flight> {
         let (flight, _) = self.list.get_mut(token as usize)?.take()?;
         self.vacant.push(token as usize);

@@ -19,7 +19,7 @@ pub(super) enum Job {
 pub(super) struct Seal {
     pub(super) segment: u32,
     pub(super) number: u32,
-    /// The batch's records in order, with the payloads that the job borrows from them.
+    /// The batch's entries in order, with their payloads, which go back to the batch afterwards.
     pub(super) records: Vec<(Entry, Option<Payload>)>,
     pub(super) sealed: PageMemory,
 }
@@ -43,7 +43,6 @@ pub(super) struct CheckMove {
 }
 
 impl Job {
-    /// Returns the number of bytes that the job checksums, encrypts or decrypts.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Seal(job) => job.sealed.len(),
@@ -85,7 +84,6 @@ impl Seal {
 }
 
 fn matches_checksum(read: &mut ReadInto) -> bool {
-    // The streaming checksum reads several places at once, which is faster on uncached memory.
     let mut checksum = Crc32c::new();
     checksum.update(&read.buffer.as_mut_slice()[..read.location.payload_bytes as usize]);
     checksum.value() == read.location.crc

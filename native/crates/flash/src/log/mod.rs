@@ -83,7 +83,8 @@ pub struct Log {
     moves_saved_pages: u64,
     /// Segments whose head was zeroed, which the next sync frees.
     wiped: Vec<u32>,
-    /// Set when cleaning had nowhere to move blocks to. It is cleared when a segment is freed.
+    /// Set when the reclaim of a durable segment found no room for its blocks. It is cleared when a
+    /// segment is freed.
     cleaning_hopeless: bool,
     sync_flying: bool,
     /// The number of callers' reads that are at the disk or at a worker.
@@ -159,7 +160,6 @@ impl Log {
         self.workers.spawn(count)
     }
 
-    /// Returns whether a disk operation or a worker's job is outstanding.
     fn awaits_event(&self) -> bool {
         !self.flights.is_empty() || !self.workers.is_idle()
     }
@@ -255,7 +255,7 @@ impl Log {
             self.refuse_all(&mut state);
             return state.stopping;
         }
-        // Admit writes before reclaim, which makes room for whichever record is next.
+        // Queue the admitted writes first, because reclaim makes room for the next queued record.
         state.admit_writes(&mut self.let_go, &mut self.ended);
         self.step_reclaim(&mut state);
         self.build(&mut state, SegmentKind::Durable);
@@ -281,7 +281,6 @@ impl Log {
         }
     }
 
-    /// Fails all queued writes.
     fn refuse_all(&mut self, state: &mut State) {
         for kind in [SegmentKind::Cache, SegmentKind::Durable] {
             let failure = AppendFailure::Failed;
@@ -323,8 +322,8 @@ impl Log {
     /// Runs the callers' completion callbacks. This runs without the lock.
     fn tell(&mut self) {
         if let Some(path) = self.failed_file.take() {
-            // If this fails, the owner still sees the failure in the store's statistics and must
-            // record it.
+            // If this fails, the data node must record the disk failure itself. It can still see
+            // the failure in the store's statistics.
             let _ = make_durably(&path);
         }
         self.reuse_memory();

@@ -20,7 +20,6 @@ pub(super) struct Moving {
     slot: Option<Slot>,
     /// The block's payload, once it has been read.
     memory: Option<PageMemory>,
-    /// The number of failed reads.
     failures: u32,
 }
 
@@ -73,7 +72,6 @@ impl Log {
         );
     }
 
-    /// Handles the disk's completion of the read of a block that is being moved.
     pub(super) fn end_moving(&mut self, place: usize, memory: PageMemory, result: io::Result<()>) {
         let Some(reclaim) = &self.reclaim else {
             return;
@@ -101,8 +99,8 @@ impl Log {
             return;
         };
         let moving = &mut reclaim.group[place];
-        // A transient read error must not lose a durable block, which would be erased with its
-        // segment.
+        // Keep a durable block after a read error, which may be transient. Dropping it would lose
+        // it for good when its segment is erased.
         let stays = result.is_err() && reclaim.kind == SegmentKind::Durable;
         moving.failures += u32::from(result.is_err());
         if stays && moving.failures < READ_TRIES_MAX {
@@ -154,8 +152,8 @@ impl Log {
                 entry,
                 payload,
                 target,
-                // The old record is erased with its segment, so the new one must be synced by then.
-                // Only a cache block may be lost.
+                // The copy must be synced before the old segment is erased, or a crash could lose
+                // the record. That loss is acceptable only for a cache block.
                 wants_sync: kind == SegmentKind::Durable || target == Target::MovedTombstone,
                 end: End::Nobody,
             });

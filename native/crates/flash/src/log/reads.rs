@@ -13,10 +13,11 @@ use crate::layout::{PAGE_BYTES, SegmentKind};
 use crate::state::{Health, QueuedRead, State};
 use crate::types::{ReadEnd, ReadInto};
 
-/// The most bytes of reads at the disk and the workers. With more, all of a client's batches would
-/// finish together, and the disk would idle while they are sent.
+/// The most bytes that are being read or verified at once. With more, all of a client's batches
+/// would finish at the same time, and the disk would be idle while the replies are sent.
 const BYTES_FLYING_MAX: u64 = 32 << 20;
-/// The most bytes of reads in flight while another tenant's small reads would queue behind them.
+/// The lower limit on read bytes in flight while one tenant's small reads compete with another's
+/// large ones.
 const CONTENDED_BYTES_MAX: u64 = 16 << 20;
 /// The smallest cost of a read in fair queueing, because a disk also limits operations per second.
 const READ_COST_BYTES_MIN: u64 = 16 << 10;
@@ -31,7 +32,6 @@ pub(crate) fn end(read: ReadInto, result: Result<(), ReadFailure>) -> ReadEnd {
 }
 
 impl Log {
-    /// Starts queued reads, up to the limits on operations and bytes in flight.
     pub(super) fn begin_reads(&mut self, state: &mut State) {
         let reads_max = state.config.reads_in_flight_max;
         let bytes_max = match state.read_contention.is_on(state.now) {
@@ -78,7 +78,6 @@ impl Log {
         );
     }
 
-    /// Handles the disk's completion of a caller's read.
     pub(super) fn end_read(
         &mut self,
         queued: QueuedRead,
@@ -98,7 +97,6 @@ impl Log {
         self.finish_read(queued, segment, sealed, Err(ReadFailure::Io { errno }));
     }
 
-    /// Ends a caller's read that has failed or has been checked.
     pub(super) fn finish_read(
         &mut self,
         queued: QueuedRead,

@@ -15,8 +15,8 @@ const GROUP_ENTRIES_MAX: usize = 1024;
 /// At most this percentage of reclaimed cache payload is rewritten, so that reclaim always frees
 /// space.
 const MOVED_PERCENT_MAX: u64 = 75;
-/// The rewrite budget can accumulate up to this many flash segments. A whole segment can then be
-/// moved, so the budget does not cut a prompt's prefix in two.
+/// The unused budget for moving cache blocks accumulates up to this many flash segments. That is
+/// enough to move a whole segment, instead of keeping only a part of a prompt's prefix.
 const MOVES_SAVED_SEGMENTS: u64 = 16;
 
 /// A flash segment whose live blocks are being moved out. Only one is reclaimed at a time, so the
@@ -52,7 +52,6 @@ enum Phase {
 }
 
 impl Reclaim {
-    /// Records the outcome of one move.
     fn settled(&mut self, target: Target, well: bool) {
         match target {
             Target::Moved(..) => self.failed |= !well,
@@ -169,8 +168,8 @@ impl Log {
         }
     }
 
-    /// Excludes a partly unreadable durable segment from cleaning until the next start. Its
-    /// readable blocks stay available, and the others may be readable then.
+    /// Stops reclaiming a partly unreadable durable segment until the store is reopened. Its
+    /// readable blocks stay available, and the others may become readable after a restart.
     fn leave_alone(&mut self, state: &mut State, segment: u32) {
         state.segments.set_state(segment, SegmentState::Broken);
         self.reclaim = None;
@@ -286,9 +285,9 @@ impl Log {
             state.forget_segment(segment, durable);
         }
         let left = state.segments.get(segment).live_pages > 0;
-        // A tombstone that could not be moved keeps its segment alive if an older segment may hold
-        // the deleted block, or if it carries the stamp of a durable key. Any other tombstone hides
-        // nothing, and may be lost.
+        // If a tombstone could not be moved, the segment must be kept in two cases: an older
+        // segment may hold the deleted block, or a durable key's current stamp is stored only here.
+        // Otherwise nothing depends on the tombstone, and it can be dropped.
         let has_records = || {
             reclaim
                 .entries
@@ -298,7 +297,7 @@ impl Log {
         let shows =
             reclaim.failed_tombstone && (state.segments.has_older(segment) || has_records());
         if left || shows {
-            // Cleaning is not tried again until a segment has been freed.
+            // Do not try to move durable blocks again until a segment has been freed.
             self.cleaning_hopeless |= left && durable;
             self.stand_back(state);
             return;

@@ -7,19 +7,20 @@ use crate::state::{Cleaning, State, of_kind};
 
 /// A segment is reclaimed when fewer than this many are free.
 const FREE_SEGMENTS_TARGET: u32 = 2;
-/// The most extra free segments that are kept under a backlog of writes, so that writing continues
-/// while a slow sync frees the next ones.
+/// The most extra segments that are kept free while writes are backlogged. They let writing
+/// continue until a slow sync makes the reclaimed segments reusable.
 const SPARE_SEGMENTS_MAX: u32 = 4;
 /// The extra free segments take at most 1/N of the store, because they hold no cache blocks.
 const SPARE_PART: u32 = 10;
 /// The number of batches, queued or in flight, that count as a backlog.
 const BACKLOG_BATCHES: u64 = 4;
 
-/// A pass that reclaims every durable segment, oldest first. A tombstone must stay while an older
-/// segment exists, so only this order can drop tombstones when some blocks are never deleted.
+/// A pass that reclaims every durable segment, oldest first, in order to drop obsolete tombstones.
+/// A tombstone must stay while an older segment exists, and an old segment whose blocks are never
+/// deleted would not be reclaimed otherwise.
 #[derive(Debug, Default)]
 pub(super) struct Rotation {
-    /// Segments with a lower sequence are still to be cleaned; 0 while there is no pass.
+    /// The pass must reclaim the segments with a sequence below this. It is 0 between passes.
     end_sequence: u64,
     /// The lowest count of obsolete tombstones since the last pass began, which estimates how many
     /// a pass cannot remove.
@@ -27,7 +28,6 @@ pub(super) struct Rotation {
 }
 
 impl Log {
-    /// The segment to reclaim now, if any.
     pub(super) fn choose(&self, state: &State) -> Option<u32> {
         let segments = &state.segments;
         let (free, spares) = (segments.free_count(), self.spares_wanted(state));
@@ -38,7 +38,7 @@ impl Log {
         let in_use = segments.in_use(Durable);
         let full = in_use + 1 + spares >= state.durable_segments_max();
         let is_due = short || full || self.rotation.end_sequence != 0;
-        // Cleaning needs a free segment to move blocks to.
+        // Reclaiming a durable segment needs a free segment to move its blocks to.
         if in_use == 0 || !is_due || (cache.is_some() && segments.free_count() == 0) {
             return cache;
         }
@@ -54,8 +54,8 @@ impl Log {
         }
     }
 
-    /// Returns whether to sync only in order to free wiped segments. While writes continue and free
-    /// segments remain, they can wait for the sync that closes the current segment.
+    /// Returns whether to start a sync just to free the wiped segments. That is unnecessary while
+    /// writes continue and enough segments are free, because closing the open segment will sync.
     pub(super) fn wipes_want_sync(&self, state: &State) -> bool {
         let is_writing = self.writers.iter().any(|writer| writer.flying() > 0);
         let is_short = state.segments.free_count() < FREE_SEGMENTS_TARGET;
@@ -66,7 +66,7 @@ impl Log {
     fn choose_durable(&self, state: &State, may_evict: bool) -> Option<u32> {
         let segments = &state.segments;
         if segments.is_wiping(Durable) {
-            // The segment that the last cleaning emptied is not free yet.
+            // The durable segment that was reclaimed last is not free yet.
             return None;
         }
         if self.cleaning_hopeless {
@@ -97,9 +97,9 @@ impl Log {
         (!fits && !state.may_open_durable()).then_some(pages)
     }
 
-    /// Returns whether callers' durable records must wait because reclaim is using the open
-    /// segment. The moved blocks need its space, and crash recovery assumes that the last free
-    /// segment holds only moved blocks.
+    /// Returns whether new durable writes must wait because reclaim is using the open segment. The
+    /// moved blocks need the room in it. Also, crash recovery assumes that only moved blocks are
+    /// written to the last free segment.
     pub(super) fn holds_back_callers(&self, state: &State) -> bool {
         let segments = &state.segments;
         let is_cleaning = (self.reclaim.as_ref()).is_some_and(|it| it.kind == Durable);

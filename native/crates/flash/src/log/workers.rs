@@ -12,10 +12,10 @@ use parking_lot::{Condvar, Mutex};
 use super::jobs::Job;
 use crate::encryption::Encryption;
 
-/// A pool of threads. The limits on writes and reads in flight bound its queue.
+/// A pool of threads. Its queue is bounded by the limits on writes and reads in flight.
 ///
-/// Without threads, [`Workers::collect`] runs the jobs. A store that is stepped by hand then still
-/// finishes each job later than it starts it, but in a reproducible order.
+/// If the pool has no threads, [`Workers::collect`] runs the jobs. Tests that drive the store step
+/// by step thus still see jobs finish asynchronously, but in a reproducible order.
 pub(super) struct Workers {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,

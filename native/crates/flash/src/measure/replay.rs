@@ -49,13 +49,13 @@ pub enum ReplayError {
 /// What a replay through the store counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FlashReplay {
-    /// Blocks that were found together with their whole prefix.
+    /// The number of blocks that were found, along with all earlier blocks of their request.
     pub hits: u64,
     /// The number of blocks that the trace requested.
     pub references: u64,
     /// Payload bytes written for puts.
     pub admitted_bytes: u64,
-    /// Payload bytes that were not written, as the last blocks of puts that are rarely reused.
+    /// Payload bytes that were refused because the last block of a put is rarely read again.
     pub refused_bytes: u64,
     /// Payload bytes written because their segment was reused.
     pub reinserted_bytes: u64,

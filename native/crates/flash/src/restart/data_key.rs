@@ -16,9 +16,9 @@ pub(super) fn create(master_keys: &[Key]) -> (Encryption, Option<WrappedKey>) {
     (Encryption(Some(key)), Some(wrapped))
 }
 
-/// Returns the data key, and that key wrapped by the first master key for the superblock. A crash
-/// during a key rotation leaves the superblock's `copies` different, and either one can unlock the
-/// store.
+/// Unwraps the store's data key. Also returns that key wrapped by the first master key, for the
+/// superblock. Both `copies` of the superblock are tried, because they can differ after a crash
+/// during a key rotation.
 pub(super) fn unlock(
     master_keys: &[Key],
     copies: &[Superblock],

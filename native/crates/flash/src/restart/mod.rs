@@ -221,8 +221,8 @@ impl Opening<'_> {
         Ok(None)
     }
 
-    /// Frees the segments with a corrupt head and no footer. As long as such a segment might still
-    /// be read, no tombstone could be dropped.
+    /// Frees the segments with a corrupt head and no footer. If they stayed, they would count as
+    /// possibly holding deleted blocks, and no tombstone could ever be dropped.
     fn free_rotten(&mut self) -> Result<(), FlashError> {
         if self.rotten.is_empty() {
             return Ok(());
@@ -241,9 +241,9 @@ impl Opening<'_> {
         sync(self.disk)
     }
 
-    /// If every segment is durable, frees the one that an interrupted reclaim was copying into,
-    /// because reclaim needs a free segment to resume. No segment has been freed since that one was
-    /// opened, so the originals of its records still exist.
+    /// Recovers from an interrupted reclaim that left no free segment, so that reclaim can resume.
+    /// If every segment is durable, this frees the one that reclaim was copying into. That is safe:
+    /// no segment was freed after it was opened, so the originals of its records still exist.
     fn undo_cleaning(&mut self, used: &mut Vec<Used>) -> Result<(), FlashError> {
         let is_jammed = self.report.segments_durable == self.geometry.segments();
         let Some(newest) = used.last().copied().filter(|_| is_jammed) else {

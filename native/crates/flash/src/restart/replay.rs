@@ -58,8 +58,8 @@ impl State {
             report.expired += 1;
             return;
         }
-        // Last uses are not stored, so the order of the log approximates them. The running maximum
-        // is needed because reclaim rewrites a block in use with its original creation time.
+        // The time of last use is not stored, so estimate it as the latest creation time so far in
+        // the log. The block's own creation time would be too early if reclaim has moved it.
         if kind == SegmentKind::Cache {
             self.replayed_birth = self.replayed_birth.max(born.min(self.now));
         }

@@ -37,8 +37,8 @@ pub(super) fn scan(disk: &mut dyn Disk, state: &State, used: &Used) -> Result<Sc
     let mut cut = false;
     while page < geometry.segment_pages() {
         let Some(bytes) = window.at(disk, geometry, segment, page)? else {
-            // A cache segment gets its footer despite the read error. Losing its blocks is
-            // harmless, and a segment without a footer keeps tombstones from being dropped.
+            // Treat the scan of a cache segment as complete, so that it gets a footer. Losing its
+            // unread blocks is harmless, but a partly read segment prevents dropping tombstones.
             cut = used.kind == SegmentKind::Durable;
             break;
         };

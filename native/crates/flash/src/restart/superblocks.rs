@@ -58,9 +58,9 @@ pub(super) fn find_or_create(
     })
 }
 
-/// Rewrites the superblocks if they have an older master key or an older version. The new version
-/// makes releases without stamps refuse the store. The two copies are written one at a time, so
-/// that a crash leaves one intact.
+/// Rewrites the superblocks if they have an older master key or format version. Once the version is
+/// raised, old releases that do not know stamps refuse to open the store. The two copies are
+/// written one at a time, so that a crash leaves one intact.
 fn upgrade(
     disk: &mut dyn Disk,
     superblock: &Superblock,

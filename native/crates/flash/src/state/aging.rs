@@ -15,8 +15,8 @@ const LATE_UNITS: u64 = 64;
 /// Periodic passes over all records, which drop expired blocks.
 ///
 /// A block's age is stored modulo 256 units. A block that survives a pass was at most 128 units old
-/// when the pass began, so its age cannot wrap around for another 128 units. The store therefore
-/// never serves a call later than that without running another pass.
+/// when the pass began, so its age cannot wrap around for another 128 units. The store must
+/// therefore complete another pass before it serves any call after that time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Aging {
     /// The next slot of the current pass, or 0 between passes.

@@ -13,7 +13,7 @@ use crate::types::{Append, AppendDone, Appended, Durability, PutFacts};
 pub(crate) enum Reserved {
     /// The slot that was reserved for the block, which is not readable yet.
     Slot(Slot),
-    /// The block is already stored. `Busy` and `Refused` also mean the same as in [`Appended`].
+    /// The block is already stored.
     Present,
     Busy,
     Refused(AppendRefused),
@@ -40,8 +40,8 @@ pub(crate) fn kind_of(durability: Durability) -> SegmentKind {
 }
 
 impl State {
-    /// Queues the blocks of one put, and appends the immediate result for each to `out`. Without
-    /// `facts`, the blocks are a whole put that arrives now.
+    /// Queues the blocks of one put, and appends the immediate result for each to `out`. If `facts`
+    /// is `None`, `blocks` are the whole put, and their last use is now.
     pub(crate) fn append_all(
         &mut self,
         (spec, durability): (&SpaceSpec, Durability),

@@ -54,8 +54,8 @@ impl State {
         let all_but_one = u64::from(self.durable_segments_max().saturating_sub(1)) * usable_bytes;
         let bytes = filled.min(all_but_one);
         let percent = if is_repair { 100 } else { 100 - REPAIR_PERCENT };
-        // Tombstones may use half of the slack (see `FILL_PERCENT`). Any more reduce the room for
-        // blocks until they are collected.
+        // Tombstones may use half of the space that `FILL_PERCENT` leaves free. Each further
+        // tombstone reduces the room for blocks until it is collected.
         let tombstones = (self.records.tombstone_count()).saturating_sub(self.slack_records() / 2);
         (bytes * percent / 100).saturating_sub(tombstones * RECORD_BYTES)
     }
@@ -64,7 +64,7 @@ impl State {
     pub(crate) fn slack_records(&self) -> u64 {
         let usable_bytes = self.segments.packing().usable_bytes;
         let share_bytes = u64::from(self.durable_share()) * usable_bytes;
-        // The share may include reserved and cache segments, which do not count as slack.
+        // `durable_share` can include reserved and cache segments. Tombstones cannot use those.
         let outside = u64::from(self.durable_share() - self.durable_segments_max()) * usable_bytes;
         let slack_bytes = (share_bytes * (100 - FILL_PERCENT) / 100).saturating_sub(outside);
         slack_bytes.max(usable_bytes) / RECORD_BYTES
@@ -95,9 +95,9 @@ impl State {
 
     /// Checks that there is capacity for one more durable block of this size.
     ///
-    /// The durable queue has no other limit, because it holds only its callers' memory. On a data
-    /// node that is arena slots, which are charged to the tenant until the sync. The bytes have
-    /// already arrived, so a refusal would only make the client send them again.
+    /// The queue of durable blocks needs no size limit, because it holds only the callers' memory.
+    /// On a data node, that memory is arena slots, which count against the tenant's quota until the
+    /// sync. Refusing a block that has already arrived would only make the client send it again.
     pub(super) fn has_durable_capacity(
         &self,
         block_bytes: u32,

@@ -141,7 +141,6 @@ impl State {
             .collect()
     }
 
-    /// Deletes each block only if it still has the given write id, and reports whether it did.
     pub(crate) fn delete_writes(
         &mut self,
         space: u32,
@@ -160,9 +159,10 @@ impl State {
 
     /// Deletes blocks, queues their tombstones, and reports for each id whether it was stored.
     ///
-    /// `named` holds the write id that each tombstone records; 0 or a missing element means none.
-    /// With `done`, even absent blocks of a known space get a tombstone, and `done` is called once
-    /// all are synced. It is returned uncalled if there is no tombstone or the log has stopped.
+    /// `named` holds the write id to record in each tombstone; 0 or a missing element means none.
+    /// If `done` is given, even absent blocks of a known space get a tombstone, and `done` is
+    /// called once all tombstones are synced. If there is no tombstone or the log has stopped, the
+    /// function returns `done` without calling it.
     pub(crate) fn delete(
         &mut self,
         space: u32,
@@ -226,8 +226,8 @@ impl State {
                 self.forget(slot);
             }
             Some(slot) => self.doom(slot),
-            // The block may remain in a segment that is reclaimed but not yet wiped, or that was
-            // unreadable. The tombstone of an earlier delete may also be unsynced.
+            // A block that is not in the index can still be on disk, in a segment that is not yet
+            // wiped or was unreadable. An earlier tombstone for it may also be unsynced.
             None => return durable || self.has_segments_of(space),
         }
         true

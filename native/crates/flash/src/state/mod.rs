@@ -45,7 +45,7 @@ pub(crate) use segments::{Cleaning, FlashSegments, SegmentState};
 pub(crate) use settle::Ended;
 use tenants::Tenants;
 
-/// The ticks of the reuse clock in the time that it takes to write all cache segments once.
+/// The number of clock ticks in one residence time: the time to write all cache segments once.
 pub(crate) const TICKS_PER_RESIDENCE: f64 = 16.0;
 /// The free segments that only reclaim may use, for the records that it moves.
 pub(crate) const RESERVE_SEGMENTS: u32 = 1;
@@ -95,7 +95,6 @@ pub(crate) struct State {
     pub(crate) admission: Admission,
     pub(crate) counters: Counters,
     pub(crate) health: Health,
-    /// Whether the disk is currently unresponsive.
     pub(crate) unresponsive: bool,
     /// The store is closing, and accepts no new work.
     pub(crate) stopping: bool,
@@ -109,7 +108,8 @@ pub(crate) struct State {
     pub(crate) now: Millis,
     /// The latest creation time among the cache blocks that recovery has replayed.
     pub(crate) replayed_birth: Millis,
-    /// The reuse clock in ticks. It advances as cache segments are written.
+    /// The reuse clock, which measures in ticks how long blocks are idle. It advances as cache
+    /// segments are written.
     clock: f64,
 }
 
@@ -162,7 +162,6 @@ impl State {
         })
     }
 
-    /// Returns whether the disk can serve reads now.
     pub(crate) fn is_readable(&self) -> bool {
         self.health != Health::Lost && !self.unresponsive
     }
@@ -172,8 +171,8 @@ impl State {
         self.queues.iter().map(Queue::waiting).sum()
     }
 
-    /// Returns a lower bound on the queued tombstones. It is too low by the number of blocks in
-    /// flight.
+    /// Returns a lower bound on the number of queued tombstones. The result is too low by the
+    /// number of blocks that are being written.
     pub(crate) fn waiting_tombstones(&self) -> usize {
         self.waiting().saturating_sub(self.queued_blocks)
     }

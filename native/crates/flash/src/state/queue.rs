@@ -112,9 +112,9 @@ const ITEMS_KEPT: usize = 8192;
 /// The records that wait to be written to flash segments of one kind.
 ///
 /// The records of one key must reach the log in the order of their calls. A tombstone joins `items`
-/// at once, so no later block overtakes it. It would overtake an earlier block of its key in
-/// `backlog`, so that block is cancelled. A key has at most one waiting block that is not
-/// cancelled.
+/// at once, so no later block can overtake it. An earlier block of the same key that is still in
+/// `backlog` would be written after the tombstone, so the delete cancels that block. Each key has
+/// at most one waiting block that is not cancelled.
 pub(crate) struct Queue {
     /// Records from reclaimed segments. They are written first, because they free space.
     pub(crate) moves: VecDeque<Pending>,

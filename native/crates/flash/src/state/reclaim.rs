@@ -4,8 +4,8 @@ use super::{State, TICKS_PER_RESIDENCE};
 use crate::index::{Record, TOUCHES_MAX};
 use crate::layout::{Entry, FLAG_DEEPEST, FLAG_REINSERTED, SegmentKind};
 
-/// A block that is idle for this many ticks is always evicted. Reclaim sees each block at least
-/// once per residence time, so the tick of its last use cannot wrap around unnoticed.
+/// A block that is idle for this many ticks is always evicted. Reclaim visits each block at least
+/// every `TICKS_PER_RESIDENCE` ticks, so it does that before the idle time wraps around at 64.
 const IDLE_TICKS_MAX: f64 = 40.0;
 /// Each step of priority keeps a block for this fraction of a residence time longer.
 const PRIORITY_RESIDENCE: f64 = 0.5;
@@ -23,7 +23,8 @@ pub(crate) enum Fate {
 
 impl State {
     /// Decides the fate of a record in a reclaimed segment, and drops the block if it is not moved.
-    /// The caller passes in `FlashSegments::has_older`, which is too slow to call per record.
+    /// `has_older` is the result of `FlashSegments::has_older`, which is too slow to call per
+    /// record.
     pub(crate) fn fate(
         &mut self,
         segment: u32,
@@ -87,9 +88,9 @@ impl State {
         self.slot_of(entry.space, &entry.id)
     }
 
-    /// A tombstone is kept while it may hide an older record, or while it must report a delete to
-    /// other nodes. It is dropped if the id was appended again, because a rewritten tombstone would
-    /// hide the new record.
+    /// Decides whether to keep a tombstone. It is kept while it may hide an older record, or while
+    /// other nodes may need to learn of the delete. It is dropped if the id was appended again,
+    /// because a rewritten tombstone would hide the new record.
     fn fate_of_tombstone(&mut self, segment: u32, entry: &Entry, has_older: bool) -> Fate {
         let is_current = self.records.depends_on(entry);
         if entry.is_restamp() {

@@ -1,8 +1,8 @@
 //! The stamps of durable blocks and tombstones, which order the writes of each durable key.
 //!
-//! A block's stamp is in its log entry. A tombstone, or a newer stamp for a stored block, is an
-//! entry without payload. Reclaim keeps such an entry while it is the only record of that fact on
-//! the disk.
+//! A block's stamp is in its log entry. A tombstone is a log entry without payload, and so is a
+//! restamp, which gives a stored block a newer stamp. Reclaim keeps such an entry as long as it is
+//! the only place on the disk that holds the key's current stamp.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::{DeleteEnd, End, Health, Pending, State, Target, of_kind};
 use crate::layout::{Entry, FLAG_RESTAMP, PAGE_BYTES, SegmentKind};
 use crate::types::{DeleteDone, RecordChange};
 
-/// The lower and upper bounds of the tombstone limit, which is otherwise one per durable page.
+/// The store allows one tombstone per durable page, but clamps that limit to this range.
 const TOMBSTONES_MAX: (u64, u64) = (1 << 14, 1 << 22);
 /// The most keys of damaged blocks that are kept until repair takes them.
 const DAMAGED_MAX: usize = 1 << 16;
@@ -101,7 +101,7 @@ impl Records {
         std::mem::take(&mut self.damaged)
     }
 
-    /// Applies an entry without payload. The block that a tombstone hides must be gone already.
+    /// Applies a tombstone or a restamp. For a tombstone, the caller must first remove the block.
     pub(crate) fn apply(&mut self, entry: &Entry) {
         let key = key_of(entry);
         if entry.stamp <= self.get(&key).stamp {

@@ -4,11 +4,12 @@ use super::of_kind;
 use super::packing::{Packing, RECORD_BYTES};
 use crate::layout::{ENTRY_BYTES, Entry, Geometry, PAGE_BYTES, SegmentKind};
 
-/// The percentage of a durable segment that cleaning must free when no write is waiting. It exceeds
-/// the unused end of a freshly cleaned segment, which would otherwise be cleaned again at once.
+/// When no write is waiting, a durable segment is reclaimed only if that frees this percentage of
+/// it. A lower value could match the unused end of a newly filled segment, which would then be
+/// reclaimed again at once.
 const GAIN_PERCENT_MIN: u64 = 30;
 
-/// Tombstones that are kept only to report a caller's delete may fill 1/N of a segment.
+/// Tombstones that are kept only to tell other nodes of a delete may fill 1/N of a segment.
 const REMEMBERED_PART: u64 = 16;
 
 /// Which durable segments are worth cleaning (reclaiming). Each variant includes those before it.
@@ -16,7 +17,7 @@ const REMEMBERED_PART: u64 = 16;
 pub(crate) enum Cleaning {
     /// Segments that are largely dead or unwritten, such as the one that each restart closes early.
     Sparse,
-    /// Segments that are at least 1 % dead. The small gains add up in the open segment.
+    /// Segments that are at least 1% obsolete. Reclaiming several adds up their small gains.
     Dead,
     /// Segments whose cleaning makes room for a waiting record with this many pages of payload.
     For { pages: u32 },
@@ -55,7 +56,7 @@ pub(crate) struct FlashSegment {
     /// Pages of payloads that were written.
     pub(crate) payload_pages: u32,
     pub(crate) tombstones: u32,
-    /// The number of tombstones with a write id, less those that reclaim has already handled.
+    /// The number of tombstones that have a write id and that reclaim has not handled yet.
     pub(crate) deletions: u32,
     /// The number of reads from the segment that are in flight.
     pub(crate) readers: u32,
@@ -144,7 +145,6 @@ impl FlashSegments {
         self.free.len() as u32
     }
 
-    /// Returns the number of segments of a kind that are not free.
     pub(crate) fn in_use(&self, kind: SegmentKind) -> u32 {
         self.in_use[of_kind(kind)]
     }
@@ -175,7 +175,6 @@ impl FlashSegments {
         self.wiping[of_kind(kind)] > 0
     }
 
-    /// Returns the number of segments that are about to be free.
     pub(crate) fn wiping_count(&self) -> u32 {
         self.wiping.iter().sum()
     }
@@ -235,7 +234,6 @@ impl FlashSegments {
         self.set_state(segment, SegmentState::Retired);
     }
 
-    /// Returns a wiped segment to the free list.
     pub(crate) fn free(&mut self, segment: u32) {
         self.change_state(segment, SegmentState::Free);
         let freed = &self.list[segment as usize];
@@ -259,7 +257,6 @@ impl FlashSegments {
         found.kind
     }
 
-    /// Reverses [`FlashSegments::add_live`].
     pub(crate) fn remove_live(&mut self, page: u64, pages: u32) -> SegmentKind {
         let (segment, _) = self.geometry.split(page);
         let found = &mut self.list[segment as usize];
@@ -289,9 +286,8 @@ impl FlashSegments {
         }
     }
 
-    /// Subtracts one tombstone with a write id from a reclaimed segment's count. Returns whether to
-    /// rewrite it, which is the case while all such tombstones fit in `1/REMEMBERED_PART` of a
-    /// segment.
+    /// Records that reclaim has reached one of the segment's tombstones with a write id. Returns
+    /// whether to rewrite it: true if all such tombstones fit in `1/REMEMBERED_PART` of a segment.
     pub(crate) fn pass_deletion(&mut self, segment: u32) -> bool {
         let passed = &mut self.list[segment as usize];
         let left = &mut self.deletions[of_kind(passed.kind)];
@@ -303,7 +299,6 @@ impl FlashSegments {
         *left * ENTRY_BYTES as u64 <= self.geometry.segment_bytes() / REMEMBERED_PART
     }
 
-    /// Keeps the entries of a segment that has no footer.
     pub(crate) fn keep_entries(&mut self, segment: u32, entries: Vec<Entry>) {
         self.entries.insert(segment, entries);
     }

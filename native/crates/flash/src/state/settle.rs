@@ -58,10 +58,10 @@ impl State {
         record.place.space() != 0 && record.place.page() == Some(page)
     }
 
-    /// Returns whether to retry a tombstone whose write failed. The retry would also hide a newer
-    /// block with the same id. A newer durable block therefore prevents the retry. A newer cache
-    /// block is dropped instead, because its own write may fail, and the deleted block must not
-    /// reappear.
+    /// Returns whether to retry a tombstone whose write failed. A retried tombstone would also hide
+    /// any newer block with the same id. If that block is durable, there is no retry. If it is a
+    /// cache block, it is dropped and the tombstone is retried: the newer block's write could fail
+    /// too, and the deleted block would then reappear.
     fn may_repeat(&mut self, pending: &Pending, kind: SegmentKind) -> bool {
         if self.health != Health::Serving || self.stopping {
             return false;
@@ -108,9 +108,9 @@ impl State {
         self.index.doom(slot);
     }
 
-    /// Admits one batch of durable blocks from the backlog, and fails those that were deleted while
-    /// waiting. Admitting less would shorten the writes, and admitting more would delay other
-    /// flows.
+    /// Moves one batch of durable blocks from the backlog to the write order, and fails those that
+    /// were deleted while waiting. Moving fewer would make the disk writes smaller, and moving more
+    /// would delay other tenants.
     pub(crate) fn admit_writes(&mut self, let_go: &mut Vec<Payload>, ended: &mut Ended) {
         let (kind, index) = (SegmentKind::Durable, &self.index);
         let is_deleted = |pending: &Pending| match pending.target {

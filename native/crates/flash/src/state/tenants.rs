@@ -43,7 +43,6 @@ impl State {
         *self.pages_of_tenant(tenant, kind) += u64::from(pages);
     }
 
-    /// Reverses [`State::add_live`].
     pub(crate) fn remove_live(&mut self, tenant: u32, page: u64, pages: u32) {
         let kind = self.segments.remove_live(page, pages);
         *self.pages_of_tenant(tenant, kind) -= u64::from(pages);

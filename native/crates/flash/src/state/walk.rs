@@ -54,7 +54,7 @@ impl State {
     ) -> Slot {
         self.note(now);
         if self.health == Health::Lost {
-            // These blocks can never be read again, so they must not be counted as replicas.
+            // The disk is unreadable. List no blocks, so that they are not counted as replicas.
             return 0;
         }
         let full = out.len().saturating_add(limit);

@@ -46,7 +46,8 @@ const NAMES: [(&str, Kind); 17] = [
 ];
 
 impl Kind {
-    /// Returns the type of a name. Any other type counts as binary, which no JSON value fits.
+    /// Returns the type with this name. An unknown name gives `Binary`, which accepts no JSON
+    /// value.
     pub fn named(name: &str, precision: u8, scale: u8) -> Self {
         match NAMES.iter().find(|it| it.0 == name) {
             Some((_, Self::Decimal(..))) => Self::Decimal(precision, scale),

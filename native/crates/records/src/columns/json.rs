@@ -7,7 +7,7 @@ use jiter::{Jiter, JiterError, Peek};
 use super::column::{Column, Kind};
 use super::scalars::{is_integer, push_number, push_text, widen};
 
-/// The maximum number of columns, including nested ones, up to which new fields add columns.
+/// New fields stop adding columns once a table has this many, including nested ones.
 const COLUMNS_MAX: usize = 1000;
 const DEPTH_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 255;
@@ -239,7 +239,7 @@ impl Reader<'_> {
     }
 }
 
-/// Finds the column of a field. Engines ignore the case of names, so this does too.
+/// Finds the column of a field. Query engines ignore the case of names, so this does too.
 fn position(columns: &[Column], name: &str, expected: usize) -> Option<usize> {
     let mut order = (expected..columns.len()).chain(0..expected);
     let exact = order.clone().find(|&it| columns[it].name == name);

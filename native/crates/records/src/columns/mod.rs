@@ -62,8 +62,8 @@ impl RecordColumns {
         }
     }
 
-    /// Adds the records within `offsets` of batches that lie end to end. Returns the offset of the
-    /// first one for which there is no room, if any.
+    /// Adds the records whose offsets are in `offsets`, from concatenated batches. If the columns
+    /// fill up, returns the offset of the first record that was not added.
     ///
     /// With `fields`, a batch that cannot be decoded becomes one row, with its bytes as the value.
     pub fn add(
@@ -111,7 +111,7 @@ impl RecordColumns {
         Ok(None)
     }
 
-    /// Returns the columns of the records, and last the struct of their fields, if there is one.
+    /// Returns the columns of the records. If values were parsed as JSON, the last is their struct.
     pub fn finish(self) -> Vec<Column> {
         let place = [self.partition, self.offset, self.timestamp];
         let content = [self.key, self.value, self.headers, self.error];

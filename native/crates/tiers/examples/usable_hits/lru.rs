@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// One cache for the whole cluster, which evicts the oldest prompt first and its tail first.
+/// One LRU cache for the whole cluster. It evicts the oldest prompt first, starting at its end.
 #[derive(Default)]
 pub struct Lru {
     pub room: usize,

@@ -24,7 +24,7 @@ const NODES: usize = 4;
 const GROUPS: u32 = 12;
 /// The time between requests: the conversation trace has 12,000 in an hour.
 const REQUEST_MS: u64 = 300;
-/// The requests after a move whose hits count. Later ones no longer depend on it.
+/// Hits are counted for this many requests after a move. The move does not affect later ones.
 const AFTER_MOVE: usize = 1500;
 
 type Trace = [Vec<u64>];
@@ -99,7 +99,7 @@ impl Cluster {
         hits
     }
 
-    /// Moves groups to or from the last node. The previous owners take turns, as they do in a move.
+    /// Moves groups to or from the last node. As in a real move, the previous owners send in turns.
     fn toggle_last_node(&mut self, quota_blocks: Option<usize>) {
         self.is_whole = !self.is_whole;
         if let Some(blocks) = quota_blocks {
@@ -154,7 +154,7 @@ fn total(hits: impl Iterator<Item = Hits>) -> Hits {
     hits.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1))
 }
 
-/// Two tenants at equal quotas, with three and two fifths of the conversations.
+/// Runs the case of two tenants with equal quotas, which get 60% and 40% of the conversations.
 fn quota(trace: &Trace, blocks: usize) -> Hits {
     let mut cluster = Cluster::new(4 * blocks, 0);
     let mut yardsticks = [1, 2].map(|tenant| {

@@ -1,4 +1,4 @@
-//! The store of one data node, on a simulated disk that writes only what it is given credit for.
+//! The store of one data node, on a simulated disk that writes only as many bytes as it is allowed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
