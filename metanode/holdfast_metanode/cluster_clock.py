@@ -27,7 +27,7 @@ JUMP_MS = TIMES.credential_skew_s * 1000
 _PRECISION_MS = 2_000
 """The precision of another process's reading, which may be in whole seconds and is delayed."""
 _NOISE_MS, _ROUNDING_MS = 100, 1
-"""Clock differences up to these are ignored: for a remote clock, and for this machine's own."""
+"""Smaller differences are ignored: the first for a remote clock, the second for the local one."""
 _READING_LIFE_MS = 10_000
 _SHORT_HOLD_MS, _LONG_HOLD_MS = 2_000, 30_000
 """For how long clocks must agree on a jump before it is made."""
@@ -53,7 +53,7 @@ class ClusterClock:
         self.machine = machine
         self.monotonic_ms = machine.monotonic_ms
         self.has_history = False
-        """Whether the member has a log, whose time is unknown until it is replayed."""
+        """Whether the member has a Raft log. The log's latest time is unknown until the replay."""
         self._path = path
         self._pause_ms = pause_ms
         self._readings: dict[str, _Reading] = {}
@@ -62,8 +62,7 @@ class ClusterClock:
         self._deletes_from_ms = 0
         self._state_ms = 0
         self._proposed: tuple[int, int] | None = None
-        """The offset that most clocks agree on but that is not adopted yet, and since when they
-        do."""
+        """A pending jump: the new offset that most clocks agree on, and when they first agreed."""
         self._has_agreed = False
         """Whether this process has seen most clocks agree with the cluster's time."""
         with suppress(OSError, ValueError, TypeError):
@@ -73,8 +72,9 @@ class ClusterClock:
                 self._offset_ms, self._deletes_from_ms = int(offset_ms), int(deletes_from_ms)
 
     def unix_ms(self) -> int:
-        """Returns the cluster's time. While a jump is pending, it returns the later of the two
-        times, so that neither a key nor a site's fence outlives its expiry."""
+        """Returns the cluster's time. While a jump is pending, it returns the later of the times
+        before and after the jump, so that nothing with an expiry time, such as a key, is valid for
+        too long."""
         offset_ms, proposed = self._offset_ms, self._proposed
         if offset_ms is None:
             return max(self.machine.unix_ms(), self._state_ms)
@@ -100,7 +100,7 @@ class ClusterClock:
 
     @property
     def state_ahead_ms(self) -> int:
-        """By how much the metadata's time is ahead, or 0 if that is at most `JUMP_MS`."""
+        """How far the last command's time is ahead of this clock, or 0 if within `JUMP_MS`."""
         ahead_ms = self._state_ms - self.unix_ms()
         return ahead_ms if ahead_ms > JUMP_MS else 0
 
@@ -159,12 +159,14 @@ class ClusterClock:
             self._proposed = None  # The clocks are split evenly, and nothing breaks the tie.
             return
         target_ms = min(max(held_ms, low_ms), high_ms)
-        # Prefer this machine's clock or the current time, which are exact, to a remote reading.
+        # Remote readings are imprecise. So if this machine's clock or the current cluster time is
+        # close to the target, use that instead.
         target_ms = next(
             each for each in (own_ms, held_ms, target_ms) if abs(each - target_ms) <= _PRECISION_MS
         )
         has_quorum = 2 * len(readings) > clocks
-        # A delayed reading looks like a step back, so even a small step back is not made at once.
+        # A small change is made at once, except for a step back of more than `_PRECISION_MS`. Such
+        # a step may come from a delayed reading, so it is treated as a jump.
         if self.is_set and -_PRECISION_MS <= target_ms - held_ms <= JUMP_MS:
             self._has_agreed |= has_quorum
             # This process may have been paused between reading its two clocks.

@@ -129,7 +129,8 @@ class RaftSection(ConfigSection):
     compact_entries: int = Field(default=20_000, ge=10, le=10_000_000)
     """Number of log entries after which the state is checkpointed and the log is compacted."""
     compact_bytes: int = Field(default=64 << 20, ge=1 << 20, le=4 << 30)
-    """Size of log entries that also triggers a checkpoint. Both intervals grow with the state."""
+    """Total size of log entries after which the state is also checkpointed. This threshold and
+    `compact_entries` grow with the state."""
     keep_entries: int = Field(default=2_000, ge=0, le=1_000_000)
     """Entries kept before a checkpoint, for members that lag slightly."""
     inbox_items_max: int = Field(default=10_000, ge=16, le=1_000_000)
@@ -183,8 +184,8 @@ class VolumesSection(ConfigSection):
     gc_grace_s: int = Field(default=TIMES.gc_grace_s, ge=1, le=86_400)
     """Seconds for which unreferenced file data is kept. Open files and uploads renew it."""
     reencode_mib_per_s: int = Field(default=512, ge=1, le=1 << 20)
-    """Bandwidth limit for changes of the redundancy of volumes and topics: what the leader copies,
-    before redundancy. The default is that of repair."""
+    """Bandwidth limit for changing the redundancy of volumes and topics. It counts the data that
+    the leader copies, without replicas or parity. The default equals that of repair."""
 
 
 class BackupSection(ConfigSection):
@@ -213,14 +214,15 @@ class ScanSection(ConfigSection):
     """Time between scans. A data node that starts, or a change of the placement, also starts
     one."""
     delay_ms: int = Field(default=3_000, ge=100, le=3_600_000)
-    """Time from such a change to its scan, in which returning nodes can catch up."""
+    """Time from a data node's start or a placement change to the scan. It lets returning nodes
+    catch up."""
     retry_ms: int = Field(default=5_000, ge=100, le=3_600_000)
     """Time from a scan that failed or found damage to the next. It doubles up to `interval_s`."""
     busy_percent: int = Field(default=10, ge=1, le=100)
     """Share of the time in which a background scan works."""
     chunks_in_memory: int = Field(default=1 << 24, ge=1, le=1 << 32)
-    """Chunks that are compared at a time, at about 40 bytes each. The slice table is read once for
-    each such part of the cluster."""
+    """Chunks that are compared at a time, at about 40 bytes each. A larger cluster is scanned in
+    parts, and each part reads the whole slice table."""
 
 
 class TlsSection(ConfigSection):
@@ -307,7 +309,7 @@ class MetanodeConfig(ConfigSection):
                 f"member.listen is {self.member.listen}: an address other than loopback requires "
                 "[tls] with certificate, key and ca_file"
             )
-        # A wildcard address would be registered, and would connect each member to itself.
+        # Other members would connect to the wildcard address, and each would reach itself.
         if _is_everywhere(self.reached_at):
             raise ValueError(
                 f"{self.reached_at} is not an address that other machines can connect to: set "

@@ -25,6 +25,6 @@ class Connection:
     identity: object = None
     """The authenticated holder of a tenant's key, which `services.callers` caches here."""
     origin: tuple[object, bytes] = (None, b"")
-    """Caches the encoded sender of this connection's writes: the inputs, and the encoded bytes."""
+    """Caches the serialized sender of this connection's writes, as (cache key, bytes)."""
     on_request: Callable[[bytes], None] | None = None
     """A callback that a stream's handler may set, to receive framed requests outside its task."""

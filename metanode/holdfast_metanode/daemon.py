@@ -125,7 +125,8 @@ class Metanode:
         self._machine = StateMachine(self._store)
         self._notifier = WatchNotifier(self._machine)
         self._appends = AppendNotifier()
-        self._driver = HostDriver(self._fatal)  # Reported after any damage that caused it.
+        # If damage to the store causes a fatal error, `_on_damage` has already reported the damage.
+        self._driver = HostDriver(self._fatal)
         self._host = self._make_host()
         self._host.applier.is_watched = self._appends.has_waiters
         deadline_ms = config.raft.command_deadline_ms
@@ -196,7 +197,8 @@ class Metanode:
             return view.cluster().cluster_id if view.bootstrapped() else b""
 
     def _report(self, item: Item) -> None:
-        with suppress(HoldfastError):  # If the inbox is full, the next heartbeat detects the same.
+        # If the inbox is full, drop the report. The next heartbeat produces it again.
+        with suppress(HoldfastError):
             self._host.submit(item)
 
     def _tell(self, report: TurnReport) -> None:

@@ -18,7 +18,8 @@ _UNCHANGED = "the folder was not changed"
 def unlock(config: MetanodeConfig) -> holdfast_native.EncryptionKey | None:
     """Returns the data key of the member's claimed folder, or None without encryption.
 
-    A new folder gets a new key. After the call, only the first configured master key unwraps it.
+    A new folder gets a new key. The stored key is rewrapped with the first configured master key,
+    so the other master keys are no longer needed afterwards.
 
     Raises:
         ConfigInvalid: The master keys do not fit the folder.

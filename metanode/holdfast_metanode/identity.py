@@ -20,14 +20,14 @@ _VERSION = 1
 _ENCRYPTED_VERSION = 2
 """The version for encrypted folders, which releases without encryption refuse to open."""
 _OTHERS = 0o077
-"""The permission bits of the group and of other users."""
 
 
 def claim(folder: Path, member_id: int, secret: Secret | None = None) -> None:
-    """Marks `folder` as this member's, and as in use with `secret` if one is given.
+    """Marks `folder` as this member's, and checks `secret` after an upgrade.
 
-    Raises ConfigInvalid if the folder is another member's, or if the earlier release that last used
-    it read the secret file differently, which would cut the member off from its peers.
+    Raises ConfigInvalid if the folder is another member's. Also raises it if an earlier release
+    last used the folder and parsed the secret file differently. The member would then sign with
+    another secret than its peers.
     """
     try:
         folder.mkdir(parents=True, exist_ok=True)
@@ -120,7 +120,7 @@ def _tighten(path: Path) -> None:
         if mode & _OTHERS:
             path.chmod(mode & ~_OTHERS)
     except FileNotFoundError:
-        pass  # The file does not exist yet, or was just removed.
+        pass
     except OSError as error:
         # A mount point may belong to another user, which should not keep the member from starting.
         _LOG.warning(

@@ -97,7 +97,8 @@ METRICS = (
 
 class _Row(NamedTuple):
     rank: tuple[bool, int]
-    """Whether the item is near a quota or late, and then its size. The highest ranks get series."""
+    """The sort key: first whether the item is near a quota or late, then its size. Only the highest
+    ranks get series."""
     labels: tuple[str, ...]
     values: dict[str, int]
 

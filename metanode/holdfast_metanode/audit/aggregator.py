@@ -11,8 +11,8 @@ CALLERS_MAX = 96
 """Once this many records wait for one log, further refusals are counted in one summary record."""
 BURST_RECORDS = 256
 RECORD_INTERVAL_MS = 1000
-"""After an initial burst, each metadata node writes at most one record to a log in this interval,
-on average."""
+"""After an initial burst, each metadata node writes at most one refusal record per interval to each
+audit log, on average."""
 _WAITING_MAX = 8192
 """Once this many records wait in all logs together, new refusals go into summary records."""
 _BATCH_RECORDS = 128
@@ -29,11 +29,12 @@ class Aggregator:
         self._waiting: dict[_Log, dict[tuple[object, ...], audit.AuditRecord]] = {}
         self._waiting_count = 0
         self._due_ms: dict[_Log, int] = {}
-        """When each log may next be written. If that time is past, a burst of records is
-        allowed."""
+        """The earliest time of each log's next write. The further it lies in the past, the more
+        records the log can take in one burst."""
 
     def add(self, record: audit.AuditRecord) -> None:
-        """Counts a refusal, or `record.count` of them. It may change and keep `record`."""
+        """Counts `record.count` refusals, or one if that is 0. The caller must not reuse `record`,
+        because this method may modify and keep it."""
         count = record.count or 1
         waiting = self._waiting.setdefault((record.tenant_number, record.category), {})
         taken = len(waiting) if self._waiting_count < _WAITING_MAX else CALLERS_MAX

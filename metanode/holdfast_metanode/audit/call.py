@@ -36,17 +36,17 @@ class AuditCall:
         self.is_from_gateway = False
         """Whether the call has a valid gateway token, which vouches for its client's address."""
         self.act: audit.AuditRecord | None = None
-        """The audit record of the call's action. Each command that the call proposes carries it."""
+        """The audit record of the call. It is attached to each command that the call proposes."""
         self.note = ""
-        """The start of the record's `detail` if the call succeeds. The note is part of the Raft
-        command, so that members of all releases store the same text."""
+        """Text that is put before the audit record's `detail` if the call succeeds. It is sent in
+        the Raft command, so that members of all releases store the same text."""
         self.is_in_command = False
         """Whether a Raft command has carried `act`. If none has, the record is queued and stored
         later, like the record of a refused call."""
 
     def caller(self) -> audit.AuditRecord:
-        """Returns a record of the caller. It omits the client address, which can vary in a
-        batch."""
+        """Returns an audit record that identifies the caller. It omits the address of the gateway's
+        client, because one batch can have the operations of several clients."""
         protocol = self.connection.headers.get(PROTOCOL_HEADER, "")
         address = host_of_peer(self.connection.peer)
         record = audit.AuditRecord(

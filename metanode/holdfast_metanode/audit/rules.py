@@ -20,7 +20,8 @@ _Handler = TypeVar("_Handler", bound=Callable[..., Any])
 _UnaryHandler = TypeVar("_UnaryHandler", bound=Callable[..., Awaitable[Any]])
 
 _NOT_RECORDED = re.compile(r"sequence|audit|.*(key|secret|token|password|signature)s?")
-"""Request fields that are not recorded. The command itself records a change of `audit`."""
+"""Matches the request fields that audit records omit. The setting `audit` is omitted because the
+command that changes it records that change itself."""
 _VALUE_CHARACTERS_MAX = 300
 _ITEMS_MAX = 16
 
@@ -37,7 +38,7 @@ class AuditRule:
         return cleaned(" ".join(f"{field}={getattr(request, field)}" for field in self.fields))
 
     def detail(self, request: Message) -> str:
-        """Returns all other arguments of the request, so that new fields are recorded too."""
+        """Returns all request fields except `fields`, so that newly added ones are recorded too."""
         return cleaned(" ".join(_arguments(request, self.fields)))
 
 

@@ -15,7 +15,8 @@ _CREDENTIAL = re.compile(
     r"|(hf[a-z]{1,16}_[0-9]{1,18}_[0-9a-f]{16}_)[0-9a-f]{64}"
     r"|(?<![A-Za-z0-9_-])(hf_)[A-Za-z0-9_-]{43}(?![A-Za-z0-9_-])"
 )
-"""Matches only whole credentials, so that names stay readable. Groups capture the public prefix."""
+"""Matches only complete credentials, so that a name that merely starts like one is not masked. The
+capture groups hold the prefix that is not secret."""
 _NAMED_SECRET = re.compile(
     r"""((?:secret|password|token|credential)\w{0,32}['"]?\s{0,8}(?:=>?)?\s{0,8}')"""
     r"[^'\s*()]{1,512}(?=')",

@@ -55,7 +55,7 @@ def new_key_info(request: ns.AccessKeyRequest, now_ms: int) -> ns.AccessKeyInfo:
 
 
 def new_key_id() -> str:
-    """Returns a random id."""
+    """Returns a random id for an access key."""
     return "HF" + base64.b32encode(os.urandom(15)).decode()[:18]
 
 
@@ -97,9 +97,9 @@ def stored_scope(rules: Sequence[ns.AccessScope]) -> ns.AccessScope:
     """Returns the scope to store for `rules`, in the older single-rule format if they fit it."""
     if len(rules) == 1 and _PLAIN_ACTIONS.issuperset(rules[0].actions):
         return rules[0]
-    # An earlier release ignores `rules`, so it sees a key that permits nothing. The digest serves
-    # as the prefix because site gateways cache reads by a key's prefixes, and keys with different
-    # rules must not share cached reads.
+    # An earlier release ignores `rules`. It sees only the outer scope, which permits nothing. Site
+    # gateways cache reads by a key's prefixes, so the prefix is a digest of the rules. Keys with
+    # different rules therefore never share cached reads.
     digest = hashlib.sha256(ns.AccessScope(rules=rules).SerializeToString()).hexdigest()
     return ns.AccessScope(volumes=["/"], prefixes=[digest], rules=rules)
 
@@ -120,7 +120,7 @@ def checked_rules(scope: ns.AccessScope) -> list[ns.AccessScope]:
                 "and groups each"
             )
     rules = [_checked_rule(rule) for rule in rules]
-    # A consumer group spans topics, so a key cannot use it for only some of the topics it reads.
+    # A consumer group spans topics, so all rules that read topics must name the same groups.
     on_topics = [it for it in rules if it.topics or not (it.volumes or it.prefixes or it.spaces)]
     readers = [rule for rule in on_topics if Action.READ in rule.actions]
     if len({frozenset(rule.groups) for rule in readers}) > 1:

@@ -89,7 +89,7 @@ class Issuer:
         if self._has_signed(token, header):
             return
         if self._has_failed or not has_waited:
-            # A gateway would retry Unavailable on the other members until its deadline.
+            # Avoid Unavailable, which a gateway would retry on other members until its deadline.
             raise FailedPrecondition(
                 f"the keys of issuer {self.url} cannot be fetched now: try again, or see the "
                 "metadata leader's log",

@@ -21,13 +21,14 @@ _SIGNED_KEPT = 256
 ACCESS_KEY_TICKET_LIFE_S = 60
 """Bounds the time for which a revoked access key can still reach data nodes."""
 NEWEST_SIGNS_AFTER_S = TIMES.credential_skew_s + 30
-"""The delay before a new signing key is used. Data nodes reject its tickets until they learn the
-key, which takes seconds. The rest allows for this member's clock being ahead of the leader's."""
+"""The delay before a new key signs tickets. Data nodes need a few seconds to learn the key, and
+reject its tickets until then. The delay also allows for this member's clock being ahead of the
+leader's."""
 
 
 class TicketIssuer:
-    """Issues tickets that last `life_s` seconds. A ticket cannot be revoked, so none is issued
-    while the clock is in doubt: `check_time` must raise then."""
+    """Issues tickets that last `life_s` seconds. A ticket cannot be revoked, so its expiry time
+    must be right. `check_time` must therefore raise while the clock is unreliable."""
 
     def __init__(
         self, clock: Clock, life_s: int, check_time: Callable[[], None] = lambda: None

@@ -64,7 +64,6 @@ class ActivityHistory:
         self._points.append((unix_ms, serialized))
 
     def clear(self) -> None:
-        """Forgets everything, when this member stops being the leader."""
         self._points.clear()
 
     def after(self, unix_ms: int, tenant_number: int | None) -> list[pb.Activity]:

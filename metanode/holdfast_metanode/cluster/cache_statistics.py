@@ -1,6 +1,6 @@
-"""Adds up the data nodes' counts of the KV cache, and estimates hit rate curves from them.
+"""Sums the data nodes' KV cache counters, and estimates hit rate curves from them.
 
-The estimate is that of SHARDS with its adjustment (Waldspurger et al., FAST 2015).
+The estimate uses the adjusted SHARDS algorithm (Waldspurger et al., FAST 2015).
 """
 
 from __future__ import annotations

@@ -116,7 +116,7 @@ class Chunks:
         """Deletes slices, given as ids and chunk counts, and returns the ids that are now gone.
 
         The call does not wait for nodes that are down. When they return, they find the other nodes'
-        tombstones, and the scan deletes what they still keep.
+        tombstones, and the leader's background scan deletes any chunks that remain.
         """
         spec, keys = space.spec, chunk_keys(*zip(*slices, strict=True))
         ids = block_ids(self._map.cluster_id, spec.tenant_number, spec.number, keys.data)
@@ -133,7 +133,6 @@ class Chunks:
         return self._client(space).delete_blocks(space.spec.number, ids, stamps, _DEADLINE_MS)[0]
 
     def exists(self, space: SpaceAccess, keys: Sequence[bytes]) -> bytes:
-        """Returns the status of each chunk."""
         return self._run(OperationKind.EXISTS, space, keys)
 
     def get(self, space: SpaceAccess, keys: Collection[bytes]) -> dict[bytes, memoryview]:
@@ -152,9 +151,10 @@ class Chunks:
     def get_served(
         self, spaces: Sequence[SpaceAccess], keys: Collection[bytes]
     ) -> tuple[dict[bytes, memoryview], bool]:
-        """Returns the chunks found in any space, and whether the others are known to be lost.
+        """Returns the chunks found in any space, and whether all other chunks are known to be lost.
 
-        After a call that gets an incomplete answer, it skips that space, since such calls are slow.
+        If a read from a space gets an incomplete answer, the remaining reads skip that space,
+        because such reads are slow.
         """
         found: dict[bytes, memoryview] = {}
         is_answered = True
@@ -231,10 +231,10 @@ class Chunks:
 
 
 async def run_with_chunks(member: MemberContext, work: Callable[[Chunks], _T]) -> _T:
-    """Runs `work` on a thread, and passes each new cluster map on to its calls.
+    """Runs `work` on a thread, and passes each new cluster map to the `Chunks` that it uses.
 
-    Data nodes refuse a call whose map is outdated, and it would wait for a newer one until its
-    deadline. Maps change all the time while groups move.
+    Data nodes refuse a call whose map is outdated. Without a newer map, such a call would wait
+    until its deadline. Maps change often while groups move.
     """
     with member.machine.view() as view:
         chunks = Chunks(view.map(), member.node_ca())

@@ -31,9 +31,11 @@ class ClockWatch:
         self._channels = channels
         with member.machine.view() as view:
             is_upgrade = view.bootstrapped() and view.cluster().level < levels.RECOVERY
-            member.clock.note_state(view.counters().now_ms)  # A later jump pauses deletions.
+            # Give the clock the time of the last command. If the clock then jumps far past that
+            # time, it pauses deletions.
+            member.clock.note_state(view.counters().now_ms)
         if is_upgrade and not member.clock.is_set:
-            # The other members may run a release that does not report its time.
+            # During an upgrade, the other members may not report their time, so use this machine's.
             member.clock.follow(member.clock.machine.unix_ms())
         self._review({})
 
@@ -56,7 +58,8 @@ class ClockWatch:
         clock, signed_at_s = self._member.clock, None
         if (address := self._member.peer_addresses.address_of(member_id)) is None:
             return None
-        for _ in range(2):  # If the peer rejects the signature's time, retry with the peer's own.
+        # If the peer rejects the timestamp of the signature, sign again with the peer's time.
+        for _ in range(2):
             metadata = self._channels.signed(_METHOD, b"", signed_at_s)
             began_ms = clock.machine.boot_ms()
             try:

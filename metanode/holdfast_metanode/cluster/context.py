@@ -78,7 +78,6 @@ class Problems:
             self.clear(check)
 
     def current(self) -> list[Problem]:
-        """Returns the problems in the order of their checks."""
         return sorted(self._by_check.copy().values(), key=lambda problem: problem.check)
 
     def by_check(self) -> dict[str, bool]:
@@ -94,7 +93,7 @@ def used_bytes(store: Store, machine: StateMachine) -> int:
 
 
 def tenant_share_bytes(store: Store, machine: StateMachine, config: MetanodeConfig) -> int:
-    """Returns what a tenant without a limit of its own may now use of the metadata store."""
+    """Returns how many bytes of the metadata store a tenant may use if it has no explicit limit."""
     bytes_max = config.raft.state_bytes_max
     free_bytes = int(_STORE_FULL_SHARE * bytes_max) - used_bytes(store, machine)
     return default_share(bytes_max, free_bytes)
@@ -118,7 +117,7 @@ class MemberContext:
     peer_jobs: dict[int, Sequence[JobReport]] = field(default_factory=dict, kw_only=True)
     """By member id, the jobs that the member reported at the last comparison of states."""
     silent_peers: set[int] = field(default_factory=set, kw_only=True)
-    """The voters that did not respond to the last survey, or take no part in Raft."""
+    """The voters that did not answer the last poll by `Survey`, or do not take part in Raft."""
     notifier: WatchNotifier
     appends: AppendNotifier = field(default_factory=AppendNotifier, kw_only=True)
     detector: FailureDetector
@@ -158,14 +157,14 @@ class MemberContext:
         return self._uses_more_than(_STORE_FULL_SHARE)
 
     def is_store_overdrawn(self) -> bool:
-        """Whether half of the store's reserve is used up, in which case roles get no new keys."""
+        """Whether the store is over 90% full, in which case roles get no new access keys."""
         return self._uses_more_than(_STORE_OVERDRAWN_SHARE)
 
     def _uses_more_than(self, share: float) -> bool:
         return used_bytes(self.store, self.machine) > share * self.config.raft.state_bytes_max
 
     def share_bytes(self) -> int:
-        """Returns how much of the store a tenant without a limit of its own may use."""
+        """Returns how many bytes of the store a tenant may use if it has no explicit limit."""
         return tenant_share_bytes(self.store, self.machine, self.config)
 
     def leader_address(self) -> str | None:
@@ -174,8 +173,8 @@ class MemberContext:
         return None if leader is None else self.peer_addresses.address_of(leader)
 
     def require_leader(self) -> None:
-        """Raises NotLeader unless this member leads. After it returns, the failure detector belongs
-        to the current term, even right after an election."""
+        """Raises NotLeader unless this member leads. It also resets the failure detector for a new
+        term, so the caller can use the detector right after an election."""
         if self.leadership.look() is None:
             raise NotLeader(self.leader_address())
 

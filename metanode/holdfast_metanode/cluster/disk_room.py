@@ -10,7 +10,7 @@ from holdfast_metanode.cluster.context import MemberContext
 
 
 def reserve_bytes(member: MemberContext) -> int:
-    """Returns twice the disk space that the next checkpoint and the log before it need."""
+    """Returns the bytes to keep free: twice the size of the next checkpoint and the Raft log."""
     return 2 * (member.store.used_bytes + member.config.raft.compact_bytes)
 
 

@@ -1,7 +1,7 @@
 """Lets a member without a log form a new cluster, join one, or rejoin under its old id.
 
-A sole voter with a log first asks its configured peers, because it may have started from a disk
-image that was taken before they joined.
+A member whose log names it as the only voter asks its configured peers before it leads. It may have
+started from a disk image that was taken before those peers joined.
 """
 
 from __future__ import annotations
@@ -40,11 +40,12 @@ _CHECK = "member_empty"
 _PAUSE_S = 0.1
 _JOIN_PAUSE_S = 0.3
 _QUIET_ROUNDS = 20
-"""The rounds of waiting before a warning, since new members never start at the same moment."""
+"""A waiting member warns only after this many tries, because new members never start together."""
 _FETCHES_MAX = 36_000
 """The attempts to fetch a checkpoint, which give the leader an hour to take it."""
 _LATER_MEMBERS_MS = 30_000
-"""How long a sole initial member waits for those in `cluster.join`, which may not exist yet."""
+"""How long the only initial member waits for the peers in `cluster.join` to answer. The wait is
+limited because they may not exist yet."""
 _SIGNS_OF_CLUSTER = (Unsupported, FailedPrecondition)
 _BOOTSTRAP = "if the cluster is really new, run `holdfast member bootstrap`"
 
@@ -56,7 +57,7 @@ def configured_peers(config: MetanodeConfig) -> list[str]:
 
 
 class Enrollment:
-    """Enrolls a member that the guard keeps out of Raft, and reports what it is waiting for."""
+    """Enrolls a member that `LogGuard` keeps out of Raft, and reports what it is waiting for."""
 
     def __init__(
         self,
@@ -101,7 +102,8 @@ class Enrollment:
             self._config.member.id,
         ):
             reports, failures = await self._ask_all(configured_peers(self._config))
-            for address, report in reports.items():  # Replies to a leader need its address.
+            # Remember the peers' addresses, so that this member can reply if one of them leads.
+            for address, report in reports.items():
                 if report.history and report.cluster_id == self._guard.record.cluster_id:
                     member.peer_addresses.configure(report.id, address)
             silent = {it for it, error in failures.items() if error.retryable} & later
@@ -143,8 +145,8 @@ class Enrollment:
         if self._may_bootstrap(reports):
             self._member.host.begin()
             return 0
-        # Some errors prove that a cluster exists: a member of an earlier release cannot send a
-        # report, and members refuse to report to one that was removed.
+        # Two errors prove that a cluster exists. Unsupported comes from a member of an earlier
+        # release, and FailedPrecondition means that the cluster has removed this member.
         refusing = [it for it, error in failures.items() if isinstance(error, _SIGNS_OF_CLUSTER)]
         if self._config.cluster.initial_members and not (self._guard.has_met_entries or refusing):
             self._wait_for(self._doubt(failures, reports))

@@ -53,7 +53,7 @@ class FailureDetector:
 
     @property
     def spared(self) -> tuple[int, ...]:
-        """The ids of nodes that are not marked out only because most nodes miss heartbeats."""
+        """The nodes that would be marked out, if most nodes were not missing heartbeats."""
         return self._spared
 
     def start(self, now_ms: int) -> None:
@@ -75,7 +75,7 @@ class FailureDetector:
             self._heard[node_id] = replace(heard, at_ms=min(heard.at_ms + late_ms, now_ms))
 
     def expect(self, node_id: int, incarnation: int, load: meta.NodeLoad, now_ms: int) -> None:
-        """Starts the grace period of a node that joined. It serves from its first heartbeat on."""
+        """Starts the grace period of a node that joined. It is down until its first heartbeat."""
         self._heard[node_id] = Heard(incarnation, now_ms, load, is_join=True)
         self._not_serving.add(node_id)
 
@@ -153,7 +153,8 @@ class FailureDetector:
         return now_ms - heard_ms
 
     def _state_of(self, node: Node, silent_ms: int, now_ms: int) -> NodeState:
-        # After a wide outage, the first nodes to return must not cause the others to be marked out.
+        # Count only the time since most nodes last missed heartbeats. Otherwise, once the first
+        # nodes return from a wide outage, the others would be marked out at once.
         is_out = min(silent_ms, now_ms - self._many_silent_ms) >= self._out_after_ms
         match node.state:
             case NodeState.UP if silent_ms >= self._down_after_ms or node.id in self._not_serving:

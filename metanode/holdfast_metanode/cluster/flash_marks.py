@@ -1,4 +1,7 @@
-"""Commits the flash marks that data nodes report to the Raft log, all in one command."""
+"""Commits the flash marks that data nodes report to the Raft log, all in one command.
+
+A flash mark is a counter by which a data node tells its flash from an older image of it.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ async def log_flash_marks(member: MemberContext) -> None:
 
 
 async def log_reported_marks(member: MemberContext) -> None:
-    """Logs the reports that are only in the leader's memory so far, if there are any."""
+    """Commits the reported flash marks that differ from the stored ones, if there are any."""
     if member.has_level(levels.RECOVERY) and (marks := _changed_marks(member)):
         command = RecoveryCommand(note_marks=FlashMarks(marks=marks))
         await member.proposer.propose(records.Command(recovery=command))

@@ -42,7 +42,7 @@ def room_bytes(
 
 
 class UnreportedCopies:
-    """Counts the flash that copies have taken since the data nodes' last heartbeats."""
+    """Counts the bytes that re-encoding has written to flash since the nodes' last heartbeats."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -53,7 +53,6 @@ class UnreportedCopies:
         self._steps.append((self._member.clock.monotonic_ms(), nbytes))
 
     def total(self, cluster_map: ClusterMap) -> int:
-        """Returns the bytes that some running node may not have reported yet."""
         heard = (self._member.detector.heard_from(it.id) for it in cluster_map.nodes if it.is_asked)
         oldest_ms = min((it.at_ms for it in heard if it), default=self._member.clock.monotonic_ms())
         while self._steps and self._steps[0][0] < oldest_ms - _REPORT_DELAY_MS:

@@ -79,11 +79,12 @@ class Registrar:
         if found and (found[0].address, found[0].level_max) == wanted:
             return
         leader = self._member.leader_address()
-        # A member that has moved knows no leader, because the leader sends to its old address.
+        # If this member's address has changed, the leader still sends to the old one. This member
+        # then knows no leader, so it asks the other members.
         asked = (
             [leader] if leader else self._member.peer_addresses.addresses_of_others(self._wanted.id)
         )
         if not found or not asked:
-            # A member has no record if it lags or was removed. It may also know no peer to ask.
+            # This member has no record because it lags or was removed, or it knows no peer to ask.
             return
         await self._join_client.try_join(asked)

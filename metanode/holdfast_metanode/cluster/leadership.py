@@ -1,4 +1,4 @@
-"""Tracks whether this member is the leader, and tells the failure detector about interruptions.
+"""Tracks whether this member is the leader, and reports interruptions to the failure detector.
 
 It runs as a task of its own, because one round of the reconciler can block for seconds.
 """
@@ -18,7 +18,8 @@ _LATE_MS = 100
 
 
 class Leadership:
-    """Tells the failure detector when this member, not the data nodes, caused missed heartbeats."""
+    """Notifies the failure detector when this member was paused or was not the leader, so that data
+    nodes are not blamed for the heartbeats that it missed."""
 
     def __init__(
         self, role_status: Callable[[], RoleStatus], clock: Clock, detector: FailureDetector
@@ -43,8 +44,8 @@ class Leadership:
     def look(self) -> int | None:
         """Returns the number of the current period of leadership, or None if not the leader.
 
-        An interruption starts a new period even within one term. Data nodes were redirected during
-        the interruption, so none is marked down for it.
+        An interruption starts a new period even within one term. During the interruption,
+        heartbeats were redirected to other members, so no node is marked down for missing them.
         """
         now_ms = self._clock.monotonic_ms()
         late_ms = now_ms - self._looked_at_ms - _INTERVAL_MS

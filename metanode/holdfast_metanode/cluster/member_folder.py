@@ -42,7 +42,7 @@ def load_record(data: Path) -> PeerRecord:
 
 
 def encode_record(record: PeerRecord) -> str:
-    """Returns the text for `store_record`."""
+    """Serializes a record of peers for `store_record`."""
     cluster_id = record.cluster_id.hex()
     return json.dumps(
         {"cluster_id": cluster_id, "addresses": record.addresses, "marks": record.marks}
@@ -89,7 +89,8 @@ def finish_changes(data: Path) -> None:
     if (fetched := data / _FETCHED).exists():
         for part in reversed(_PARTS):
             if (fetched / part).exists():
-                shutil.rmtree(data / part, ignore_errors=True)  # The old part has no data.
+                # The log or state that is being replaced is empty, so it need not be kept.
+                shutil.rmtree(data / part, ignore_errors=True)
                 (fetched / part).rename(data / part)
         shutil.rmtree(fetched)
     sync(data)
@@ -109,7 +110,7 @@ def set_aside(data: Path) -> Path | None:
 
 
 def replace_parts(data: Path, scratch: Path) -> Path | None:
-    """Moves the log and the state of `scratch` in, and returns where the former ones are."""
+    """Replaces the log and the state by those in `scratch`. Returns the folder of the old ones."""
     replaced = set_aside(data)
     forget(data)
     for part in reversed(_PARTS):

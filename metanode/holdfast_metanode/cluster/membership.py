@@ -57,9 +57,10 @@ def rejoin_index(member: MemberContext, member_id: int) -> int:
     """Returns the log index that a rejoining member's fetched state must reach, or 0 if the cluster
     does not rely on that member's log.
 
-    Call it after `add_member`. A member without a log ignores Raft messages, so a majority has
-    committed the entry of `add_member` without it. Everything that the member acknowledged earlier
-    precedes that entry, and no candidate that it voted for earlier can still win.
+    Call it after `add_member`. The rejoining member has no log and ignores Raft messages, so a
+    majority of the others has committed the entry of `add_member`. All entries that the member
+    acknowledged before it lost its log precede that entry. No candidate that it voted for back then
+    can still win.
     """
     applied = member.machine.applied()
     configuration = RaftConfiguration.decode(applied.configuration)
@@ -106,7 +107,8 @@ async def remove_member(member: MemberContext, member_id: int) -> None:
         return
     elif not is_registered:
         raise NotFound(f"member {member_id} is not in the cluster")
-    # An earlier attempt may have left the member's record, which would pin the feature level.
+    # An earlier attempt may have removed the member from Raft but left its record. The feature
+    # level could then never rise above the one in that record.
     await member.proposer.propose(records.Command(forget_member=records.ForgetMember(id=member_id)))
 
 

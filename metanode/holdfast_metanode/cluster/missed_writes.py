@@ -1,7 +1,8 @@
 """Counts the acknowledged writes that data nodes have missed while they were up.
 
-A writer reports such a write to a node that has stored it, which tells the leader, which tells the
-node that lacks it. The counts are lost with the leader, so each node repairs once in every term.
+The writer reports such a write to a node that has stored it. That node informs the leader, and the
+leader informs the node that lacks the write. A change of leader loses the counts, so each node runs
+a repair once in every term.
 """
 
 from __future__ import annotations

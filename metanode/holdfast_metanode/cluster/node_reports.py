@@ -1,7 +1,7 @@
-"""Collects what the data nodes know after a restore, and decides when that is enough.
+"""Collects what the data nodes know after a restore, and decides when the cluster can resume.
 
-A node drops data only by a map that it has stored. So the newest map that the nodes report names
-the holders of all data, provided that most of its nodes have reported nothing newer.
+A node drops data only when a map that it has stored says so. The newest reported map therefore
+names the holders of all data, once most nodes of that map have reported and none has a newer one.
 """
 
 from __future__ import annotations

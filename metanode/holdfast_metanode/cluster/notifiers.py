@@ -88,7 +88,7 @@ class WatchNotifier:
         self.version, self.epoch = version, epoch
 
     def end_turn(self) -> None:
-        """Wakes `next_turn` after a turn of the Raft host, which may have applied entries."""
+        """Wakes `next_turn` after an iteration of the Raft loop, which may have applied entries."""
         if self._turn is not None:
             turn, self._turn = self._turn, None
             turn.set_result(None)

@@ -123,8 +123,9 @@ def _copy(source: LmdbStore, target: LmdbStore) -> None:
 def _apply_whole_log(machine: StateMachine, recovered: RaftRecovered, member_id: int) -> None:
     """Applies every entry, even those that this member does not know to be committed.
 
-    The leader may have acknowledged such entries to clients: a follower learns of a commit late,
-    and forgets it in a power failure. This member would apply them too if it were elected.
+    The leader may have committed such entries and acknowledged them to clients. A follower learns
+    the commit index late, and can lose it in a power failure. This member would also apply these
+    entries if it were elected.
     """
     # Appending the field overrides it, because protobuf uses a field's last occurrence.
     hard_state = recovered.hard_state + _COMMIT_FIELD + _varint(recovered.last_index)

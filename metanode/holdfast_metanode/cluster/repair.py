@@ -1,8 +1,8 @@
 """Opens a member's state, and replaces one that is damaged.
 
 A repair never touches the Raft log, so the member keeps its term, its vote and every entry that it
-has acknowledged. Any checkpoint from the log's beginning on will do as its new state: `raft.start`
-replays the log on it, or advances the log to it.
+has acknowledged. The new state can be any checkpoint that is not older than the start of the log.
+`raft.start` then replays the log on the checkpoint, or advances the log to it.
 """
 
 from __future__ import annotations
@@ -90,9 +90,10 @@ def _find_peers(config: MetanodeConfig, log: RaftRecovered) -> tuple[bytes, list
 def open_state(
     config: MetanodeConfig, data_key: EncryptionKey | None, log: RaftRecovered, channels: Channels
 ) -> LmdbStore:
-    """Opens the state from whichever of its two copies is intact.
+    """Opens the state from its working copy or its checkpoint, whichever is intact.
 
-    The only member of a cluster opens it even with damaged rows, if it has nothing better.
+    If both are damaged and the cluster has no other member, it opens the state with the damaged
+    rows, unless it can rebuild the state from the log.
 
     Raises:
         RepairNeededError: The state must be replaced.
@@ -127,7 +128,7 @@ def open_state(
         store.close()
         raise RepairNeededError("its state ended before its log began", replacement)
     if store.repaired and store.newest_checkpoint() is None and not store.damage:
-        with suppress(OSError):  # On a full disk, the next checkpoint replaces the damaged one.
+        with suppress(OSError):  # If the disk is full, a later checkpoint replaces the damaged one.
             store.take_checkpoint()
     return store
 
@@ -170,7 +171,8 @@ class Replacement:
         data = self._config.member.data
         scratch, damaged = data / "repairing", data / "damaged"
         bytes_max = self._config.raft.state_bytes_max
-        for unfinished in scratch.glob("[cl]*-*"):  # Keep only a partial download.
+        # Delete what an earlier attempt left behind, but keep a partial download to resume it.
+        for unfinished in scratch.glob("[cl]*-*"):
             shutil.rmtree(unfinished)
         with closing(LmdbStore(scratch, bytes_max, data_key=self._data_key)) as self._store:
             if self._peers:

@@ -56,8 +56,9 @@ def _is_lost(view: StateView, witness: Witness) -> bool:
 def may_delete_chunks(member: MemberContext, view: StateView) -> bool:
     """Returns whether the leader may send deletes under the cluster map of `view`.
 
-    Each data node that would accept the deletes must first have passed `check_witness`. A node that
-    returns later gets a newer map, and then refuses deletes that were sent under this map.
+    The metadata may have been rolled back, so each data node that is up must first have passed
+    `check_witness`. A node that comes back later gets a newer map, and therefore refuses deletes
+    that were sent under this one.
     """
     detector, cluster_map = member.detector, view.map()
     is_unheard = any(

@@ -27,7 +27,7 @@ class ScanResult:
 
 
 class ScanResults:
-    """Scans are numbered in the order in which they begin. Only the event loop uses this."""
+    """The leader's scans, numbered in the order in which they begin. Only for the event loop."""
 
     def __init__(self) -> None:
         self.begun = 0
@@ -43,7 +43,8 @@ class ScanResults:
         self.ended = asyncio.Event()
         """An event that is set, and replaced by a new one, whenever a scan ends."""
         self.held_bytes: dict[tuple[int, str], int] = {}
-        """The bytes kept for each lagging replica, by volume and site. All members track them."""
+        """By volume and site, the bytes that the home keeps only because that site's replica lags.
+        All members track them."""
 
     def request(self) -> int:
         """Asks for a scan that begins from now on, and returns its number."""
@@ -63,18 +64,17 @@ class ScanResults:
         return taken
 
     def note_fetched(self, volume_id: int, slices: Iterable[SliceInfo]) -> None:
-        """Notes that the chunks of slices have been copied from a replica's home."""
         lost = self.lost_of(volume_id)
         for info in slices:
             self.is_outdated |= lost.pop(info.id, None) is not None
 
     def summary(self, reader: Reader) -> ScanSummary | None:
-        """Returns the summary of this member's last scan, or else the stored summary, so that a new
-        leader reports lost data before it has scanned."""
+        """Returns the summary of this member's last scan. Before its first scan, it returns the
+        stored summary, so that a new leader still reports lost data."""
         return self.last.summary if self.last is not None else stored_summary(reader)
 
 
 def stored_summary(reader: Reader) -> ScanSummary | None:
-    """Returns the summary of the last scan that found lost data, unless a later one found none."""
+    """Returns the stored summary of the last scan, or None if that scan found no lost data."""
     stored = reader.get(tables.SCAN)
     return None if stored is None else ScanSummary.FromString(stored)

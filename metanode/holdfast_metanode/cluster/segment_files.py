@@ -45,7 +45,6 @@ class AuditSegmentFiles:
     ) -> None:
         self._chunks = Chunks(view.map(), member.node_ca())
         self.spaces: dict[bytes, SpaceAccess] = {}
-        """The space that holds each segment, by the id of the segment's slice."""
         opened: dict[int, SpaceAccess] = {}
         for segment in segments:
             record = find_slice(view.reader, segment.slice)

@@ -1,4 +1,4 @@
-"""Exchanges reports with the other voters, and acts on what the guard concludes from them."""
+"""Exchanges reports with the other voters, and acts on what `LogGuard` concludes from them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _INTERVAL_S = 1.0
 async def ask(
     member: MemberContext, channels: Channels, address: str, member_id: int = 0
 ) -> MemberReport:
-    """Fetches a member's report, passes it to the guard and returns it. Raises HoldfastError."""
+    """Fetches a member's report, passes it to `LogGuard` and returns it. Raises HoldfastError."""
     request = member.host.guard.report(member_id)
     metadata = channels.signed(_METHOD, request.SerializeToString())
     try:

@@ -86,7 +86,8 @@ class NodeUpdates:
         epoch, space_last = view.epoch(), view.counters().space_last
         last_version = max(self._snapshots, default=0)
         last = self._snapshots.get(last_version)
-        # If the version rose only as much as the epoch, then nothing but the map has changed.
+        # Each new map raises both the version and the epoch by one. So if both rose equally, only
+        # the map has changed.
         if last and (version - last_version, space_last) == (epoch - last.epoch, last.space_last):
             return replace(last, epoch=epoch, map=view.map_bytes())
         data = last.map if last and epoch == last.epoch else view.map_bytes()

@@ -15,7 +15,7 @@ from holdfast_proto import command_pb2 as records
 
 _EXEMPT = frozenset(
     (
-        # These check the limits themselves, so that one refusal does not undo all their work.
+        # These check the limits for each item, so that one refused item does not undo the others.
         "publish_events",
         "reencode_slices",
         "write_files",
@@ -43,8 +43,8 @@ _EXEMPT = frozenset(
     )
 )
 _WITH_MARGIN = ("assume_role", "rollback_volume")
-"""Commands that add little metadata, and may exceed a tenant's limit by a margin. Without
-`assume_role`, a role could not even read or delete. A rollback may free a lot of space."""
+"""Commands that add little metadata, and are allowed to exceed a tenant's limit by a margin. A role
+needs `assume_role` even to read or delete, and a rollback may free a lot of space."""
 _LIMITED_AT_SITES = ("begin_import", "import_rows", "lease_slices")
 """The site commands that check a tenant's limits. The others must work even beyond the limits."""
 
@@ -59,7 +59,8 @@ def is_held_to_limits(command: records.Command) -> bool:
     name = command.WhichOneof("operation")
     if name == "change_sites":
         return command.change_sites.WhichOneof("command") in _LIMITED_AT_SITES
-    if name == "update_volume":  # Numeric limits take no room, and lowering them frees some.
+    # Only new settings or a new redundancy can add rows. Changing a numeric limit cannot.
+    if name == "update_volume":
         request = command.update_volume.request
         return request.HasField("settings") or bool(request.redundancy)
     if name == "update_topic":
@@ -93,5 +94,6 @@ def _check_growth(change: Change, ledger: Ledger, *, may_use_margin: bool) -> No
         is_beyond = allowance.is_overdrawn() if may_use_margin else allowance.is_full()
         if growth.metadata_bytes > 0 and is_beyond:
             raise allowance.refusal()
-        if growth.stored_bytes > 0:  # The account already includes the growth.
+        # The account already includes the growth, so subtract it before checking for room.
+        if growth.stored_bytes > 0:
             allowance.check_storage(Account(0, -growth.stored_bytes), growth.stored_bytes)

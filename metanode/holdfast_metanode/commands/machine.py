@@ -85,7 +85,6 @@ class Delta:
         return self.first_index + len(self.fingerprints) - 2
 
     def extend(self, later: Delta) -> None:
-        """Merges in the delta of the entries that directly follow these."""
         self.last_term = later.last_term
         self.fingerprints += later.fingerprints[1:]
         self.rows |= later.rows
@@ -111,9 +110,9 @@ class StateMachine:
         self._prepared: tuple[tuple[int, int], Generator[list[bytes], None, None]] | None = None
         self._current: tuple[OpenView, StateView] | None = None
         self.memo: dict[object, Any] = {}
-        """A cache for values derived from the `current` view. It is emptied when that closes."""
+        """A cache for values derived from the `current` view. Closing the view empties it."""
         self.cluster_changes = 0
-        """Counts installed checkpoints, and entries except those on files and audit records."""
+        """Counts installed checkpoints and applied entries, except file and audit entries."""
         self.appended_to: set[tuple[int, int]] = set()
         """(topic id, partition) for each partition that got records, and (volume id, CHANGE_LOG)
         for each volume whose record was written. The caller of `apply` empties the set."""
@@ -145,7 +144,7 @@ class StateMachine:
         return self._current[1]
 
     def release(self) -> None:
-        """Closes the `current` view. This must precede a write, and the closing of the store."""
+        """Closes the `current` view. Call it before writing to the store, and before closing it."""
         self.memo.clear()
         if (current := self._current) is not None:
             self._current = None
@@ -160,7 +159,7 @@ class StateMachine:
     def prepare(self, entry: Applied) -> None:
         """Applies the next entry before it is committed, in a transaction that stays open.
 
-        The changes are invisible until `apply` gets the same entry. The entry may only write files.
+        The changes are invisible until `apply` gets the same entry. It must only write files.
         """
         self.discard()
         next(transaction := self._transaction([entry]))
@@ -385,8 +384,8 @@ def _kept(
 ) -> tuple[bytes, int] | None:
     """Returns the result to store for retries, and the bytes to charge the tenant for it.
 
-    Returns None for a tenant that is over its quota. Such a tenant can only delete, renew and lower
-    its settings. These commands are safe to repeat, so they need no stored result.
+    Returns None for a tenant that is over its quota. Such a tenant can only delete data, renew
+    leases and lower its settings. These commands are safe to repeat, so they need no stored result.
     """
     if allowance.is_overdrawn():
         return None
@@ -400,13 +399,14 @@ def _kept(
 
 
 def _find_audited_tenant(change: Change, command: records.Command) -> None:
-    """Looks up an audit record's tenant, which may exist only before or after the command."""
+    """Fills in the tenant number of a command's audit record. It is called before and after the
+    command, because the command may create or delete the tenant."""
     if command.audit.tenant and not command.audit.tenant_number:
         command.audit.tenant_number = change.tenant_number(command.audit.tenant) or 0
 
 
 def _record(change: Change, command: records.Command) -> None:
-    """Writes a command's audit record, if the feature level ensures that all members can."""
+    """Writes a command's audit record, if the cluster's feature level supports audit logs."""
     if change.cluster().level >= levels.VOLUMES:
         _find_audited_tenant(change, command)
         command.audit.outcome = "done"

@@ -1,8 +1,9 @@
 """Applies consecutive parts of a `WriteGroup` together, and writes shared records only once.
 
-Each part gets the result that it would get alone, though its count of work may be a little lower.
-While records are buffered, a tenant's account is not exact, and no single part can be undone. So a
-part is applied alone if its tenant comes near its limit, or if it fails unexpectedly.
+A group is one log entry, and each part is a command. Each part gets the result that it would get
+alone, although it may count a little less work. While records are buffered, a tenant's usage is not
+exact, and no single part can be undone. So a part is applied alone if its tenant comes near its
+limit, or if the part fails unexpectedly.
 """
 
 from __future__ import annotations
@@ -49,7 +50,8 @@ def apply_nested(_change: Change, _group: records.WriteGroup) -> records.Result:
 
 
 def recall(sessions: Sessions, command: records.Command) -> bytes | records.SessionRecord | None:
-    """Returns the stored result or error for a retried command, or else its session, if any."""
+    """Looks a command up in its client's session. For a retry, returns the stored result or an
+    error, serialized. Otherwise returns the session, or None if the command has no client id."""
     try:
         return sessions.recall(command) if command.client_id else None
     except HoldfastError as error:
@@ -73,13 +75,13 @@ class SharedParts:
         self._counters = self.change.counters()
         self._volumes = OpenVolumes(workspace.ledger)
         self._payer = (0, 0)
-        """The tenant that pays for the unsettled growth in the ledger, and its share of the
-        store."""
+        """The tenant to be charged for the growth that the ledger has not assigned yet, and that
+        tenant's share of the store."""
 
     def apply(self, parts: Sequence[records.Command]) -> list[bytes]:
         """Applies parts until one must be applied alone, and returns the results so far.
 
-        Raises UndoneError if it finds out only after applying a part that it must be applied alone.
+        Raises UndoneError if a part turns out to need that only after it was applied.
         """
         results: list[bytes] = []
         with self._ledger.savepoint():
@@ -136,6 +138,7 @@ class SharedParts:
             counters.sessions += sessions.remember(part, session, now_ms, data, charge)
         if gone := sessions.expire(counters.sessions, now_ms):
             counters.sessions -= gone
-            self._payer = (0, 0)  # The expired sessions may be another tenant's.
+            # The expired sessions may be another tenant's, so the next part must settle the ledger.
+            self._payer = (0, 0)
         counters.commands += 1
         return data

@@ -28,7 +28,8 @@ from holdfast_proto import command_pb2 as records
 _IDLE_S = 0.25
 _BUSY_S = 0.01
 _BUSY_STEPS = 100
-"""The number of fast steps after a segment is archived, as writers may be waiting for room."""
+"""After a segment is archived, this many steps use the short pause `_BUSY_S`, because writers may
+be waiting for room in the log."""
 _RETRY_S = 1.0
 _FAILURES_TO_REPORT = 3
 _HEADS_PER_STEP = 512
@@ -92,7 +93,8 @@ class AuditArchiver:
         return bool(large)
 
     def _changed_capacity(self, view: StateView) -> audit.AuditCapacity | None:
-        """Returns the capacity if it has changed. A node that is down counts as an average one."""
+        """Returns the sizes of the store and of usable flash, or None if they are unchanged. A node
+        that has not reported its flash is assumed to have the average size."""
         nodes = [node.id for node in view.map().nodes if node.takes_durable and node.weight]
         heard = (self._member.detector.heard_from(node) for node in nodes)
         sizes = [size for it in heard if it and (size := it.load.durable_capacity_bytes)]
@@ -137,7 +139,8 @@ class AuditArchiver:
         self, begin: audit.AuditCommand, segment: audit.AuditSegment, data: bytes
     ) -> None:
         member = self._member
-        # Let the tickets expire before the slice can be collected, so no late put leaves an orphan.
+        # The tickets must expire before the slice can be collected. Otherwise a late put could
+        # store a chunk that nothing refers to.
         until_ms = member.clock.unix_ms() + self._grace_ms * 3 // 2
         await self._propose(begin)
         with member.machine.view() as view:

@@ -26,12 +26,12 @@ from holdfast_proto import audit_pb2 as audit
 _IDLE_S = 1.0
 _BUSY_S = 0.02
 _REST_S = 30.0
-"""The pause after a pass that moved nothing, as when backups keep an old pool for a long time."""
+"""The pause after a pass that moved nothing. That happens while backups keep an old pool."""
 _RETRY_S = 5.0
 _ROWS_PER_STEP = 512
 
 Store = Callable[[audit.AuditCommand, audit.AuditSegment, bytes], Awaitable[None]]
-"""Proposes the step that begins a copy of a segment, and writes its bytes."""
+"""Proposes the command that begins a segment's copy, and then writes the segment's bytes."""
 Propose = Callable[[audit.AuditCommand], Awaitable[None]]
 
 
@@ -68,7 +68,7 @@ class AuditMover:
             if room < archive.stored_bytes(segment) * redundancy.owners:
                 return _REST_S
             files = AuditSegmentFiles(member, view, [segment])
-        # The scan reports a segment that is lost.
+        # Skip a lost or expired segment. The scan reports lost ones.
         with suppress(Corrupt, Expired):
             data = await asyncio.to_thread(_read, files, segment)
             move = audit.AuditCommand.Move(slice=segment.slice, redundancy=str(redundancy))

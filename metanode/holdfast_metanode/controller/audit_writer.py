@@ -31,7 +31,6 @@ class AuditWriter:
         self._batch = audit.AuditAppendRequest(client_id=os.urandom(16))
 
     async def run(self) -> None:
-        """Runs until it is cancelled, together with the archiver."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(AuditArchiver(self._member).run())
             tasks.create_task(self._member.jobs.repeat("write_audit", self._write, _INTERVAL_S))
@@ -48,7 +47,6 @@ class AuditWriter:
                     pass
 
     async def maintain(self) -> None:
-        """On the leader: drops expired records, and notes whether the logs may grow."""
         member = self._member
         if not member.host.role_status.leads or not member.has_level(levels.VOLUMES):
             return

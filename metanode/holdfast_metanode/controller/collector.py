@@ -49,7 +49,6 @@ _WAITS_MAX = 12
 class _Garbage(NamedTuple):
     space: SpaceAccess
     slices: list[tuple[bytes, int]]
-    """The id of each slice, and its number of chunks."""
 
 
 class Collector:
@@ -97,7 +96,8 @@ class Collector:
         try:
             return _BUSY_S if await step() else _IDLE_S
         except HoldfastError as error:
-            if error.reason is Reason.WAIT:  # Another site is giving up a read lease.
+            # The step must wait until another site releases a read lease.
+            if error.reason is Reason.WAIT:
                 return _IDLE_S
             self.counts["gc_failures"] += 1
             raise
@@ -174,7 +174,8 @@ class Collector:
         postponed: list[bytes] = []
         for each in garbage:
             with self._member.machine.view() as view:
-                if not may_delete_chunks(self._member, view):  # A node may have returned meanwhile.
+                # Check again: a data node may have returned since the first check.
+                if not may_delete_chunks(self._member, view):
                     break
                 chunks = Chunks(view.map(), self._member.node_ca())
             try:
@@ -201,9 +202,10 @@ class Collector:
     def _due_garbage(self, view: StateView) -> tuple[list[_Garbage], list[bytes]]:
         """Returns the due slices by space, and the due slices that have no chunks left to delete.
 
-        Slices are due by the state's time, not this member's clock, so no later command can renew
-        them. For slices that may be copied here again, the delete tickets also expire by the
-        state's time, so that a paused or deposed leader cannot delete the new copy.
+        Expiry is judged by the time of the last applied command, not by this member's clock. That
+        time never goes back, so no later command can renew a due slice. A deleted slice may later
+        be copied here again. The delete tickets for such a slice expire soon after the last
+        command's time, so that a paused or deposed leader cannot delete the new copy.
         """
         now_ms = view.counters().now_ms
         is_late = self._member.clock.unix_ms() > now_ms + DELETE_TICKET_MS // 4
@@ -212,7 +214,8 @@ class Collector:
         for slice_id in due_slices(view.reader, now_ms):
             until_ms = now_ms + DELETE_TICKET_MS if may_return(view.reader, slice_id) else None
             if until_ms and is_late:
-                break  # Even an empty step brings the state's time up to date.
+                # The tickets would expire too soon. Even an empty step updates the state's time.
+                break
             record = find_record(view.reader, slice_id)
             assert record is not None, "a queued slice has a record"
             pool = catalog.find_pool(view.reader, record.tenant_number, record.redundancy)

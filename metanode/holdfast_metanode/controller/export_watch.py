@@ -18,7 +18,7 @@ _NAMED_MAX = 5
 
 
 class ExportWatch:
-    """Checks the export marks of all volumes on the leader, page by page. It exports nothing."""
+    """Checks on the leader when each volume was last exported. It exports nothing itself."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member

@@ -41,9 +41,9 @@ class Plan:
 class PlacementPlanner:
     """Plans the placement once for each set of owning nodes, after joins have settled.
 
-    A node that is down keeps its groups but gains none; one without groups takes part once it is
-    up. With durable spaces, only nodes that take durable blocks own groups, and owners leave a
-    group one by one. A moving group is not reassigned until its owners have caught up, unless one
+    A node that is down keeps its groups but gains none. If it has no groups, it gets its share once
+    it is up. With durable spaces, only nodes that take durable blocks own groups, and owners leave
+    a group one by one. A moving group is not reassigned until its owners have caught up, unless one
     of them is lost or full. A full node gains groups only if there is no alternative.
     """
 
@@ -87,8 +87,8 @@ class PlacementPlanner:
     ) -> Plan | None:
         """Returns the next placement, or None if nothing changes. It can take seconds. `moves`
         holds the records of the map's moving groups."""
-        # Keep `is_due` true until `planned` is called. This call discards the groups that the last
-        # plan postponed, so if its own plan is refused, planning must run again.
+        # This call forgets which groups the last plan postponed. If the new plan is refused,
+        # planning must therefore run again. So keep `is_due` true until `planned` is called.
         self._planned, self._postponed, self._redirected = None, _NO_GROUPS, False
         taking = _taking(cluster_map)
         if not any(node.owns for node in taking):
@@ -142,7 +142,8 @@ class PlacementPlanner:
         if pressure.full:
             for group in np.flatnonzero(~is_moving & (owners != before).any(axis=1)).tolist():
                 owners[group] = redirects.around_full_nodes(group, owners[group].tolist())
-        # Postpone the groups that a full node holds back, so that they are planned again later.
+        # Postpone every moving group that has not reached `target`, for example because of a full
+        # node. It is planned again when its move ends.
         is_moving |= (owners != before).any(axis=1)
         self._postponed = np.flatnonzero(is_moving & (owners != target).any(axis=1))
         return owners
@@ -204,7 +205,8 @@ def _slots_down(cluster_map: ClusterMap) -> list[int]:
 
 
 def _place(cluster_map: ClusterMap, nodes: list[Node]) -> Int32Array:
-    # A new table is computed for all groups at once. Holes in an old one are filled one by one.
+    # Without current owners, `place` computes all groups at once. With them, it fills the holes one
+    # by one.
     current = cluster_map.owners if cluster_map.owning_slots else None
     return place(nodes, cluster_map.group_count, cluster_map.width, current)
 
@@ -224,14 +226,14 @@ def _row(before: list[int], wanted: list[int], instead: list[int], down: list[in
     kept = {place: slot for place, slot in enumerate(before) if slot in down and slot in wanted}
     alive = dict.fromkeys(s for s in (*wanted, *instead) if s != HOLE and s not in down)
     if not alive:
-        return wanted  # The blocks stay where they are until one of these nodes returns.
+        # All candidates are down. The blocks stay where they are until one of them returns.
+        return wanted
     rest = iter(alive)
     row = [kept[place] if place in kept else next(rest, HOLE) for place in range(len(wanted))]
     return sorted(row, key=lambda slot: slot == HOLE)  # Stably move the holes to the end.
 
 
 def _signature(cluster_map: ClusterMap) -> _Signature:
-    """Returns everything in the map that the placement depends on."""
     owning = tuple(
         (node.id, node.weight, node.host, node.rack) for node in _taking(cluster_map) if node.owns
     )
@@ -242,18 +244,18 @@ def one_by_one(cluster_map: ClusterMap, owners: Int32Array) -> Int32Array:
     """Returns a copy of `owners` in which each group loses at most one node with durable blocks,
     and none at all while a lost owner is being replaced.
 
-    A node that enters a replica set copies the chunk of one node that left it. If a block is
-    rewritten before that, the new owner gets a chunk that another owner may also have, and copies
-    nothing. The departed node's chunk is then missing until it is rebuilt. Every redundancy scheme
-    tolerates one such loss at a time, but not several.
+    A new owner copies each block's chunk from one node that has left the group. If a block is
+    rewritten before that, the new owner receives a chunk from the writer, and copies nothing.
+    Another owner may have that same chunk, so the departed node's chunk is missing until it is
+    rebuilt. Every redundancy scheme tolerates one such loss at a time, but not several.
     """
     before, owners = cluster_map.owners, owners.copy()
     leaves = absent(before, owners)
     is_lost = np.array([*(node.state is NodeState.OUT for node in cluster_map.nodes), False])
     hands_over = np.array([*(node.takes_durable for node in cluster_map.nodes), False]) & ~is_lost
     later = (leaves & hands_over[before]).sum(axis=1) > ~(leaves & is_lost[before]).any(axis=1)
-    # In a moving group, the remaining owners keep their indices. `previous` then still has room to
-    # list a lost owner as a holder of its blocks.
+    # Also change a moving group in place, so that its remaining owners keep their indices.
+    # `previous` need not list those, and so has room for a lost owner that still holds blocks.
     later |= leaves.any(axis=1) & (cluster_map.previous != HOLE).any(axis=1)
     for group in np.flatnonzero(later).tolist():
         old, new = before[group].tolist(), owners[group].tolist()

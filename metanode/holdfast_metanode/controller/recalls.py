@@ -12,7 +12,8 @@ from holdfast_proto import command_pb2 as records
 
 _IDLE_S, _BUSY_S = 0.25, 0.1
 _QUIET_MS = 500
-"""After a release, no new subtree lease is granted for this long, so a waiting client gets in."""
+"""After a mount releases a recalled subtree lease, no new one is granted there for this long. This
+gives the client that caused the recall time to proceed."""
 _EXTENDED_MS_MAX = 600_000
 """The longest time that a mount can extend a recall, which is its largest `--timeout`."""
 _EXPIRED_AT_ONCE = 512
@@ -28,8 +29,9 @@ class _Seen(NamedTuple):
 class RecallTimer:
     """Times out recalls on the leader's clock, counting from when the leader first saw each one.
 
-    That is safe, because every renewal of a subtree lease began before its recall was committed. A
-    new leader restarts the timeouts, because a holder could commit nothing during the election.
+    That is safe: a mount counts its lease from the start of its last renewal, which was before the
+    recall was committed. So the lease expires at the mount first. A new leader restarts the
+    timeouts, because a mount could not commit its changes during the election.
     """
 
     def __init__(self, member: MemberContext) -> None:

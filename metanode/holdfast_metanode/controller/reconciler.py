@@ -124,14 +124,14 @@ class Reconciler:
         with self._member.machine.view() as view:
             cluster_map = view.map()
             resting = windows_of(view.reader, self._member.clock.unix_ms())
-        # The process may have been paused earlier in this round, which the detector must know.
+        # If the process was paused earlier in this round, the detector must learn of it first.
         self._leadership.look()
         now_ms = self._member.clock.monotonic_ms()
         verdicts = self._member.detector.judge(cluster_map, now_ms)
         self._tell_spared(self._member.detector.spared)
         for verdict in verdicts:
             if self._leadership.look() != self._led:
-                return  # Another leader may have received a heartbeat since.
+                return  # The verdicts are stale: another leader may have received heartbeats since.
             if verdict.state is NodeState.OUT and verdict.node.host in resting:
                 continue
             if not self._member.detector.holds(verdict, self._member.clock.monotonic_ms()):
@@ -189,7 +189,8 @@ class Reconciler:
             return
         for found in status.progress:
             behind = status.last_index - found.matched
-            # Require `matched`: in a short log, a member that never responded is not far behind.
+            # Require `matched` > 0. In a short log, a member that never responded would otherwise
+            # count as caught up.
             caught_up = found.matched > 0 and behind <= _CAUGHT_UP_ENTRIES
             if found.learner and found.recently_active and caught_up:
                 await self._member.proposer.change_members(("add_voter", found.member_id))

@@ -1,11 +1,12 @@
 """Redirects groups that are already being rebalanced, and plans moves around full nodes.
 
-A move ends when its pending owners have copied what they lack. A full or lost owner cannot do that,
-and no holder frees anything in the meantime, so such a move needs other owners.
+A move ends when its pending owners have copied what they lack. A full or lost owner cannot do that.
+The previous owners free no space until the move ends, so waiting does not help, and the move needs
+other owners.
 
 A stuck move is redirected only to nodes that own less than their share, such as one that was added
-or undrained. Every redirect therefore brings the table closer to the planned placement, and a
-cluster that really lacks capacity stays as it is instead of moving groups back and forth.
+or undrained. Every redirect therefore brings the table closer to the planned placement. If the
+cluster really lacks capacity, groups stay where they are instead of moving back and forth.
 """
 
 from __future__ import annotations
@@ -80,8 +81,9 @@ class Redirects:
         return owners
 
     def amended(self, group: int) -> list[int]:
-        """Returns the owners of a moving group, with lost owners replaced and holes filled, as far
-        as the map can still list all its holders. Other changes wait until the move ends."""
+        """Returns the owners of a moving group, with lost owners replaced and holes filled. It does
+        so only if `previous` still has room for all holders. Other changes wait until the move
+        ends."""
         holders = self._holders(group)
         row = self._in_place(holders.owners, self._target[group].tolist(), self._lost)
         if row == holders.owners:
@@ -108,7 +110,7 @@ class Redirects:
         return GroupHolders.of(self._map, group, self._moves.get(group))
 
     def _blockers(self, holders: GroupHolders) -> list[int]:
-        """Returns the full pending owners. Newcomers come first, because they lack the most."""
+        """Returns the pending owners that are full. New owners come first: they lack the most."""
         storing = holders.owners[: self._owners]
         blockers = [slot for slot in holders.pending if slot in self._full and slot in storing]
         return sorted(blockers, key=lambda slot: slot in holders.previous[: self._owners])
@@ -141,7 +143,8 @@ class Redirects:
 
     def _reversed(self, holders: GroupHolders) -> list[int] | None:
         """Returns the owners from before the move, if the nodes that left are below their share. A
-        move is reversed at most once: if both ends are full, it would go back and forth."""
+        move is reversed at most once, because it would go back and forth if the old and the new
+        owners are both full."""
         row = self._row(holders.previous)
         back = set(row[: self._owners]) - set(holders.owners[: self._owners])
         is_whole = row.count(HOLE) <= holders.owners.count(HOLE) and self._lost.isdisjoint(row)
@@ -181,6 +184,5 @@ class Redirects:
         return len({self._map.nodes[s].failure_host for s in row[: self._owners] if s != HOLE})
 
     def _row(self, slots: list[int]) -> list[int]:
-        """A row of the map's width with its holes at the end."""
         width = self._map.width
         return ([slot for slot in slots if slot != HOLE] + [HOLE] * width)[:width]

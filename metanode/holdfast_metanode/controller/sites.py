@@ -23,7 +23,7 @@ _HEARTBEAT_MS = ABSENCE_MS // 10
 _NAMED_MAX = 20
 _SURVEY_S = 2.0
 _MEASURED_LAG_MS = 5_000
-"""The space that a replica holds is measured once it is this far behind."""
+"""Once a replica lags by this much, the home measures the space that it keeps for the replica."""
 
 
 class SiteJobs:
@@ -48,8 +48,9 @@ class SiteJobs:
     async def _expire_leases(self) -> float:
         """Removes the recalled read leases of sites that do not release them.
 
-        Every renewal of a lease began before its recall was committed. So any member may count from
-        when it first saw the recall, on its own clock, and a change of leader costs no time.
+        A site counts its lease from the start of its last renewal, which was before the recall was
+        committed. So each member can time the lease from when it first saw the recall, on its own
+        clock. A new leader therefore need not restart the timeout.
         """
         member = self._member
         with member.machine.view() as view:
@@ -63,7 +64,7 @@ class SiteJobs:
         return _BUSY_S if recalled else _IDLE_S
 
     async def _log_heartbeat(self) -> None:
-        """Commits a periodic heartbeat, by whose gaps this site notices that it was down."""
+        """Commits a periodic heartbeat. A long gap between two shows that this site was down."""
         member = self._member
         with member.machine.view() as view:
             has_peers = next(view.reader.scan(tables.PEERS), None) is not None
@@ -101,7 +102,7 @@ class SiteJobs:
     async def _report_two_homes(self) -> None:
         """Reports restored volumes whose home had moved to another site after their backup.
 
-        Only a replica may take a home over, so an operator decides.
+        Only a replica can take over a home automatically, so an operator must resolve this case.
         """
         member = self._member
         with member.machine.view() as view:

@@ -30,9 +30,9 @@ class _Flow:
 
 
 class FairGate:
-    """Lets calls start while the cost in service is below `depth`, in the order of fair shares.
+    """Starts calls in fair order, while the total cost of the running calls is below `depth`.
 
-    It is pure: the caller passes the time, and starts the entries that `take_due` returns.
+    It does no I/O: the caller passes the time, and starts the entries that `take_due` returns.
     """
 
     def __init__(self, depth: int) -> None:

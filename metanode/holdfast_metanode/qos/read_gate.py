@@ -11,7 +11,8 @@ from holdfast_kvstore.reasons import Reason
 _SLICE_S = 0.002
 """How long reads may run back to back before the loop serves its sockets and Raft."""
 _PAUSE_S = 0.001
-"""The pause after a read longer than `_SLICE_S`. It lets a write finish its several loop turns."""
+"""The pause after a read that took longer than `_SLICE_S`. A write needs several iterations of the
+event loop, and this pause gives it time for them."""
 _WAITING_MAX = 20_000
 """The most waiting reads of one tenant. One change can wake this many readers at once."""
 
@@ -42,7 +43,6 @@ class ReadGate:
         return turn
 
     def leave(self, tenant: int, weight: int, spent_s: float) -> None:
-        """Ends a read that had its turn."""
         self._spent_s += spent_s
         if not self._tags and self._spent_s < _SLICE_S:  # Nobody has had to wait.
             self._is_taken = False

@@ -23,7 +23,7 @@ EXCHANGE_INTERVAL_S = 0.5
 _CALL_COST = 8
 """A call costs about as much as this many operations of a batch."""
 _WAITING_CALLS_MAX = 1024
-"""The most calls of one tenant that wait for its rate limit, and again for its fair share."""
+"""The most calls of one tenant in each of two queues: for its rate limit and its fair share."""
 _RECHECK_S = 0.1
 _IDLE_MS = 60_000
 """A limit that has had no demand for this long is forgotten."""
@@ -40,8 +40,8 @@ class Turn(Entry):
 class OperationLimit:
     """This member's share of one tenant's limit on metadata operations.
 
-    It is a token bucket that may go into debt: a call starts once the calls before it are paid for.
-    A batch that is larger than the burst therefore passes, and delays the calls after it.
+    It is a token bucket whose balance can go negative. A call starts once there were enough tokens
+    for all earlier calls. So a batch that exceeds the burst size passes, and delays later calls.
     """
 
     def __init__(self, limit: int, members: int, now_ms: int) -> None:
@@ -55,7 +55,8 @@ class OperationLimit:
         self._was_throttled = False
 
     def reserve(self, operations: int, wait_s_max: float, now_ms: int) -> int | None:
-        """Returns a call's position for `wait_s`, or None if it would wait too long."""
+        """Takes tokens for a call, and returns its queue position for `wait_s`. Returns None, and
+        takes none, if the call would wait longer than `wait_s_max`."""
         position = self._spent
         wait_s = self.wait_s(position, now_ms)
         self._requested += operations
@@ -159,7 +160,7 @@ class OperationScheduler:
             await asyncio.sleep(min(wait_s + 0.001, _RECHECK_S))
 
     def charge(self, tenant: int, operations: int) -> None:
-        """Charges operations that a call ran beyond what it took, which delays later calls."""
+        """Charges extra operations that a call has run without tokens. This delays later calls."""
         if (bucket := self._limits.get(tenant)) is not None:
             bucket.reserve(operations, math.inf, self._clock.monotonic_ms())
 
@@ -183,7 +184,6 @@ class OperationScheduler:
         return turn
 
     def leave(self, turn: Turn) -> None:
-        """Ends a call, and starts those that have waited for its place."""
         self._gate.remove(turn)
         if self._gate.has_backlog:
             self._start_due(self._clock.monotonic_ms())

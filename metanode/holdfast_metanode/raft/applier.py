@@ -14,14 +14,14 @@ from holdfast_native import RaftCore, RaftEntry
 
 _LOG = structlog.get_logger("raft")
 _GATHER_MS = 20
-"""How long a follower gathers committed entries while no read waits for them. Applying each at once
-would take a transaction for each, and hold up the acknowledgement of the next."""
+"""How long a follower gathers committed entries while no read waits for them. Applying them one by
+one would need a transaction each, and would delay the acknowledgement of new entries."""
 _AWAITED_BYTES_MAX = 4 << 10
 """The size limit of a transaction that callers wait for. It is small to keep their wait short,
 since even a single entry can be large."""
 _ROWS_WAIT_MS = 300
-"""How long a follower waits for the leader's rows before it runs the commands itself. It does not
-wait this long while a client's call is waiting for changes."""
+"""How long a follower waits for the leader's rows before it runs the commands itself. While a
+client is watching for changes, it waits only `_GATHER_MS`."""
 
 
 class Applier:
@@ -38,7 +38,7 @@ class Applier:
         self.due_ms = 0
         """The latest time to apply the pending entries, or 0 if one is a membership change."""
         self.counts = {"run": 0, "copied": 0}
-        """How many entries were applied in each way."""
+        """How many entries were applied by running their commands, and how many by copying rows."""
         self.refused_deltas = 0
         self.is_watched: Callable[[], bool] = lambda: False
         """Whether a call waits at this member for records or changes."""
@@ -55,7 +55,6 @@ class Applier:
         return _ROWS_WAIT_MS if waits_for_rows else _GATHER_MS
 
     def take_rows(self, data: bytes, now_ms: int) -> None:
-        """Handles a serialized `RowMessage` from another member."""
         take_message(data, self.sender if self._core.is_leader else None, self._receiver, now_ms)
 
     def tick(self, now_ms: int) -> None:

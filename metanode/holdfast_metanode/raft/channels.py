@@ -101,7 +101,6 @@ class TlsFiles:
 
     @property
     def key_pair(self) -> tuple[bytes, bytes]:
-        """The private key and the certificate, as a gRPC server takes them."""
         return self.key, self.certificate
 
     @cached_property

@@ -1,13 +1,13 @@
 """Keeps a member whose log cannot be trusted out of Raft. It does no I/O.
 
 Raft is safe only while no member forgets what it has stored. Members exchange reports, and data
-nodes remember a recent position, so that the guard notices these cases:
+nodes remember a recent log position. From these, the guard detects the following cases:
 
-- An empty log: the member waits until the cluster proves new, or it has fetched a checkpoint.
-- An old disk image, which a peer has seen further along: the daemon sets the log aside.
-- An old image of a sole voter, past which a peer has applied entries: it is set aside too.
-- A log that lacks entries that a peer or data node saw committed: the member does not campaign.
-- A log whose committed entries differ from a peer's: the two members ignore each other.
+- The log is empty: the member waits until the cluster proves new, or until it has a checkpoint.
+- The disk is an old image, since a peer once saw a longer log: the daemon sets the log aside.
+- The log names no other voter, yet a peer has applied later entries: it is set aside too.
+- The log lacks entries that a peer or data node saw committed: the member does not campaign.
+- The log's committed entries differ from a peer's: the two members ignore each other.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from holdfast_native import RaftConfiguration, RaftMessage, RaftRecovered
 from holdfast_proto.members_pb2 import LogPosition, MemberReport, Witness
 
 _FIRST = 1
-"""The index and the term of a log that was only prepared for a new cluster."""
+"""The last index and term of a new cluster's log, before its first election."""
 _EVIDENCE_MS = 10_000
 """How long a commit index that a peer reported stays valid. The peer keeps repeating it."""
 _YIELD_MS = 5_000
@@ -64,23 +64,25 @@ class LogGuard:
         self.record = record
         last_term = recovered.entries[-1][1] if recovered.entries else recovered.snapshot_term
         self._started_at = last_term, recovered.last_index
-        # An initial member that has voted has not lost its disk, and its vote may be needed.
+        # A recorded vote proves that an initial member still has its disk. It must take part,
+        # because the first election may need its vote.
         has_voted = recovered.term > _FIRST and recovered.last_index == _FIRST
         self.is_empty = recovered.last_index <= _FIRST and not has_voted
-        """Whether the member stays out of Raft because its log is empty, and may have been lost."""
+        """Whether the member stays out of Raft because its log is empty, as after a disk loss."""
         self.outdated = ""
         """Why the log and the state must be set aside, once that is known."""
         self.waits_for = ""
         """What the member is waiting for, which its reports state while it stays out of Raft."""
         self.is_told_to_bootstrap = False
         self.is_asking = False
-        """Whether a sole voter must not lead yet, because its cluster may have grown."""
+        """Whether a member that seems to be the only voter is still asking its peers, before it
+        leads. Its log may predate their joining."""
         self.has_backups = False
         """Whether backups on this member show that a cluster has existed."""
         self.has_met_entries = False
         """Whether a peer has shown, since the start, that the cluster has had a leader."""
         self.forked: dict[int, int] = {}
-        """The recovery generation of each member whose history contradicts this one's, by id."""
+        """By member id, the recovery generation of each peer whose log contradicts this one's."""
         self._foreign: dict[int, tuple[bytes, int]] = {}
         self._replays_to = recovered.commit
         """The index up to which the log must be replayed before peers' reports can be judged."""
@@ -117,12 +119,13 @@ class LogGuard:
 
     @property
     def foreign(self) -> dict[int, bytes]:
-        """The cluster id of each foreign member that has recently treated this one as its peer."""
+        """By member id, the cluster of each outsider that recently addressed this member."""
         now_ms = self._clock.monotonic_ms()
         return {it: found for it, (found, until_ms) in self._foreign.items() if now_ms < until_ms}
 
     def _is_replaying(self) -> bool:
-        """Returns whether the log is still being replayed. At the end, it handles early reports."""
+        """Returns whether the log is still being replayed. When the replay has just ended, it
+        evaluates the reports that arrived meanwhile."""
         if self._replays_to and self._machine.applied().index >= self._replays_to:
             self._replays_to = 0
             while self._early_reports:
@@ -206,7 +209,8 @@ class LogGuard:
             return view.is_former_member(member_id)
 
     def _hear_foreign(self, own: MemberReport, report: MemberReport) -> None:
-        """Handles another cluster's report. This member may have left it by losing its disk."""
+        """Handles a report from another cluster. This member may belong to that cluster, and have
+        started a new one only because it lost its disk."""
         if report.to != self._member_id or not report.history:
             return
         if own.is_in_use or not report.is_in_use:
@@ -242,8 +246,9 @@ class LogGuard:
     def may_bootstrap(self, reports: Mapping[str, MemberReport], asked: Collection[str]) -> bool:
         """Returns whether an initial member without a log may help to form a new cluster.
 
-        A cluster that has committed anything has it on a majority. So it is new if every member
-        says, after this one has started, that it has no entry and never belonged to a cluster.
+        Every committed entry is stored on a majority of the members. So the cluster is new if every
+        member reports that it has no entry and never belonged to a cluster. The reports must date
+        from after this member's start.
 
         Args:
             reports: The responses of one round, by address, already passed to `hear`.

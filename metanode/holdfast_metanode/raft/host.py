@@ -145,9 +145,10 @@ class RaftHost:
         """The core's status as of the last tick. Any thread may read it."""
 
     def begin(self) -> None:
-        """Lets a member without a log take part, once it is known never to have had one."""
+        """Lets a member without a log take part in Raft, once it is known never to have had one."""
         self.guard.is_empty = False
-        self._campaign_if_alone()  # The core was idle until now, so it accepts input.
+        # The core has been idle, so it has no unfinished effects and can campaign at once.
+        self._campaign_if_alone()
 
     def _campaign_if_alone(self) -> None:
         if self._is_alone() and self._may_tick():
@@ -223,7 +224,8 @@ class RaftHost:
         if self._outbox.due_ms is not None and now_ms >= self._outbox.due_ms:
             self._outbox.flush()
         if (rows_due_ms := self.applier.sender.due_ms) is not None and now_ms >= rows_due_ms:
-            self._outbox.flush()  # Followers can use rows only for entries that they have.
+            # Send the held entries first: a follower can use rows only for entries that it has.
+            self._outbox.flush()
             self.applier.sender.send()
         if (self._applied, self._ticked_at_ms) != self._considered:
             self._considered = self._applied, self._ticked_at_ms
@@ -375,7 +377,8 @@ class RaftHost:
     def _carry_out(self, effects: RaftEffects, write: Applied | None) -> Iterator[None]:
         now_ms = self._clock.monotonic_ms()
         if self._core.is_leader:
-            self._commit = self._core.status().commit  # Set before any follower can learn it.
+            # Update this before sending. Once a follower knows of a commit, reads here must see it.
+            self._commit = self._core.status().commit
         self._note_sent(effects.messages)
         self._outbox.send_or_hold(effects, now_ms)
         if effects.snapshot is not None:
@@ -389,7 +392,8 @@ class RaftHost:
                 self._apply_some()
                 self._report()
             if write is not None and write.index == self._applied + 1:
-                self._machine.prepare(write)  # This overlaps with the sync and the round trip.
+                # Apply the write early, while the log is synced and the followers respond.
+                self._machine.prepare(write)
             yield
         else:
             self._log.persist(effects)
@@ -444,7 +448,8 @@ class RaftHost:
         now_ms, has_applied = self._clock.monotonic_ms(), self._applied > self._applied_before_turn
         is_tick_due = now_ms >= self._ticked_at_ms + self._config.tick_ms
         if has_applied and is_tick_due and self.applier.due_ms:
-            return False  # The next turn begins at once, and sends heartbeats first.
+            # Apply the rest in the next turn, which begins at once and first sends heartbeats.
+            return False
         is_awaited = self._core.is_leader or self._entries or self._reads.await_entries
         return bool(is_awaited) or self.applier.is_due(now_ms)
 

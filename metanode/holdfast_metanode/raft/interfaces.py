@@ -35,10 +35,10 @@ class Log(Protocol):
         """Replaces the log by a snapshot's position, synced."""
 
     def compact_to(self, compaction: RaftCompaction) -> None:
-        """Drops entries up to its index."""
+        """Drops the entries up to the index of `compaction`."""
 
     def close(self) -> None:
-        """Syncs and closes."""
+        """Syncs and closes the log."""
 
     @property
     def sync_count(self) -> int:

@@ -1,11 +1,12 @@
 """The leader's lease, under which it serves reads without asking its followers.
 
-A member that accepts a heartbeat promises to help elect no other leader for a while. Once a
-majority has answered a heartbeat, no other leader can exist until that long after it was sent.
+A member that accepts a heartbeat promises not to vote for another leader for a fixed time. Once a
+majority has answered a heartbeat, no other leader can exist for that time, counted from when the
+heartbeat was sent.
 
-The assumption about clocks: no member's monotonic clock runs more than a third faster than the
-leader's, and the leader's does not stand still while its process is paused or its machine is
-suspended. The time of day plays no part. All members must have the same election timeout.
+The lease assumes that no member's monotonic clock runs more than a third faster than the leader's.
+The leader's clock must keep running while its process is paused or its machine is suspended. The
+time of day plays no part. All members must have the same election timeout.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class LeaderLease:
     # ------------------------------------------------------------------------ as the leader
 
     def holds(self, term: int, now_ms: int) -> bool:
-        """Returns whether no member can lead in a term after `term` yet."""
+        """Returns whether the lease of `term` is valid, so that no later leader can exist yet."""
         return term == self._term != self._forfeited_term and now_ms < self._until_ms
 
     def renewal(self, term: int, now_ms: int) -> bytes | None:
@@ -59,7 +60,8 @@ class LeaderLease:
         return _CONTEXT.pack(term, now_ms)
 
     def renew(self, context: bytes) -> bool:
-        """Extends the lease by a confirmed read index. Returns False if it was no `renewal`."""
+        """Extends the lease after a majority has confirmed the read index request with `context`.
+        Returns False if that context did not come from `renewal`."""
         if len(context) != _CONTEXT.size:
             return False
         term, asked_ms = _CONTEXT.unpack(context)
@@ -68,8 +70,8 @@ class LeaderLease:
         return True
 
     def void(self, now_ms: int) -> None:
-        """Cancels the lease when the voters change, as its promises may no longer form a
-        majority."""
+        """Cancels the lease when the voters change. The members that promised not to vote may no
+        longer be a majority."""
         self._until_ms, self._void_until_ms, self._asked_ms = 0, now_ms, None
 
     def forfeit(self, term: int) -> None:

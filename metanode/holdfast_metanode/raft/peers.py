@@ -35,7 +35,8 @@ _STEADY_S = 2.0
 """After a stream has lasted this long, the backoff starts again from its shortest pause."""
 _SECOND_PLACE_S = 10.0
 """How long a stream to a member's configured address may last if the member has registered a
-different one. Another member may use the old address by now, so the stream must not stay there."""
+different one. The configured address may by now belong to another member, so the stream is then
+reopened."""
 
 
 class PeerAddresses:
@@ -47,7 +48,6 @@ class PeerAddresses:
         self._lock = threading.Lock()
 
     def learn(self, registered: Iterable[tuple[int, str]]) -> None:
-        """Replaces the registered addresses, which override the configured ones."""
         with self._lock:
             self._registered = dict(registered)
 
@@ -168,8 +168,6 @@ class PeerNetwork:
 
 
 class _Peer:
-    """The stream to one member, which is reopened when it breaks."""
-
     def __init__(self, network: PeerNetwork, member_id: int) -> None:
         self._network = network
         self._member_id = member_id
@@ -194,7 +192,6 @@ class _Peer:
             transport.write(frame)
 
     def _write(self) -> None:
-        """Passes what is queued to a framed connection, as far as that has room."""
         transport = self._transport
         while self._queue and transport is not None and not transport.is_closing():
             if transport.get_write_buffer_size() > _UNSENT_BYTES_MAX:

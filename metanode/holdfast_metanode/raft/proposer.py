@@ -37,7 +37,7 @@ _TIMELESS = (
     "set_node_state",
     "set_placement",
 )
-"""Operations that do not depend on the time, and so may be proposed while it is in doubt."""
+"""Operations that do not use the time, and so may be proposed while the clock is unreliable."""
 
 
 class Proposer:
@@ -102,7 +102,8 @@ class Proposer:
     def stamp_of_writes(self) -> bytes | None:
         """Returns the serialized fields that `propose` would now add to a `write_files` command.
 
-        Returns None until `propose` has seen the feature level for it. Raises Unavailable.
+        Returns None until `propose` has confirmed that the feature level allows such commands.
+        Raises Unavailable.
         """
         self._check_running()
         self._clock.require_certain()
@@ -118,7 +119,8 @@ class Proposer:
     def _check_running(self) -> None:
         """Raises Unavailable until the cluster has formed, or has resumed after a restore.
 
-        It is checked before a command is logged, since all retries would get a logged refusal too.
+        This is checked before a command is logged. A logged command's refusal would be stored as
+        its result, and every retry would get that same refusal.
         """
         changes = self._machine.cluster_changes
         if self._running_as_of != changes:
@@ -129,7 +131,7 @@ class Proposer:
 
     async def _check_level(self, command: records.Command) -> None:
         """Raises if the cluster's feature level is too low, since older members would crash on the
-        command. The level never falls, so the state is refreshed only before a refusal."""
+        command. The level never falls, so only a refusal needs a linearizable read."""
         with self._machine.view() as view:
             is_reached = has_level(view.reader, command.version)
         if not is_reached:

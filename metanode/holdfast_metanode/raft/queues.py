@@ -15,7 +15,7 @@ from holdfast_proto import command_pb2 as records
 
 GROUP_BYTES_MAX = 128 << 10
 _GROUP_OPERATIONS_MAX = 512
-"""Limits on a group of writes, which delays reads and heartbeats while it is being applied."""
+"""Limits on a group of writes. Reads and heartbeats must wait while a group is applied."""
 DELAY_MS = 20
 _EMPTY_APPEND_BYTES_MAX = 64
 """The core does not expose a message's entries, so an empty append is recognized by its size."""
@@ -90,11 +90,11 @@ def _tell_each(writes: Sequence[Proposal], outcome: bytes | HoldfastError) -> No
 class Outbox:
     """Sends Raft messages, and briefly holds back those that no commit waits for.
 
-    A message costs its recipient a turn, and often a sync. Two kinds of append are therefore
-    batched with later ones: those that only spread the commit index, and small ones to followers
-    that a majority does not need. If a needed follower fails, commits take `DELAY_MS` longer until
-    the next tick shows that another one is ahead of it. Raft tolerates any delay, and each member's
-    messages stay in order.
+    Each message costs its recipient a turn, and often a sync. So two kinds of append wait to be
+    sent with later ones: those that only carry the commit index, and small ones to followers that
+    are not needed for a majority. If a needed follower fails, commits take `DELAY_MS` longer, until
+    the next tick chooses another follower. Raft tolerates any delay, and each member's messages
+    stay in order.
 
     It is used only on the event loop. The host calls `flush` once `due_ms` has passed.
     """
@@ -106,7 +106,7 @@ class Outbox:
         self.due_ms: int | None = None
 
     def choose_majority(self, status: RaftStatus) -> None:
-        """Makes the most advanced voters the ones that get each entry at once."""
+        """Chooses the followers that get each entry at once: the most up-to-date majority."""
         voters = status.configuration.voters
         followers = [
             each

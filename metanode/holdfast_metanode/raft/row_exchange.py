@@ -1,8 +1,8 @@
 """Carries the rows that the leader has changed to the followers that ask for them.
 
-Copying rows costs a follower a small part of what running the commands does. Nothing depends on it:
-a follower runs the commands of the log whenever it has no rows for them, or doubts the rows.
-docs/decisions/0040-applying-writes.md has the reasons.
+Copying rows is much cheaper for a follower than running the commands. It is only an optimization: a
+follower runs the commands whenever their rows are missing or fail its checks. See
+docs/decisions/0040-applying-writes.md.
 """
 
 from __future__ import annotations
@@ -50,7 +50,6 @@ class RowSender:
             self._machine.deltas = []
 
     def tick(self, is_leader: bool, now_ms: int) -> None:
-        """Forgets the followers that have stopped asking."""
         asked = self._asked_until_ms.items() if is_leader else ()
         self._asked_until_ms = {member: until for member, until in asked if now_ms < until}
         if not self._asked_until_ms:
@@ -60,7 +59,8 @@ class RowSender:
         """Collects the deltas that the state machine has produced, and schedules `send`."""
         if (deltas := self._machine.deltas) is None:
             return
-        # An entry without a delta changed the cluster. Send soon, as followers' watchers wait.
+        # If the last entry has no delta, it changed the cluster's state, not files. Send soon in
+        # that case, because watchers at the followers wait for that entry.
         wait_ms = _SEND_MS if deltas and deltas[-1].last_index == applied else DELAY_MS
         for delta in deltas:
             nbytes = sum(map(len, delta.rows)) + sum(map(len, filter(None, delta.rows.values())))
@@ -154,7 +154,9 @@ def _encoded(delta: Delta) -> bytes:
         values=list(rows.values()),  # type: ignore[arg-type]
         removed=removed,
     )
-    for number, part in delta.appended_to:  # Subtree lease ids take all 64 bits.
+    # A negative `part` may be a subtree lease's id. That needs all 64 bits, so the sign is sent
+    # separately.
+    for number, part in delta.appended_to:
         changes.appended_to.add(id=number, part=abs(part), is_volume=part < 0)
     return changes.SerializeToString()
 

@@ -22,8 +22,8 @@ _RETRY_MS = 5_000
 """The wait before a failed checkpoint is retried, because a full disk stays full for a while."""
 _COPIED_PER_ENTRY_BYTES = 8192
 _COPIED_PER_LOG_BYTE = 4
-"""Checkpoints are spaced so that they copy at most this many bytes per entry, or per byte, that the
-log gains."""
+"""Checkpoints are spaced so that the bytes they copy stay within these limits: the first per new
+log entry, the second per new log byte."""
 _HELD_INTERVALS_MAX = 8
 """The log grows to this many times its usual size while a member fetches the checkpoint."""
 
@@ -81,7 +81,6 @@ class Snapshots:
         self._sent: dict[int, int] = {}
 
     def note_applied(self, entries: Sequence[RaftEntry]) -> None:
-        """Counts the bytes that the log has gained since the last checkpoint."""
         sizes = [len(entry.data) for entry in entries]
         self._behind_bytes += sum(sizes)
         self._recent_sizes.extend(sizes)
@@ -158,7 +157,7 @@ class Snapshots:
         self._offered = checkpoint.index
 
     def sent(self, member_id: int, now_ms: int) -> None:
-        """Starts a snapshot message's timeout. The member responds once it has installed it."""
+        """Starts the timeout of a snapshot sent to a member, which responds after installing it."""
         self._sent[member_id] = now_ms + self._limits.transfer_ms
 
     def progressed(self, now_ms: int) -> None:
@@ -182,7 +181,8 @@ class Snapshots:
                 del self._sent[member_id]
                 self._held_until_ms = 0
             elif now_ms >= deadline_ms:
-                # Keep the checkpoint: the member may be verifying it, and then ignores a resend.
+                # Keep this checkpoint for a while. The member may still be verifying its copy, and
+                # it ignores a resent snapshot message during that time.
                 self._held_until_ms = now_ms + self._limits.transfer_ms
                 del self._sent[member_id]
                 self._core.report_snapshot(member_id, False)
@@ -217,7 +217,7 @@ class Snapshots:
     def settle(self) -> None:
         """Discards a fetched checkpoint that the core did not install, and allows the next fetch.
 
-        No fetch may start before this, because its new copy would be discarded as a leftover.
+        A fetch must not start before this call, which would discard that fetch's files too.
         """
         if self._fetched:
             self._fetching = self._fetched = False
@@ -226,6 +226,5 @@ class Snapshots:
             self._jobs.run(self._store.empty_trash)
 
     def installed(self, checkpoint: Checkpoint) -> None:
-        """Resets the counters after a fetched checkpoint has replaced the state."""
         self._newest_index = checkpoint.index
         self._behind_bytes = self._taken_bytes = self._offered = 0

@@ -30,10 +30,10 @@ def recover(
         recovered = log.recovered()
     applied = machine.applied()
     if not _holds(recovered, applied.index, applied.term):
-        # A crash between installing a snapshot and noting it in the log is harmless: the state is
-        # then a checkpoint, and the log ends before it or has a deposed leader's uncommitted entry
-        # there. In any other case the log has lost synced records, perhaps a vote, and this member
-        # must not take part any more.
+        # The log lacks the state's last entry. That is harmless if the member crashed after it
+        # installed a snapshot, and before it noted that in the log. The state is then exactly a
+        # checkpoint. In any other case the log has lost synced records, perhaps a vote, and this
+        # member must not take part any more.
         installed = store.newest_checkpoint()
         if installed is None or installed.index != applied.index:
             raise Corrupt(

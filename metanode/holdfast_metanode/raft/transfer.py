@@ -27,7 +27,7 @@ def checkpoint_of(descriptor: records.CheckpointDescriptor) -> Checkpoint:
 
 
 def descriptor_of(checkpoint: Checkpoint, member_id: int) -> bytes:
-    """Returns the serialised descriptor of a checkpoint that this member serves."""
+    """Returns the serialized descriptor of a checkpoint that this member serves."""
     return records.CheckpointDescriptor(
         index=checkpoint.index,
         term=checkpoint.term,
@@ -88,8 +88,8 @@ class Downloads:
 def _contents(
     pieces: Iterable[meta.SnapshotPiece], offset: int, progressed: threading.Event
 ) -> Iterator[bytes]:
-    """Yields the verified bytes from `offset` on. It skips earlier ones, which an old release
-    sends."""
+    """Yields the verified bytes from `offset` on. An old release also sends the bytes before
+    `offset`, and these are skipped."""
     for piece in pieces:
         progressed.set()
         if piece.offset > offset or zlib.crc32(piece.bytes) != piece.crc32:

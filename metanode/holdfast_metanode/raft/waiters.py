@@ -29,8 +29,8 @@ class EntryWaiters:
         return len(self._waiting)
 
     def add(self, index: int, term: int, deadline_ms: int, done: Done) -> list[Outcome]:
-        """Registers a caller for the entry at `index` and `term`. If another caller waited for that
-        index, its entry was overwritten, and its failure is returned."""
+        """Registers a caller for the entry at `index` and `term`. If an earlier caller waits for
+        that index, its entry has been overwritten, so this returns a failure for that caller."""
         replaced = self._waiting.get(index)
         self._waiting[index] = _Waiting(term, deadline_ms, done)
         return [] if replaced is None else [(replaced.done, _lost())]
@@ -52,7 +52,6 @@ class EntryWaiters:
         return [(self._waiting.pop(index).done, outcome_unknown()) for index in over]
 
     def end(self) -> list[Outcome]:
-        """Fails all callers, because the host stops."""
         return self.expire(sys.maxsize)
 
 
@@ -125,7 +124,6 @@ class ReadWaiters:
         heapq.heappush(self._served, _Served(index, self._number, read))
 
     def take(self, applied: int) -> list[Outcome]:
-        """Removes and returns the reads whose index has been applied."""
         found: list[Outcome] = []
         while self._served and self._served[0].index <= applied:
             found.append((heapq.heappop(self._served).read.done, b""))
@@ -149,7 +147,6 @@ class ReadWaiters:
         return [read for read in reads if read.deadline_ms > now_ms]
 
     def end(self) -> list[Outcome]:
-        """Fails all reads, because the host stops."""
         return self.expire(sys.maxsize)
 
 

@@ -30,7 +30,8 @@ AUTHENTICATION_S = 20.0
 _TENANT_FRAME_BYTES_MAX = REQUEST_BYTES_MAX + (64 << 10)
 _STRANGER_BYTES_EACH = 32 << 10
 _STRANGER_BYTES_MAX = 128 << 20
-"""The most bytes that unauthenticated connections may buffer together, beyond the amount above."""
+"""The most bytes that all unauthenticated connections together may buffer, in addition to
+`_STRANGER_BYTES_EACH` for each of them."""
 _LINGER_S = 2.0
 """A refused caller may go on sending for this long, so that it gets to read the refusal."""
 _CALL_S_MAX = 3600.0
@@ -59,7 +60,8 @@ class FramedServer:
 
     def reply(self, transport: asyncio.Transport, data: bytes) -> None:
         """Queues a reply, to be sent with the others at the end of this turn of the loop. Sending
-        at once would wake a local caller, which would take the CPU from the remaining calls."""
+        it at once would wake a caller on this machine, which would compete with the remaining calls
+        for the CPU."""
         if not self._replies:
             self._loop.call_soon(self._send_replies)
         self._replies.append((transport, data))
@@ -267,7 +269,8 @@ class FramedConnection(asyncio.Protocol):
         self._until_s = monotonic() + frames.IDLE_S_MAX
 
     async def _stream(self, route: Route, body: bytes) -> bytes:
-        """Sends a stream. At the deadline it raises, so that the connection stays usable."""
+        """Sends a stream's items. At the deadline it raises DeadlineExceeded, which ends the call
+        but keeps the connection usable."""
         items = self._server.dispatcher.stream(route, body, self.context)
         self._until_s += _LINGER_S
         try:

@@ -82,7 +82,6 @@ class GrpcServer(grpc.GenericRpcHandler):  # type: ignore[misc,unused-ignore]
         await self._server.stop(grace_s)
 
     async def report_health(self, is_serving: Callable[[], bool]) -> None:
-        """Keeps the health service up to date, until it is cancelled."""
         shown, names = None, health_pb2.HealthCheckResponse
         while True:
             if (status := names.SERVING if is_serving() else names.NOT_SERVING) != shown:

@@ -58,7 +58,7 @@ def bind(address: str) -> list[socket.socket]:
             port = sockets[0].getsockname()[1]
         except OSError as error:
             failure = error
-    # A name may also have an address of a family that this machine does not use.
+    # Tolerate other errors: a host name may also resolve to an IP version that this machine lacks.
     if not sockets or failure.errno == errno.EADDRINUSE:
         for each in sockets:
             each.close()
@@ -179,7 +179,6 @@ class Listener:
 
 
 def _peer(host: str, port: int) -> str:
-    """Returns an address as gRPC writes it."""
     if "." in host:
         return f"ipv4:{host.removeprefix('::ffff:')}:{port}"
     return f"ipv6:%5B{host}%5D:{port}"

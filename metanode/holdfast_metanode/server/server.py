@@ -41,7 +41,6 @@ class Server:
             ) from error
         host, _, port = member.config.reached_at.rpartition(":")
         self.address = f"{host}:{sockets[0].getsockname()[1] if port == '0' else port}"
-        """The `host:port` at which others reach this member."""
         routes, dispatcher = routes_of(member), Dispatcher(member, metrics, key_uses)
         key_pair = None if tls is None else lambda: tls.current().key_pair
         context = None if tls is None else lambda: tls.current().server_context
@@ -55,7 +54,6 @@ class Server:
         self._listener.start()
 
     async def run(self) -> None:
-        """Enforces deadlines and reports the member's health, until it is cancelled."""
         await asyncio.gather(
             self._framed.run(), self._grpc.report_health(self._is_serving), self._end_vain_waits()
         )
@@ -67,7 +65,7 @@ class Server:
         await self._listener.close()
 
     async def _end_vain_waits(self) -> None:
-        """Fails waiting reads while there is no leader, since no change would wake them."""
+        """Fails long-polling reads while no leader is known, since no change could reach them."""
         host = self._member.host
         while True:
             known = host.status.configuration
@@ -88,6 +86,5 @@ class Server:
         return status.member_id in status.configuration.voters
 
     def _is_serving(self) -> bool:
-        """Whether the cluster is bootstrapped and this member knows a leader."""
         with self._member.machine.view() as view:
             return view.bootstrapped() and self._member.host.role_status.leader is not None

@@ -1,4 +1,4 @@
-"""Responds to `ReadCacheReport`: a tenant's hit rates, and the size of its KV cache today."""
+"""Responds to `ReadCacheReport`: a tenant's hit rates, and the current size of its KV cache."""
 
 from __future__ import annotations
 

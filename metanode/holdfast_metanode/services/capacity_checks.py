@@ -1,7 +1,7 @@
-"""Refusals of durable spaces and drains that do not fit the capacity that data nodes report.
+"""Refuses new durable spaces and drains for which the data nodes lack capacity.
 
-Only the leader has the reports, so it checks before it logs a command. A node that reports no
-durable capacity runs an older version; it never causes a refusal.
+Only the leader has the nodes' reports, so it checks before it logs a command. A node that reports
+no durable capacity runs an older version, and never causes a refusal.
 """
 
 from __future__ import annotations
@@ -83,8 +83,8 @@ def check_block_fits(cluster_map: ClusterMap, spec: SpaceSpec, loads: Loads) -> 
 def check_rest_fits(
     cluster_map: ClusterMap, demand: DurableDemand, node_id: int, loads: Loads
 ) -> None:
-    """Raises FailedPrecondition if some node could not store its durable data once this node, and
-    those that are draining already, own no groups."""
+    """Raises FailedPrecondition if the remaining nodes lack room for the durable data of `node_id`
+    and of the nodes that are already draining."""
     nodes = [replace(n, weight=0) if n.id == node_id else n for n in placed_on(cluster_map)]
     planned = place(nodes, cluster_map.group_count, cluster_map.width, cluster_map.owners)
     # Nodes do not report their usage per redundancy, so assume the worst case for each node.
@@ -115,10 +115,10 @@ def check_rest_fits(
 def _needed_bytes(
     cluster_map: ClusterMap, planned: Int32Array, owners: int, loads: Loads
 ) -> dict[int, int]:
-    """Estimates, by node id, the durable bytes under `planned` of each node that gains groups.
+    """Estimates how many durable bytes each node that gains groups would store under `planned`.
 
-    It assumes that all data has `owners` owners, and that all groups are equal in size. Copies that
-    a running move has made count twice, which errs on the side of refusing.
+    It assumes that all data has `owners` owners, and that all groups are equal in size. Data that a
+    running move has already copied counts twice, which errs on the side of refusing.
     """
     count = len(cluster_map.nodes)
     before = group_counts(cluster_map.owners[:, :owners], count)[-1].tolist()

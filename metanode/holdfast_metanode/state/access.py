@@ -25,14 +25,15 @@ _ON_FILES: dict[Action | None, Action] = {Action.WRITE: Action.CREATE}
 
 
 def api_key_id(stored: records.KeyHash) -> str:
-    """Returns an id for a tenant's API key, from its salt, which is public and differs by key."""
+    """Returns a public id for a tenant's API key. It is made from the salt, which is no secret."""
     return f"api-{stored.salt[:4].hex()}"
 
 
 def find_access_key(reader: Reader, key_id: str) -> records.AccessKeyRecord | None:
     """Returns an access key of any tenant, or None if there is none or it was revoked.
 
-    A derived key is revoked with its parent, and the key of a role with that version of the role.
+    A derived key counts as revoked if its parent is. A key that a role has issued counts as revoked
+    once that role is changed or deleted.
     """
     key = stored_access_key(reader, key_id)
     if key is None or key.is_revoked or not has_current_role(reader, key.info):
@@ -164,7 +165,8 @@ class Caller:
     def creator_id(self) -> str:
         """The id that marks the uploads, files and volumes that the caller creates.
 
-        AWS SDKs get a new key at each renewal, so a role's keys for one subject share one id.
+        All keys that a role issues to one subject share one id, because AWS SDKs get a new key at
+        each renewal and must still own what they created.
         """
         if self.key is None:
             return ""
@@ -174,7 +176,7 @@ class Caller:
 
     @cached_property
     def session_prefix(self) -> bytes:
-        """The prefix of the caller's client ids. It keeps other callers from getting its
+        """The prefix of the caller's client ids, so that no other caller gets its stored
         results."""
         return self.principal.SerializeToString()
 
@@ -184,7 +186,7 @@ class Caller:
         return any(map(covers_everything, self._granting(Action.READ)))
 
     def may_move_chunks(self, action: Action | None = None) -> bool:
-        """Returns whether the key may do something in a volume or topic that takes `action` on
+        """Returns whether the key permits any file or topic operation that needs `action` on
         chunks."""
         return any(
             (rights.has_volumes(rule) and grants(rule, _ON_FILES.get(action, action)))
@@ -275,7 +277,6 @@ class Caller:
         return is_covered
 
     def covers(self, volume: ns.VolumeRecord) -> bool:
-        """Returns whether a volume is the tenant's, and the key is valid for it."""
         return volume.tenant_number == self.tenant_number and self.covers_volume(volume.name)
 
     def rights_in(self, name: str) -> VolumeRights:
@@ -288,7 +289,8 @@ class Caller:
             if len(self._rights) >= _VOLUMES_KEPT_MAX:
                 self._rights.clear()
             if self.key is None or not self.key.scope.rules:
-                # `open_volume` checks the volume later, so that the error matches older members'.
+                # Do not look the volume up yet. Older members do so only in `open_volume`, and all
+                # members must return the same error.
                 found = self._rights_of(self._rules)
             else:
                 found = self.rights_in(self._own_volume(reader, volume_id).name)

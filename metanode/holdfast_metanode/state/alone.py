@@ -12,8 +12,8 @@ from holdfast_metanode.store.interface import APPLIED, Store
 from holdfast_native import RaftConfiguration
 from holdfast_proto import command_pb2 as records
 
-# The lost members may have advanced beyond this state. These gaps skip the numbers that they may
-# have issued, which data nodes and clients would confuse with new ones.
+# The lost members may have advanced beyond this state, and issued further numbers. These gaps skip
+# such numbers, so that data nodes and clients never see one number with two meanings.
 EPOCHS_SKIPPED = 1 << 20
 """The gap in map epochs and in view versions. Data nodes ignore any that are not newer."""
 TERMS_SKIPPED = 1 << 20
@@ -47,14 +47,16 @@ def continue_alone(store: Store, member_id: int, term: int, now_ms: int) -> None
 
 
 def enter_recovery(change: Change, now_ms: int, level: int, cause: str = "") -> None:
-    """Makes the cluster wait for its data nodes, and skips what a lost history may have issued."""
+    """Enters recovery mode, in which the cluster first waits for its data nodes. It also skips the
+    epochs and ids that may have been issued after this state."""
     cluster, writer = change.cluster(), change.writer
     cluster.level = level
     change.put_cluster(cluster)
     if level >= levels.DISK_FAULTS:
         history.start_history(writer)
     record = recovery.recovery_of(change.reader)
-    if not record.awaits_nodes:  # While it waits, no data node has seen the current epoch.
+    # Keep the first recovery's values: while the cluster waits, no data node sees its epoch.
+    if not record.awaits_nodes:
         record.map_epoch, record.state_of_ms = change.epoch(), change.counters().now_ms
     record.restored_at_ms, record.is_recovering, record.awaits_nodes = now_ms, True, True
     record.cause = cause

@@ -18,7 +18,7 @@ def put_backup_table(writer: Writer, table: BackupTable) -> None:
 
 
 def kept_backups(reader: Reader) -> list[BackupRecord]:
-    """Returns the backups that hold data, the oldest first."""
+    """Returns the backups that are not released, and so still keep data, the oldest first."""
     return [backup for backup in backup_table(reader).backups if not backup.is_released]
 
 

@@ -38,8 +38,8 @@ class Change(StateView):
         self.now_ms = now_ms
         """The command's Unix time, which is never earlier than that of the previous command."""
         self.is_result_plain = False
-        """Whether the result is known to contain no error. Error texts may differ between
-        releases."""
+        """Whether the result is known to contain no error. An error's text may differ between
+        releases, so it must not count in the charge for the result."""
         self.is_audited = True
         """Whether to write an audit record. An operation that changes nothing may clear it."""
         self.audit_note = ""
@@ -58,7 +58,6 @@ class Change(StateView):
             raise
 
     def undo(self, savepoint: Savepoint[Any]) -> None:
-        """Rolls back to a savepoint of the writer, and drops the cached map."""
         savepoint.undo()
         self._cache.clear()
 
@@ -116,7 +115,6 @@ class Change(StateView):
         self.writer.put(tables.TENANT_NAMES + record.name.encode(), number)
 
     def delete_tenant(self, record: records.TenantRecord) -> None:
-        """Removes a tenant without spaces."""
         self.writer.delete(tables.u32_key(tables.TENANTS, record.number))
         self.writer.delete(tables.TENANT_NAMES + record.name.encode())
 

@@ -1,4 +1,8 @@
-"""The last flash mark that each data node has reported. A lower mark reveals an old disk image."""
+"""The last flash mark that each data node has reported.
+
+A flash mark is a counter that a data node stores on its flash. If a joining node has a lower mark
+than it once reported, its flash is an old disk image.
+"""
 
 from __future__ import annotations
 

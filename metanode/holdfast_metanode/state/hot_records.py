@@ -50,7 +50,6 @@ class HotRecords:
         return tenant
 
     def caller(self, principal: records.Principal, now_ms: int) -> Caller:
-        """Returns the same as `Caller.of`, from the cache if possible."""
         if principal.site:
             return Caller.of(self._view.reader, principal, now_ms)
         name = principal.tenant_number, principal.access_key
@@ -75,8 +74,8 @@ class DecodedRows(Generic[_Value]):
         self._values: dict[int, _Value] = {}
 
     def read(self, reader: Reader) -> Mapping[int, _Value]:
-        """Returns the values by the number in their key. A result is never modified, and
-        whatever has not changed, a value or the whole mapping, is the same object as before."""
+        """Returns the values by the number in their key. A returned mapping is never modified. An
+        unchanged value is the same object as in the last result, and so is an unchanged mapping."""
         rows = dict(reader.scan(self._table))
         if rows != self._rows:
             known, values = self._rows, dict(self._values)

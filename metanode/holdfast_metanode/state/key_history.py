@@ -1,7 +1,7 @@
-"""The last use of a tenant's access keys, and rows that outlive removed keys and deleted volumes.
+"""Stores when access keys were last used, and remembers removed keys and deleted volumes.
 
-The number of the latter rows is bounded. Each kind has a ring of slots, and a slot names the row to
-delete when the slot is reused.
+The number of remembered keys and volumes is bounded. Each kind has a ring of slots, and each slot
+names one row. Reusing a slot deletes that row.
 """
 
 from __future__ import annotations

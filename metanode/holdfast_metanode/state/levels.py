@@ -1,4 +1,4 @@
-"""The feature levels, and what each one adds to the commands and the state. All members agree."""
+"""The feature levels, and what each one adds. All members must agree on these definitions."""
 
 from holdfast_metanode.state import tables
 from holdfast_metanode.store.interface import Reader
@@ -9,16 +9,17 @@ INITIAL = 1
 HANDOVER = 2
 """Adds UndrainNode. The remaining owners take over the pending moves of a removed node."""
 SHARDS = 3
-"""Adds erasure-coded spaces and more owners per group. `previous` keeps each owner's position."""
+"""Adds erasure-coded spaces and more owners per group. The map's `previous` table keeps each former
+owner at its position."""
 DURABLE = 4
-"""Adds durable spaces. Nodes say whether they store them, and `previous` can list out nodes."""
+"""Adds durable spaces, which a node can decline. `previous` can name nodes that are out."""
 SPLIT_MOVES = 5
 """Moves restart when groups are split, so that reports under the old numbers do not count."""
 QUOTAS_AND_KEY_ROTATION = 6
 """Adds SetTenantLimit and SetSigningKey, which records when the newest key was added."""
 HOLDERS = 7
-"""With durable spaces, every owner since a move began stays a holder until the move ends, so that
-a move can be redirected; every JoinNode raises the epoch."""
+"""With durable spaces, every node that has owned a group during a move stays a holder until the
+move ends, so that the move can be redirected. Every JoinNode raises the epoch."""
 VOLUMES = 8
 """Adds volumes and their files, access keys, quotas for volumes, and audit records."""
 RECOVERY = 9

@@ -82,7 +82,8 @@ class VolumeRights:
     def inherits_read(self, path: str) -> bool:
         """Returns whether a derived key may stat and open `path` because its parent may.
 
-        Commands must not ask this, because members of an earlier release would decide otherwise.
+        Raft commands must not use this. Members of an earlier release ignore inherited prefixes,
+        and their state would diverge.
         """
         return path.startswith(self._inherited)
 
@@ -106,8 +107,8 @@ class VolumeRights:
     def must_keep_history(self, path: str = "") -> bool:
         """Returns whether the key must not destroy old versions of `path`, or snapshots for "".
 
-        The actions `manage` and `write` normally permit that. If a rule uses one of the finer
-        actions in `PART_OF`, the key needs `delete`.
+        The actions `manage` and `write` normally permit destroying them. But if any rule uses one
+        of the finer actions in `PART_OF`, the key also needs `delete`.
         """
         is_partial = any(action in rule.actions for rule in self._rules for action in PART_OF)
         return is_partial and not self.allows(Action.DELETE, path)
@@ -115,8 +116,8 @@ class VolumeRights:
     def reach(self) -> ns.LinkLimit | None:
         """Returns the paths that the key reads and writes, or None if no prefix limits it."""
         # A key with a single rule may upload trees that it cannot read, and their links must work.
-        # So any action counts for it. This is safe, as the key itself cannot read through the
-        # links.
+        # So such a key reaches every path on which it has any action. This is safe, because the key
+        # itself still cannot read through the links.
         actions = (None, None) if self._is_only_rule else (Action.READ, Action.CREATE)
         readable, writable = map(self.prefixes, actions)
         if readable == writable == EVERY_PATH:

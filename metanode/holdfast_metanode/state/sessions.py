@@ -74,7 +74,9 @@ class Sessions:
             )
         session = records.SessionRecord.FromString(get(tables.SESSIONS + client_id) or b"")
         floor, found = session.only_sequence, None
-        if not (floor and command.is_only_open):  # The first attempt may be from below level 9.
+        # Even a command that `is_only_open` may have a numbered result, stored by a first attempt
+        # below level 9. The session then has no `only_sequence`.
+        if not (floor and command.is_only_open):
             floor, found = session.floor, get(_results_prefix(client_id) + sequence.to_bytes(8))
         elif sequence == floor:
             found = get(_results_prefix(client_id) + _ONLY)
@@ -141,7 +143,7 @@ class Sessions:
         return max(floor, int.from_bytes(oldest[-8:]))
 
     def _is_none_due(self, sessions: int, now_ms: int) -> bool:
-        """Returns whether `expire` has nothing to do. The cached time only avoids a scan."""
+        """Returns whether `expire` has nothing to do. It caches when the oldest session is due."""
         if now_ms >= self._none_due_until_ms:
             if (first := next(self._writer.scan(tables.SESSION_ORDER), None)) is None:
                 return sessions <= SESSIONS_MAX

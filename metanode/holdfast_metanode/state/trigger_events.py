@@ -104,8 +104,9 @@ class Step:
         yield change
 
     def _add_change(self, change: ns.ChangeRecord) -> None:
-        """Adds the event of a change if the trigger selects it. It names no path outside the
-        prefix, because the trigger's owner may not be allowed to see one."""
+        """Adds the event of a change if the trigger selects it. The event never names a path
+        outside the trigger's prefix, because the trigger's owner may not be allowed to see that
+        path."""
         kind, path, prefix = change.kind, change.path, self._spec.prefix
         is_everything = kind in ("rollback", "overflow")
         if is_everything:

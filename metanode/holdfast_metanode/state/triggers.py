@@ -1,4 +1,4 @@
-"""The table of triggers, their hold on change logs, and the rights that a trigger needs."""
+"""The table of triggers, the change log entries kept for them, and the rights that they need."""
 
 from __future__ import annotations
 

@@ -82,7 +82,8 @@ class Checkpoints:
             self.index, self.newest = checkpoint.index, checkpoint
             self._drop_older()
         elif self.newest is None and self.index == checkpoint.index:
-            for name in (EXPORTED, _SHA256):  # A crash in between leaves it damaged as before.
+            # Replace the damaged checkpoint in place. A crash in between only leaves it damaged.
+            for name in (EXPORTED, _SHA256):
                 (folder / name).replace(self.path / name)
             sync(self.path)
             self.newest = checkpoint
@@ -199,5 +200,5 @@ def seal(folder: Path, checkpoint: Checkpoint) -> None:
 
 
 def is_sealed(folder: Path) -> bool:
-    """Returns False for the checkpoint of a release before row checksums."""
+    """Returns whether `seal` has recorded a hash. Releases before row checksums recorded none."""
     return (folder / _SHA256).exists()

@@ -28,7 +28,7 @@ _SILENT_POLLS_MAX = 3_000
 
 
 class ConfinedDamageError(DamageError):
-    """A row has failed its checksum. Every read of that row notices such damage."""
+    """A row has failed its checksum. Other rows stay usable, as each read of this one fails."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -109,8 +109,8 @@ class Store(Protocol):
     def verify(self) -> None:
         """Raises a HoldfastError unless every row is intact and none is missing. Thread-safe.
 
-        Success proves that what an earlier read did not find was really absent, because a lost row
-        would show in the totals. It takes as long as a checkpoint, and may raise OSError.
+        A lost row would show in the checksum totals. So success proves that a row that an earlier
+        read did not find is really absent. It takes as long as a checkpoint, and may raise OSError.
         """
 
     def take_checkpoint(self) -> Checkpoint:

@@ -74,7 +74,6 @@ class Live:
             return False
 
     def leave(self) -> None:
-        """Releases the environment, and closes it if it is retired and now unused."""
         with self._lock:
             self._readers -= 1
             last = self._retired and self._readers == 0
@@ -126,7 +125,8 @@ class LmdbStore:
         self.on_damage: Callable[[], None] = lambda: None
         """Called by any thread that meets damage. What it raises replaces the Corrupt error."""
         self.copies_have_checksums: Callable[[Reader], bool] = lambda _reader: True
-        """Returns False while a member that cannot read row checksums may fetch a checkpoint."""
+        """Returns whether checkpoints get row checksums. They do not while some member may be too
+        old to read them."""
         self._folder = folder
         self._data_key = data_key
         self._form = Form(b"" if data_key is None else data_key.secret)
@@ -253,9 +253,9 @@ class LmdbStore:
     def _copy_to(self, folder: Path, form: Form | None) -> None:
         """Copies the live environment into `folder`, and verifies the copy.
 
-        Verifying the live environment would take a long read, during which its file would grow.
-        With a `form`, the rows are rewritten into new pages, because LMDB's own copy keeps a
-        damaged page header, which might cause an error only in a later write.
+        Verifying the live environment itself would need a long read transaction, during which its
+        file would grow. With a `form`, the rows are rewritten into new pages. LMDB's own copy would
+        keep a damaged page header, which might cause an error only in a later write.
         """
         if self.damage:
             raise self._corrupt(self.damage)

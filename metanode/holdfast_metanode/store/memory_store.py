@@ -37,15 +37,12 @@ class MemoryDisk:
 
 
 class _Table:
-    """A sorted map: `values` holds the rows, and `keys` their keys in order."""
-
     def __init__(self, items: dict[bytes, bytes]) -> None:
         self.values = items
         self.keys = sorted(items)
         self.fingerprint = sum(fingerprint(*row) for row in items.items())
 
     def replace(self, key: bytes, value: bytes | None) -> bytes | None:
-        """Sets or removes a row, and returns the value that it had."""
         before = self.values.pop(key, None)
         if before is not None:
             self.fingerprint -= fingerprint(key, before)

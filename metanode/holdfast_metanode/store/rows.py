@@ -75,8 +75,8 @@ def fingerprint(key: bytes, value: bytes) -> int:
     """Returns a number that is equal on all members that hold this row.
 
     It depends on the length and the sum of the value's bytes but not on their order, because
-    protobuf writes a map's entries in any order. Releases word the results of commands differently,
-    and members apply entries in different batches, so those rows do not count.
+    protobuf writes a map's entries in any order. It is 0 for stored results, which releases word
+    differently, and for the applied position, which members store at different times.
     """
     if key.startswith(_UNCOUNTED):
         return 0

@@ -115,10 +115,11 @@ class View:
 
 
 def _seek(cursor: lmdb.Cursor[bytes], key: bytes) -> tuple[bytes, bytes]:
-    """Moves to the last row before `key`, and returns its key, or b"", and that of the next row.
+    """Moves to the last row before `key`. Returns that row's key (or b"") and the next row's key.
 
-    A search that a damaged key has misled ends next to that key, or between two rows that do not
-    enclose `key`. Two intact neighbors thus prove that no row lies between. Raises DamageError.
+    If a damaged key misleads the search, the search ends next to that key, or between two rows that
+    do not enclose `key`. So two intact neighbors that enclose `key` prove that no row lies between
+    them. Raises DamageError.
     """
     if not cursor.set_range(key):
         raise DamageError("its last rows are missing")

@@ -43,7 +43,8 @@ class WriteBack:
     def finish(self) -> None:
         """Stores the changes and the totals, or raises if any read has met damage since `begin`.
 
-        A command may have caught that error as its result, which would differ on other members.
+        A command may have caught that read's error and made it its result. Other members would get
+        a different result, so the transaction must not commit.
         """
         view = self._view
         if view.error is not None:

@@ -26,8 +26,8 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
 _REFUSALS_BACKLOG_FACTOR = 4
-"""The audit backlog may grow to this multiple of its limit for records of refused requests, because
-such requests cannot be throttled."""
+"""Records of refused requests may fill the audit backlog up to this multiple of its limit. They get
+extra room because, unlike other requests, refused ones cannot be throttled."""
 _OWNER = 2**64 - 1
 """The owner id that the audit archive's slices have in place of a volume id."""
 _EXPIRED_PER_COMMAND_MAX = 256
@@ -42,9 +42,10 @@ _RANGES = {
 
 @declare("append_audit", level=levels.VOLUMES)
 def append_audit(change: Change, operation: records.AppendAudit) -> records.Result:
-    """Stores the audit records that belong to no change: reads and refusals.
+    """Stores the audit records of reads and refusals, which have no Raft command of their own.
 
-    The leader's maintenance step also drops expired records. Raises Busy for reads.
+    If the leader's maintenance job sent the command, it also drops expired records. Raises Busy for
+    records of reads if the audit backlog is full.
     """
     logs, bounds = AuditLogs(change.writer, change.now_ms), Bounds.of(change.reader)
     if bounds and operation.records and not (first := operation.records[0]).count:
@@ -81,9 +82,9 @@ def _level_of_step(command: audit.AuditCommand) -> int:
 
 @declare("change_audit", level=_level_of_step)
 def change_audit(change: Change, command: audit.AuditCommand) -> records.Result:
-    """Moves records to the archive and expires them there, and changes a tenant's audit settings.
+    """Applies one step: archives records, expires archived ones, or changes audit settings.
 
-    Everything is checked again, so a stale command does no harm.
+    Each step checks its preconditions again, so a stale command does no harm.
     """
     slices = Slices(change.writer, change.now_ms, command.grace_ms)
     match command.WhichOneof("step"):
@@ -138,7 +139,7 @@ def _archive(change: Change, slices: Slices, log: bytes, segment: audit.AuditSeg
 def _move(change: Change, slices: Slices, move: audit.AuditCommand.Move) -> None:
     """Copies an audit segment's slice to the pool of another redundancy.
 
-    The slice keeps its id, under which a restored cluster looks for it in every pool.
+    The slice keeps its id, so that a restored cluster can search every pool for that id.
     """
     record = find_slice(change.reader, move.slice)
     if record is None or not record.references:

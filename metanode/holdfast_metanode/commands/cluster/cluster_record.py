@@ -85,8 +85,8 @@ def raise_level(change: Change, operation: records.RaiseLevel) -> records.Result
 def set_signing_key(change: Change, operation: records.SetSigningKey) -> records.Result:
     """Rotates the ticket signing key. Tickets of the previous key stay valid until they expire.
 
-    The new key signs once data nodes know it (see `TicketIssuer`). The key before the previous one
-    is dropped. Raises InvalidArgument, or FailedPrecondition while its tickets may still be valid.
+    The new key signs once data nodes know it (see `TicketIssuer`). The oldest key is dropped.
+    Raises InvalidArgument, or FailedPrecondition while the oldest key's tickets may still be valid.
     """
     cluster = change.cluster()
     if len(operation.signing_key) != 32:

@@ -17,8 +17,8 @@ from holdfast_proto.clock_pb2 import RewindTime
 def apply(change: Change, command: RewindTime) -> records.Result:
     """Sets the time back to this command's timestamp. No other command can move the time back.
 
-    Leases and fences move back by the same amount, so an expired one does not become valid again,
-    and none lasts longer than it was granted for.
+    The deadlines of leases and shared volumes move back by the same amount. So an expired lease
+    does not become valid again, and none lasts longer than it was granted for.
     """
     back_ms = change.counters().now_ms - change.now_ms
     if back_ms > 0:
@@ -60,7 +60,8 @@ def _rewind_locks(change: Change, back_ms: int) -> None:
 
 
 def _rewind_sites(change: Change, back_ms: int) -> None:
-    """Moves site deadlines back, and makes the home wait for its standby and replicas again."""
+    """Moves the deadlines of shared volumes back. Each home must then hear from its standby and
+    replicas again before it serves."""
     change.writer.delete(tables.SITE_HEARTBEAT)
     for _, shared in sites.shared_volumes(change.reader):
         shared.confirmed_at_ms = 0

@@ -43,7 +43,7 @@ _WORK_MAX = 10_000
 """The most rows that one batch may touch, so that it does not stall Raft. At this limit the batch
 ends, and the client resends the remaining operations."""
 BUGS = (ArithmeticError, AssertionError, LookupError, TypeError, ValueError, struct.error)
-"""Exceptions that signal a bug. They are caught, or a tenant's input could crash every member."""
+"""Exceptions that signal a bug. If uncaught, they would let a tenant crash every member."""
 
 # Importing a module of this package declares its operations.
 for _module in pkgutil.iter_modules(files.__path__):
@@ -51,8 +51,8 @@ for _module in pkgutil.iter_modules(files.__path__):
 _APPEND_RECORDS = ns.WriteOperation.APPEND_RECORDS
 _WORK_PER_RECORD = 4
 _WORK_THAT_ENDS_A_BATCH = 1 << 30
-"""An amount of work above `_WORK_MAX`. It is added to end a batch when the audit backlog is full.
-The client resends the remaining operations, which then wait for the backlog."""
+"""When the audit backlog is full, this is added to a batch's work to exceed `_WORK_MAX` and end the
+batch. The client resends the remaining operations, which then wait until the backlog shrinks."""
 
 
 @declare("write_files", level=levels.VOLUMES)
@@ -141,7 +141,8 @@ def _apply_one(
     message: ns.WriteOperation,
     result: ns.OperationResult,
 ) -> bool:
-    """Checks and applies one operation. Returns False if it was answered without being applied."""
+    """Checks and applies one operation. Returns False if it did not run the handler, because the
+    operation is a repeat or the sharing gate has answered it."""
     if not _admit(batch, gate, declared, operation, result):
         return False
     if leases is None:
@@ -266,7 +267,6 @@ class BatchAudit:
             self._append(record, Category.READ)
 
     def save(self) -> None:
-        """Stores the head record of each audit log that the batch has appended to."""
         self._logs.save()
 
     def _append(self, record: audit.AuditRecord, category: Category) -> None:

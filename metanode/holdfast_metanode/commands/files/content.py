@@ -70,8 +70,9 @@ def set_extents(editor: VolumeEditor, inode: ns.Inode, extents: ExtentTree) -> N
 def _advise_compaction(inode: ns.Inode, extents: ExtentTree, result: ns.OperationResult) -> None:
     """Reports a file's extent count and dead bytes, so that the writer can decide to compact it.
 
-    Counting dead bytes requires reading all extents. So if the extents are stored in pages, it
-    reports the overwritten bytes instead, each time an eighth of the file has been overwritten.
+    Dead bytes are bytes of the file's slices that the file no longer uses. Counting them requires
+    reading all extents, which is slow if they are stored in pages. For such a file, this reports
+    the overwritten bytes instead, each time an eighth of the file has been overwritten.
     """
     result.extent_count = extents.count
     if not is_paged(inode.extents):

@@ -58,9 +58,9 @@ class Batch:
         self.slices = volumes.slices
         self.slices.begin_command(now_ms, command.grace_ms)
         self.other_work = 0
-        """Work that neither the trees nor the slice table count."""
+        """The part of `work` that is neither a lookup in a tree nor a change of a slice."""
         self.origin = self.hops = 0
-        """The origin and hop count of the current operation, which go into the change log."""
+        """For the change log: the current operation's sender, and how many functions led to it."""
         self.is_audited = False
         self._seed = command.seed
         self._ids = 0
@@ -97,8 +97,8 @@ class Batch:
             raise StorageFull(STORE_FULL)
 
     def check_margin(self, operation: ops.Operation) -> None:
-        """Raises QuotaExceeded if the tenant has exceeded its metadata limit and the margin above
-        it. Renewals and unlocks are exempt, and so are deletes unless they add rows."""
+        """Raises QuotaExceeded if the tenant exceeds its metadata limit by more than the allowed
+        margin. Renewals and unlocks are exempt, and so are deletes that add no rows."""
         is_unlock = isinstance(operation, ops.Lock) and operation.lock.mode == ns.FileLock.UNLOCK
         if isinstance(operation, _REMOVALS):
             self._has_removed = True
@@ -206,11 +206,12 @@ class FileOperation:
     """Whether the operation is refused while the metadata store is full."""
     is_audited: bool
     makes_version: bool
-    """Whether the operation can give a path a new version, replacing an archived null version."""
+    """Whether the operation can give a path a new version. While versioning is suspended, that
+    replaces the path's old version with the id "null"."""
     level: int
     """The feature level that introduced the operation, or 0 if it is as old as volumes."""
     checks_room_from: int
-    """The feature level from which the handler does its own check for room, or 0 for never."""
+    """From this feature level on, the handler calls `check_room` itself. 0 means never."""
     handler: Handler[Any]
 
 
@@ -230,7 +231,8 @@ def declare(
     level: int = 0,
     checks_room_from: int = 0,
 ) -> Callable[[Handler[_Operation]], None]:
-    """Makes the decorated function the handler of a kind: `PutPart` is that of `PUT_PART`.
+    """Registers the decorated function as the handler of an operation class. The class name selects
+    the kind: `PutPart` stands for `WriteOperation.PUT_PART`.
 
     The other arguments are the fields of `FileOperation`. `needs` has no default on purpose.
     """

@@ -1,4 +1,7 @@
-"""Blocks operations that conflict with others' subtree leases, and orders deferred changes."""
+"""Blocks operations that conflict with subtree leases, and applies deferred changes in order.
+
+A delegation is a subtree lease that lets a mount defer its changes, and send them later.
+"""
 
 from __future__ import annotations
 
@@ -41,11 +44,13 @@ class SubtreeLeaseGate:
         """The delegations under which deferred changes were applied, by volume and lease id."""
 
     def before(self, operation: ops.Operation, is_on_path: bool) -> None:
-        """Raises `in_use` if a subtree lease blocks this operation, which is not a deferred one.
+        """Checks an operation that is not deferred. Raises `in_use` if a subtree lease blocks it.
 
-        It recalls leases even if an earlier operation was blocked, so that the recalls overlap.
+        It recalls conflicting leases even if an earlier operation was blocked, so that all recalls
+        of the batch run in parallel.
         """
-        if self._own:  # The checks below may read the buffered delegations.
+        # The checks below read delegations from the store, so write the buffered ones first.
+        if self._own:
             self.save()
         if not is_on_path:
             return
@@ -99,7 +104,8 @@ class SubtreeLeaseGate:
         result: ns.OperationResult,
         apply: Callable[[], None],
     ) -> bool:
-        """Calls `apply` if the change is the next of its delegation. Returns False for a repeat."""
+        """Calls `apply` for a deferred change, which must be the next one in its delegation's
+        sequence. Returns False if the change was already applied."""
         target, editor = operation.target, self._batch.editor(operation.target.volume)
         if target.volume in self.held_back:
             raise self.held_back[target.volume]
@@ -145,7 +151,6 @@ class SubtreeLeaseGate:
         return name, lease
 
     def save(self) -> None:
-        """Stores the progress of the delegations whose deferred changes were applied."""
         for (volume, _), own in self._own.items():
             self._batch.leases(volume).put(DELEGATION, *own)
         self._own.clear()

@@ -74,7 +74,8 @@ def lease_slices(
     shapes, writer, tenant_number = operation.shapes, batch.writer, owner.tenant_number
     batch.check_storage(owner, shapes)
     others: list[str] = []
-    # Another site's writer puts chunks through this site's gateway, which looks up the pool.
+    # A writer at another site needs neither the new spaces nor the former pools. It puts chunks
+    # through this site's gateway, which looks up the current pool.
     if not batch.caller.site and (change := find_reencoding(writer, tenant_number, owner.id)):
         if operation.takes_spaces:
             result.spaces.extend(catalog.chunk_spaces(writer, owner)[:STANDARD_CLASSES])

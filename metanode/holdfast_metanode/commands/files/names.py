@@ -43,7 +43,7 @@ def symlink(batch: Batch, operation: ops.Symlink, result: ns.OperationResult) ->
         links.confine(editor, node, link_limit(batch, target), limit)
 
 
-# A file can be read and written through the new link, so the key needs both on the source.
+# The new link allows reading and writing the file, so the key needs both rights on the source.
 @declare(
     ops.Link,
     translation.read_link,

@@ -1,4 +1,4 @@
-"""The volumes that one command, or several of a group, are changing."""
+"""The volumes that are being changed by one command, or by commands that are applied together."""
 
 from __future__ import annotations
 

@@ -70,7 +70,7 @@ def check_effects(batch: Batch, declared: FileOperation, operation: ops.Operatio
 
 
 def creator_of(batch: Batch, target: ops.Target) -> str:
-    """Returns the caller's creator id if it may create but not write the file, and else ""."""
+    """Returns the creator id to store in a new file, or "" if the caller may write it anyway."""
     caller = batch.caller
     if caller.key is None or rights_of(batch, target.volume).allows(Action.WRITE, target.path):
         return ""
@@ -100,7 +100,7 @@ def _check_new(rights: VolumeRights, tree: Tree, operation: ops.Operation) -> No
 def _check_own_file(
     batch: Batch, rights: VolumeRights, tree: Tree, operation: ops.Operation
 ) -> None:
-    """Raises unless the caller created the file, and the operation leaves its bytes unchanged."""
+    """Raises unless the caller created the file, and the operation changes no existing bytes."""
     node = find_target(tree, operation.target)
     starts = []
     if isinstance(operation, ops.Update):

@@ -31,7 +31,7 @@ class SharingGate:
         that volume fail with the same error, so that they cannot overtake the blocked one."""
 
     def check(self, operation: ops.Operation) -> None:
-        """Raises unless the operation may be applied. This recalls read leases."""
+        """Raises unless the operation may be applied now. It recalls conflicting read leases."""
         number = operation.target.volume
         if number in self.held_back:
             raise self.held_back[number]
@@ -56,8 +56,8 @@ class SharingGate:
             raise
 
     def note_failure(self, volume_id: int, error: HoldfastError) -> None:
-        """If a write fails on unknown slices and the volume had a previous home, marks the error
-        with `Reason.ADOPT`: the slices may be at that site."""
+        """Sets `Reason.ADOPT` on the error of a write whose slices are unknown here, if the
+        volume's home has moved. The slices may be at the previous home."""
         if isinstance(error, Expired) and not error.details:
             shared = records.find_shared(self._batch.writer, volume_id)
             if shared is not None and shared.sharing.previous_home:
@@ -84,7 +84,7 @@ class SharingGate:
         return True
 
     def _check_site(self, volume: ns.VolumeRecord) -> None:
-        """Checks the calling site again, since the volume may have been unshared meanwhile."""
+        """Raises if the volume was unshared from the calling site after the call was accepted."""
         if (site := self._batch.caller.site) and not volume.snapshot:
             shared = records.find_shared(self._batch.writer, volume.id)
             if shared is None or site not in shared.sharing.sites:

@@ -29,7 +29,8 @@ from holdfast_proto import namespace_pb2 as ns
 def acquire(batch: Batch, operation: ops.AcquireLease, result: ns.OperationResult) -> None:
     """Grants a subtree lease, or none if the subtree is in use. It recalls no other lease.
 
-    Asking for a delegation upgrades the caller's lease, and replaces its granted inode numbers.
+    If the caller has a lease and asks for a delegation (the right to defer changes), that lease is
+    upgraded. It gets a new range of inode numbers for the files that the caller creates.
     """
     target, name = operation.target, _name_of(operation)
     kind = DELEGATION if operation.is_delegation else READ_LEASE
@@ -96,7 +97,7 @@ def extend(batch: Batch, operation: ops.ExtendLease, _: ns.OperationResult) -> N
     level=levels.RECOVERY,
 )
 def resume(batch: Batch, operation: ops.ResumeLease, _: ns.OperationResult) -> None:
-    """Resumes a lapsed delegation, so that its holder can send the changes that still apply."""
+    """Reinstates a delegation that timed out, so that its holder can send its deferred changes."""
     volume = batch.editor(operation.target.volume).volume
     leases, name = batch.leases(volume.id), _name_of(operation)
     found = leases.find(name, [DELEGATION, LAPSED_DELEGATION])

@@ -124,7 +124,8 @@ def compact(batch: Batch, operation: ops.Compact, result: ns.OperationResult) ->
     extents.splice(start, end, new)
     set_extents(editor, inode, extents)
     editor.update(node.number, inode)
-    editor.add_path("write", node)  # The server has not verified the copy, so diffs must list it.
+    # The server cannot verify that the copy has the same content, so diffs must list the file.
+    editor.add_path("write", node)
 
 
 def _describe(

@@ -32,9 +32,10 @@ from holdfast_proto import namespace_pb2 as ns
 
 @declare("merge_volume", level=levels.MERGES)
 def merge_volume(change: Change, command: records.MergeCommand) -> records.Result:
-    """Applies what has changed between a clone's base and the clone, and advances the base.
+    """Applies a clone's changes to its origin. The changes are the differences between the clone
+    and its base: its state when it was made or last merged. The base then advances.
 
-    A key with prefixes merges the paths that it may list in the clone.
+    An access key that is limited to prefixes merges only the paths that it may list in the clone.
     """
     request, writer = command.request, change.writer
     source, origin, selection = _authorized(change, command)

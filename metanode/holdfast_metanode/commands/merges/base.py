@@ -15,7 +15,8 @@ from holdfast_proto import namespace_pb2 as ns
 class NextBase(Editor):
     """A layer on top of the clone's base. It has no usage, versions or change log.
 
-    It takes its inode numbers from the clone, so that no number means two inodes.
+    It allocates inode numbers from the clone's counter, so that the two never use the same number
+    for different files.
     """
 
     def __init__(self, batch: Batch, layer: int, clone: ns.VolumeRecord) -> None:

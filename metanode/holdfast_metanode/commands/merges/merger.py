@@ -1,8 +1,8 @@
 """Decides, path by path, what a merge does to the origin.
 
-It first repeats the clone's renames in both the origin and the base, so that the origin's own
-changes move along. It then compares the base with the clone by path. A rename that could not be
-repeated is part of that comparison, as deletions and additions.
+It first repeats the clone's renames in both the origin and the base. A file that the origin has
+changed thus keeps that change under its new name. It then compares the base with the clone by path.
+A rename that could not be repeated shows up there as deletions and additions.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Merger:
         self._conflict = step.conflict
 
     def run(self) -> None:
-        """Runs the phases until the step has done enough work, or only the switch is left."""
+        """Runs the phases until the step reaches its work limit, or only `SWITCH` is left."""
         progress = self._progress
         phases: dict[int, Callable[[], Iterator[None]]] = {
             _Phase.FIND_RENAMES: self._find_changes,
@@ -110,7 +110,8 @@ class Merger:
             yield
 
     def _check_left_behind(self, old: bytes, new: bytes) -> None:
-        """Raises if a merge selects only the old path of a rename, and so would delete the file."""
+        """Raises if the clone renamed `old` to `new`, and the merge selects only `old`. Such a
+        merge would delete the file from the origin."""
         if self._origin.may_list_in_clone(new):
             raise FailedPrecondition(
                 f"{shortened(old.decode())} was renamed to {shortened(new.decode())} in the clone: "
@@ -118,7 +119,7 @@ class Merger:
             )
 
     def _plan(self, change: Difference) -> None:
-        """Queues a change. A directory's entries are deleted before it, and put after it."""
+        """Queues a change, so that children are deleted before their directory and put after it."""
         self._progress.differences += 1
         number = self._progress.differences
         if change.is_renamed:
@@ -173,7 +174,8 @@ class Merger:
         origin = self._origin.tree
         if (found := origin.exact(node.path)) is None:
             return False
-        if node.number > self._clone.volume.origin_inode_last:  # An earlier merge added the node.
+        # Such a node came from the clone in an earlier merge, so its number differs in the origin.
+        if node.number > self._clone.volume.origin_inode_last:
             return node.path.endswith(b"/") or is_equivalent(found, node)
         return found.number == node.number or origin.rows.get(inode_key(node.number)) is None
 
@@ -195,7 +197,7 @@ class Merger:
             yield
 
     def _applies(self, change: Difference, found: Node | None) -> bool:
-        """Returns whether the clone's change applies to the origin, which has `found` there."""
+        """Returns whether to apply the clone's change. `found` is the origin's node at its path."""
         path, before, after, _ = change
         if is_equivalent(found, before):
             return True
@@ -257,7 +259,8 @@ class Merger:
 
 
 def _keeps_inode(before: Node, after: Node, found: Node) -> bool:
-    """Returns whether only the attributes of a file with a single name are to be changed."""
+    """Returns whether the origin's inode can be updated in place: only attributes have changed, and
+    the file has no other hard link."""
     is_single = found.inode.kind == FILE and found.inode.links == after.inode.links == 1
     fields = changed_fields(before.inode, after.inode)
     return is_single and not {"kind", "content"} & {*fields} and is_equivalent(found, before)

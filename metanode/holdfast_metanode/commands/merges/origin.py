@@ -19,11 +19,12 @@ from holdfast_proto import namespace_pb2 as ns
 
 _Kind = ns.WriteOperation
 _LINKED_MAX = 1000
-"""The most hard-linked files with unknown names that a merge tracks. Further ones are copied."""
+"""A merge tracks at most this many hard-linked files whose other names it does not know yet. The
+links of further files become separate copies."""
 
 
 class Origin:
-    """Edits the staged state. A change raises PermissionDenied if the key could not make it."""
+    """Edits the origin's staged copy. Raises PermissionDenied for changes that the key forbids."""
 
     def __init__(self, batch: Batch, progress: ns.MergeProgress, clone: Tree) -> None:
         self.batch = batch
@@ -41,7 +42,7 @@ class Origin:
             self._rights.require(path.decode(), action, exact=True)
 
     def may_create(self, path: bytes) -> bool:
-        """Returns whether the key may bring a new path over from the clone."""
+        """Returns whether the key may create `path` in the origin, and see it in the clone."""
         text = path.decode()
         return self._rights.allows(Action.CREATE, text) and self._clone_rights.may_stat(text)
 
@@ -122,8 +123,8 @@ class Origin:
         return operation
 
     def _limit(self, source: Node) -> links.Limit:
-        """Returns the paths that a merged symbolic link may lead to: those allowed in the clone,
-        narrowed to the paths of the merging key."""
+        """Returns the paths that a merged symbolic link may point to. A path must be allowed both
+        by the link's limit in the clone and by the merging key."""
         if source.inode.kind == FILE:
             return None
         return links.narrowed(links.limit_of(self._clone, source), self._rights.reach())

@@ -24,7 +24,8 @@ def copy_attributes(source: ns.Inode, target: ns.Inode) -> None:
 
 
 def place(editor: Editor, source: Node) -> Node:
-    """Puts a copy of `source` at its path, ignoring quotas. A directory keeps its entries."""
+    """Copies `source` to the same path in the editor's tree, without checking quotas. If a
+    directory already exists there, its children are kept."""
     path, _, inode = source
     is_directory = inode.kind == DIRECTORY
     copy = new_inode(FILE if is_directory else inode.kind, editor.now_ms)

@@ -14,7 +14,8 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 
 _WRITERS_TURN_MS = 500
-"""The pause between a long merge and the next. It exceeds a blocked writer's retry delay."""
+"""The minimum pause after a merge of several steps, before the next merge. It is longer than a
+blocked writer's retry delay, so that the writer gets a turn."""
 _STAGED_FIELDS = (
     *("id", "tenant_number", "name", "redundancy", "versioning", "audit"),
     *("inode_last", "used_bytes", "files", "position"),
@@ -45,7 +46,9 @@ def begin(change: Change, origin: ns.VolumeRecord, source: ns.VolumeRecord, dige
     progress.origin_layer, progress.origin_position = origin.layer, origin.position
     catalog.put_volume(writer, origin)
     assert isinstance(writer, Ledger), "commands write through the ledger"
-    writer.settle()  # Assigns the new layers to the tenant while the record still names them.
+    # Charge the new layers to the tenant now. Their owner is found through the volume's record,
+    # which no longer names them once the merge ends.
+    writer.settle()
 
 
 def is_valid(reader: Reader, origin: ns.VolumeRecord) -> bool:
@@ -63,8 +66,9 @@ def is_valid(reader: Reader, origin: ns.VolumeRecord) -> bool:
 def hold(change: Change, origin: ns.VolumeRecord, seed: bytes) -> None:
     """Stores the merge's progress, and blocks the origin's writers until the next step is due.
 
-    The merge blocks them with a subtree lease, which it recalls at once. While the recall is
-    pending, no mount gets a lease, and the recall times out if the merge's client stops.
+    To block them, the merge takes a subtree lease on the whole volume and recalls it at once. While
+    the recall is pending, no mount gets a lease. If the merge's client stops, the recall times out
+    and the writers continue.
     """
     leases = WritableSubtreeLeases(change.writer, origin, change.appended_to)
     if not origin.merge.lease:
@@ -83,7 +87,7 @@ def check_quotas(reader: Reader, origin: ns.VolumeRecord) -> None:
 def switch(
     change: Change, origin: ns.VolumeRecord, clone: ns.VolumeRecord, *, is_whole: bool
 ) -> None:
-    """Makes the staged state that of the origin, and advances the clone's base."""
+    """Replaces the origin's state by the staged one, and advances the clone's base."""
     writer, progress, staged = change.writer, origin.merge, origin.merge.staged
     usage = catalog.usage_of(writer, origin.tenant_number)
     catalog.count_usage(origin, usage, *_growth(origin))

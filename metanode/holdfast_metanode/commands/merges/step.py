@@ -43,7 +43,7 @@ class Step:
         self.outcome = ns.MergeOutcome()
         volumes = OpenVolumes(writer)
         self.batch = Batch(change, command.batch, volumes)
-        # Usage and quotas are applied only when the whole result is known, so count separately.
+        # Count in a separate record. The tenant's usage and quotas apply only to the final result.
         staged, level = progress.staged, change.hot.level
         usage = meta.VolumeUsage(used_bytes=staged.used_bytes, files=staged.files)
         self._editor = VolumeEditor(writer, staged, usage, volumes.slices, change.now_ms, level)

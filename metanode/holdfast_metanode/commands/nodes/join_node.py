@@ -24,9 +24,9 @@ def _level(operation: records.JoinNode) -> int:
 def apply(change: Change, operation: records.JoinNode) -> records.Result:
     """Adds a data node, or readmits a known one with its id, groups and weight.
 
-    A new incarnation has lost all but its durable blocks. A node is down until a heartbeat says
-    that it serves, and a draining node keeps draining. From level `HOLDERS` on, every join raises
-    the epoch to fence durable writes: a restarted node never serves under an epoch that its
+    A node with a new incarnation has only its durable blocks left. A node is down until a heartbeat
+    says that it serves, and a draining node keeps draining. From level `HOLDERS` on, every join
+    raises the epoch to fence durable writes: a restarted node never serves under an epoch that its
     previous process saw.
 
     Raises InvalidArgument, NotFound (a removed or unknown id) or QuotaExceeded.

@@ -47,8 +47,8 @@ def set_placement(change: Change, operation: records.SetPlacement) -> records.Re
 def moves_done(change: Change, operation: records.MovesDone) -> records.Result:
     """Records that a data node has finished copying groups from their previous owners.
 
-    Groups that moved again since, or that do not wait for this node, are left out. Raises NotFound;
-    StaleEpoch when the node was restarted empty since.
+    It ignores groups that have been reassigned since the report, or that do not wait for this node.
+    Raises NotFound, or StaleEpoch if the node's incarnation has changed.
     """
     before = change.map()
     node = before.node(operation.node)

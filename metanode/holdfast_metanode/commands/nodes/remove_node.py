@@ -79,8 +79,8 @@ def _close_gaps(
     """Returns the map `without`, with each group's remaining owners shifted into the gap that the
     removed node left. The shifts become pending moves.
 
-    A moving group that lost its only owner goes back to one of its holders. Its move would
-    otherwise end with nobody pending, and the holders would be forgotten.
+    If a moving group has lost its only owner, one of its holders becomes the owner. Otherwise the
+    move would wait for no node and would end, and the map would forget who has the blocks.
     """
     gapped = _renumbered(before.owners, before.slot_of(node_id))
     owners = without.owners.copy()

@@ -97,7 +97,7 @@ def _begin_recovery(change: Change, rollback: Rollback) -> None:
 
 def _approve_orphans(change: Change) -> None:
     """Approves deleting the orphan chunks that exist now. It raises the epoch, so that chunks
-    written later can be told apart and are not covered."""
+    written later have a higher epoch and fall outside the approval."""
     record = recovery.recovery_of(change.reader)
     if record.is_recovering:
         raise FailedPrecondition(

@@ -1,7 +1,7 @@
 """Lets a restored state find the slices that were re-encoded after its backup.
 
-A slice has the same chunk keys in every pool. The state adopts the pools that the data nodes
-report, the scan looks there for lost slices, and `relocate` notes where it has found them.
+A slice has the same chunk keys in every pool. So the restored state adds the pools that the data
+nodes report, and the scan searches them for lost slices. `relocate` records where they were found.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from holdfast_proto.recovery_pb2 import PoolName, Relocations, ReportedPool
 
 def adopt_pools(change: Change, reported: Iterable[ReportedPool]) -> list[PoolName]:
     """Adds the reported pools that the restored state lacks, and returns the newly added ones. They
-    are pinned until `end_search` releases them."""
+    are kept, even while empty, until `end_search` runs."""
     adopted = []
     for each in reported:
         name = each.tenant_number, each.redundancy

@@ -21,10 +21,10 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.recovery_pb2 import NodeKnowledge
 from holdfast_proto.streams_pb2 import TopicRecord
 
-# After a restore, each counter skips its gap once for every restore since the backup was taken. A
-# second restore of the same backup thus reuses no id that was issued after the first.
+# A restore advances each counter by its gap, times the number of restores since the backup was
+# taken. So a second restore of the same backup reuses no id that was issued after the first.
 _NAMESPACE_IDS_GAP = 10**9
-"""The gap in volume and layer ids. It is small, as a site's tag starts at bit 40 of an id."""
+"""The gap in volume and layer ids. It is small, because the bits from 40 up identify the site."""
 _BACKUPS_GAP = 10**6
 _EPOCHS_GAP = 1 << 16
 """The epochs to skip, because clients may know maps that no data node has reported."""
@@ -62,7 +62,8 @@ def resume(change: Change, known: NodeKnowledge) -> None:
 
 
 def _mark_keys(change: Change) -> None:
-    """Flags all access keys as restored. Their timestamps cannot tell, as clocks can go back."""
+    """Flags all access keys as restored. Their creation times cannot show which keys came from the
+    backup, because clocks can go back."""
     for row, value in list(change.writer.scan(tables.ACCESS_KEYS)):
         key = records.AccessKeyRecord.FromString(value)
         key.is_restored = True
@@ -84,7 +85,9 @@ def _adopt(change: Change, reported: ClusterMap) -> ClusterMap:
         owners = [node.id for node in adopted.owners_of(group)]
         move = records.MoveRecord(since_epoch=adopted.epoch, pending=owners)
         for node in adopted.previous_of(group):
-            if node.id not in owners:  # The holder's rank is not known, and 0 is safe.
+            # The rank is the lowest index that the holder had among the owners during the move. It
+            # is unknown after a restore, and 0 is always safe.
+            if node.id not in owners:
                 move.holders.add(node=node.id, rank=0)
         change.put_move(group, move)
     return settle(change, adopted)
@@ -110,6 +113,7 @@ def _skip_identifiers(change: Change, restores: int, state_of_ms: int) -> None:
     skip_versions(writer, gap)
     table = backups.backup_table(writer)
     table.serial += restores * _BACKUPS_GAP
-    for backup in table.backups:  # The restored backup was copied before it was sealed.
+    # A backup is sealed only after its state is copied, so the restored one is still unsealed.
+    for backup in table.backups:
         backup.sealed = backup.sealed or table.serial
     backups.put_backup_table(writer, table)

@@ -56,7 +56,7 @@ def add_volume(change: Change, tenant_number: int, entry: pb.DirectoryEntry) -> 
 
 
 def free_id(reader: Reader, wire_id: int) -> int:
-    """Returns the local id for another site's volume or snapshot. Raises if it is taken."""
+    """Returns the local id for another site's volume or snapshot. Raises if that id is in use."""
     number = records.stored_id(records.local_site(reader), wire_id)
     last = int.from_bytes(reader.get(tables.NAMESPACE_ID_LAST) or b"", "big")
     if not wire_id >> records.TAG_SHIFT or last < number < 1 << records.TAG_SHIFT or not number:
@@ -83,7 +83,8 @@ def make_away(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) 
 
 
 def fit_cache(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) -> None:
-    """Creates a volume's cache spaces, or replaces them if the right to cache has changed."""
+    """Creates a volume's cache spaces. Replaces them if this site has gained or lost the permission
+    to cache the volume."""
     tenant = change.tenant_of_number(volume.tenant_number)
     is_uncached = records.local_site(change.reader).info.name in shared.sharing.uncached
     ttl_s = _TRANSIT_S if is_uncached else 0

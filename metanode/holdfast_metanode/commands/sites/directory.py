@@ -1,4 +1,4 @@
-"""Merges a peer's directory: the volumes that it has in common with this site."""
+"""Merges a peer's directory, which lists the volumes that the peer shares with this site."""
 
 from __future__ import annotations
 
@@ -88,10 +88,11 @@ def merge_directory(change: Change, command: pb.SiteCommand) -> None:
 def _entries_of(
     change: Change, peer: pb.PeerRecord, directory: pb.Directory
 ) -> list[pb.DirectoryEntry]:
-    """Returns the entries to merge, with withdrawals first because they free names.
+    """Returns the entries to merge. Those that unshare a volume from this site come first, because
+    they free its name for other entries.
 
-    If the peer is a new site that reuses the name of a removed one, its entry for a volume is
-    ignored until the volume's home has shared the volume with it.
+    The peer may be a new site with the name of a removed one. Its entry for a volume is then
+    ignored until the volume's home has shared the volume with the new site.
     """
     if not purges.has_identities(change):
         return directory.entries[:SHARED_MAX]
@@ -120,7 +121,8 @@ def _note_home(change: Change, shared: pb.SharedVolume, entry: pb.DirectoryEntry
     if not entry.HasField("snapshots"):
         shared.ClearField("snapshots")
     elif not (entry.gaps and _is_replica_newer(change, shared.id, entry)):
-        # Skipped if the home has lost snapshots in a restore, so that the replica keeps them.
+        # Not reached if a restore has left the home behind the replica. The replica then keeps its
+        # old list, and with it the snapshots that the home has lost.
         shared.snapshots.CopyFrom(entry.snapshots)
     if shared.SerializeToString(deterministic=True) != before:
         records.put_shared(change.writer, shared)
@@ -147,16 +149,17 @@ def _note_unlisted(
     elif not shared.is_orphan:
         shared.is_orphan, shared.is_suspended = True, False
         records.put_shared(change.writer, shared)
-        records.announce(change.writer)  # Another peer's directory may name a later home.
+        # Exchange directories again: another peer may know that the volume has a new home.
+        records.announce(change.writer)
 
 
 def _generation(change: Change, home: pb.Directory) -> int:
-    """Returns the home's generation. From level 10 on, this is the number of its restores."""
+    """Returns the home's generation, which from level 10 on counts how often it was restored."""
     return home.generation - home.first_generation * purges.has_identities(change)
 
 
 def _was_restored(change: Change, shared: pb.SharedVolume, home: pb.Directory) -> bool:
-    """Returns whether the home may have been restored since this site last adopted its sharing."""
+    """Returns whether the home may have been restored since this site copied its `Sharing`."""
     is_same = shared.home_generation in (home.generation, _generation(change, home))
     return change.cluster().level >= levels.RECOVERY and not is_same
 
@@ -194,7 +197,7 @@ def _keep_replica(change: Change, shared: pb.SharedVolume) -> None:
 def _merge(
     change: Change, peer: pb.PeerRecord, entry: pb.DirectoryEntry, asked: pb.PeerDirectory
 ) -> str:
-    """Merges one entry. Returns why its sharing is refused, or "". Raises if it is invalid."""
+    """Merges one entry. Returns why this site refuses it, or "". Raises if it is invalid."""
     reader, site, new = change.reader, peer.info.name, entry.sharing
     local = records.local_site(reader)
     tenant_number = change.tenant_number(entry.tenant)
@@ -226,7 +229,7 @@ def _merge(
     ):
         shared.problems[local.info.name] = _HOMELESS
     is_independent = _is_independent(change, peer, entry, volume, shared)
-    # A promoted replica may since have moved the home to a third site, and then names that site.
+    # A promoted peer may have moved the home again, so its entry may name a third site.
     has_moved_on = new.epoch > old.epoch and new.home != local.info.name
     may_claim = site in (*old.replicas, shared.guard, *shared.unconfirmed)
     may_claim |= shared.is_orphan and new.home == site and has_moved_on
@@ -265,7 +268,8 @@ def _is_independent(
 ) -> bool:
     """Returns whether an entry shows a promotion that must not replace the local volume.
 
-    A promotion replaces it only if the promoted site already had a replica at that time.
+    A promotion counts only if this site knew the promoted site as a replica. Otherwise the two
+    sites keep independent volumes.
     """
     site, old = peer.info.name, shared.sharing
     if not purges.has_identities(change) or site == old.home:
@@ -280,7 +284,8 @@ def _is_independent(
 
 
 def _rival_refusal(change: Change, site: str, theirs: pb.Sharing, ours: pb.Sharing) -> str:
-    """Returns the refusal for a former home that still offers the volume, or else ""."""
+    """Returns why this site refuses the entry of a former home, or "". It refuses if that site
+    ignores a promotion, and still shares the volume as its home."""
     is_offer = theirs.home == site and ours.home in theirs.sites
     is_rival = is_offer and homes.is_promoted_since(theirs, ours)
     return _INDEPENDENT if is_rival and purges.has_identities(change) else ""
@@ -305,7 +310,7 @@ def _merge_unknown(
             return TWO_HOMES
     if new.home == site and local.info.name in new.sites:
         _, added = records.get_shared(reader, copies.add_volume(change, tenant_number, entry))
-        # The volume has a newer home.
+        # The volume's home is now the peer, so drop the purges from when the home was here.
         purges.remove_purges(change, records.purges(reader, added.id))
         if _was_restored(change, added, directory):
             added.home_generation = _generation(change, directory)
@@ -329,7 +334,8 @@ def _follow(
         return
     if purges.has_identities(change):
         shared.problems.clear()
-        shared.is_orphan = new.home in shared.removed  # The home's next directory may clear this.
+        # An orphan is a copy whose home is gone. The home's next directory may clear the flag.
+        shared.is_orphan = new.home in shared.removed
     shared.sharing.CopyFrom(new)
     if new.home == name:
         homes.take_over(change, volume, shared)
@@ -360,7 +366,7 @@ def _confirm(
 
 
 def _follow_rules(change: Change, peer: pb.PeerRecord, directory: pb.Directory) -> None:
-    """Updates the rules of this site's diverged copies of volumes whose home is the peer."""
+    """Updates the residency rules of this site's diverged copies of the peer's volumes."""
     newest = {e.id: e.sharing for e in directory.entries if e.sharing.home == peer.info.name}
     for tenant_number in peer.tenants:
         for record in diverged.of_tenant(change.reader, tenant_number):

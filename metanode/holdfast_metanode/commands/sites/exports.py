@@ -1,4 +1,5 @@
-"""The home's side of replication: each round freezes a state for one replica to copy."""
+"""The home's side of replication. In each round, the home freezes one state of a volume or
+snapshot, and one replica copies it."""
 
 from __future__ import annotations
 
@@ -72,7 +73,8 @@ def begin_export(change: Change, command: pb.SiteCommand) -> pb.SiteReply:
 def _may_resume(
     change: Change, volume: ns.VolumeRecord, export: pb.Export, has: pb.BeginExport
 ) -> bool:
-    """Returns whether the round can continue. A stuck one restarts if its source has changed."""
+    """Returns whether the replica's unfinished round can continue. A round that the replica reports
+    as stuck continues only if its volume or snapshot is unchanged."""
     running = export.round
     if not running.is_resumable or running.point != has.unfinished or running.is_final:
         return False
@@ -93,7 +95,7 @@ def _next_round(
     *,
     is_final: bool,
 ) -> None:
-    """Starts a round for a missing snapshot, or else for the volume if that has changed."""
+    """Starts a round for a snapshot that the replica lacks, or else for the changed volume."""
     reader, local, has = change.reader, records.local_site(change.reader), command.begin_export
     snapshots = list(catalog.scan_volumes(reader, volume.tenant_number, volume.name))
     due = missing = [it for it in snapshots if records.wire_id(local, it.id) not in has.snapshots]

@@ -28,9 +28,11 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
 _PROMOTION_EPOCHS = 1 << 20
-"""A promotion adds this to the sharing's epoch, to exceed any epoch of the old home's moves."""
+"""A promotion advances the sharing's epoch to a multiple of this. A move adds only 1, so the result
+exceeds any epoch that the old home has reached unseen."""
 _SKIPPED_NUMBERS = 1 << 32
-"""A promotion skips this many numbers, so no lost change's ETag, version or inode is reused."""
+"""A promotion advances the volume's counters by this much. It thus reuses no ETag, version or inode
+number of a change that never reached the replica."""
 _CLOCK_SKEW_MS = 2_000
 
 
@@ -76,7 +78,8 @@ def take_over(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) 
     layers.add_reference(change.writer, export.base_layer, 1)
     records.put_export(change.writer, volume.id, sharing.previous_home, export)
     shared.guard, shared.guard_ms, shared.confirmed_at_ms = sharing.standby, sharing.fence_ms, 0
-    shared.removed.clear()  # The old home has compared the identities of the sites.
+    # The old home has already checked for new sites that reuse the names of removed ones.
+    shared.removed.clear()
     _activate(change, volume, shared, replica)
 
 
@@ -146,7 +149,7 @@ def give_way(
 
 
 def _with_home(old: pb.Sharing, home: str, epoch: int) -> pb.Sharing:
-    """Returns the sharing of a new epoch. Fields that are not about homes stay as they are."""
+    """Returns a copy of `old` with a new home and epoch, and no standby or pending move."""
     new = pb.Sharing()
     new.CopyFrom(old)
     for field in ("standby", "fence_ms", "moving_to", "previous_home", "final_point"):
@@ -154,13 +157,15 @@ def _with_home(old: pb.Sharing, home: str, epoch: int) -> pb.Sharing:
     new.home, new.epoch, new.version = home, epoch, old.version + 1
     new.sites[:] = [site for site in (*old.sites, old.home) if site != home]
     new.replicas[:] = [site for site in old.replicas if site != home]
-    del new.diverged[:]  # The home's own copies are reported like clones.
+    # Drop the new home's diverged copies from the list. It reports them like its clones.
+    del new.diverged[:]
     new.diverged.extend(copy for copy in old.diverged if copy.site != home)
     return new
 
 
 def _remove_snapshots(writer: Writer, volume: ns.VolumeRecord) -> list[ns.VolumeRecord]:
-    """Removes and returns a volume's snapshots. Their layers stay, and calls are redirected."""
+    """Removes and returns a volume's snapshots, but keeps their layers. Later calls on these
+    snapshots are redirected to the volume's new home."""
     snapshots = list(catalog.scan_volumes(writer, volume.tenant_number, volume.name))
     for snapshot in snapshots:
         catalog.remove_volume(writer, snapshot)

@@ -73,7 +73,7 @@ def add_peer(change: Change, command: pb.SiteCommand) -> None:
 
 
 def check_new_peer(reader: Reader, info: pb.SiteInfo) -> bool:
-    """Returns whether a site is paired already. Raises if it cannot be."""
+    """Returns whether a site is already paired with this one. Raises if pairing is impossible."""
     local, peers = records.local_site(reader), [peer.info for peer in records.peers(reader)]
     if info.certificate == local.info.certificate:
         raise InvalidArgument("the token is this site's own: use it at the other site")
@@ -125,7 +125,7 @@ def remove_site(change: Change, command: pb.SiteCommand) -> None:
 
 
 def forget_site(change: Change, command: pb.SiteCommand) -> None:
-    """Drops the purges that wait for a removed site: the operator says its copies are gone."""
+    """Stops waiting for a removed site to delete its copies, on the operator's request."""
     name = command.forget_site.name
     if not (lost := purges.lost_purges(change.reader, name)):
         raise NotFound(

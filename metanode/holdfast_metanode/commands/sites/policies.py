@@ -38,7 +38,8 @@ def set_policy(change: Change, command: pb.SiteCommand) -> None:
     if request.volume:
         volume = catalog.get_volume(change.reader, tenant.number, request.volume)
         if (record := diverged.find(change.reader, volume)) is not None:
-            del record.sharing.residency[:]  # This frees the files if the home is gone.
+            # Drop the former home's rules, which nobody else can lift if that site is gone.
+            del record.sharing.residency[:]
             diverged.put(change.writer, tenant.number, record)
         _carry(change, volume, rules)
         enforce(change, volume)
@@ -104,7 +105,7 @@ def _restrict(
         may_read = residency.allows(rules, info, Use.READ)
         may_store = residency.allows(rules, info, Use.STORE)
         if not may_read or (site in sharing.replicas and not may_store):
-            # The site may have data although no directory of it has listed the volume yet.
+            # The site may have data even if its directory has never listed the volume.
             shared.seen.setdefault(site, 0)
             withdraw(change, shared, site, keep_cache=may_read)
     published = pb.Sharing()

@@ -18,7 +18,8 @@ from holdfast_metanode.state.sites.revisions import note_change, visible_part
 from holdfast_proto import namespace_pb2 as ns
 
 _EXEMPT = (
-    "write_files",  # `SharingGate` blocks single operations, so that the others proceed.
+    # `SharingGate` checks each operation, so that one does not block its whole batch.
+    "write_files",
     "recovery",  # A restored cluster must resume before it can hear from any site.
 )
 

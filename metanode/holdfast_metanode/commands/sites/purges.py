@@ -1,7 +1,8 @@
-"""Tracks the copies that were withdrawn from other sites, until each site confirms the deletion.
+"""Tracks purges: copies of a volume that another site must delete, until it confirms that.
 
-While the home waits for a site, the volume's `SharedVolume` names that site. After a forced
-unshare, a move or the deletion of the volume, a `Purge` record names it, and blocks nothing.
+Normally the volume's `SharedVolume` names the site, and the home waits for it. After a forced
+unshare, a move or the deletion of the volume, a `Purge` record names the site instead. Such a
+record blocks nothing.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ def has_identities(change: Change) -> bool:
 def add_purge(
     change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume, purge: pb.Purge
 ) -> None:
-    """Stores a purge. The sharing in the stored record omits the site that must delete its copy."""
+    """Stores a purge, with a directory entry that makes its site delete the volume."""
     purge.tenant_number = volume.tenant_number
     purge.entry.CopyFrom(entry_of(change, volume, shared, purge.site))
     for names in (purge.entry.sharing.sites, purge.entry.sharing.replicas):
@@ -36,7 +37,7 @@ def add_purge(
 
 
 def remove_purges(change: Change, purges: list[pb.Purge]) -> None:
-    """Deletes these purge records."""
+    """Deletes the records of `purges`, and announces that to the other sites."""
     for purge in purges:
         change.writer.delete(records.purge_key(purge))
     if purges:
@@ -44,7 +45,7 @@ def remove_purges(change: Change, purges: list[pb.Purge]) -> None:
 
 
 def withdraw_purges(change: Change, volume: ns.VolumeRecord, peer: pb.PeerRecord) -> None:
-    """Ends the purge at a peer that has accepted the volume again."""
+    """Cancels the volume's purges at a peer with which it is shared again."""
     purges = records.purges(change.reader, volume.id)
     remove_purges(change, [purge for purge in purges if records.is_for(purge, peer)])
 
@@ -66,8 +67,8 @@ def lost_purges(reader: Reader, site: str, volume_id: int = 0) -> list[pb.Purge]
 def is_purged(directory: pb.Directory, wire_id: int, version: int) -> bool:
     """Returns whether a site has dropped a volume that its directory does not list.
 
-    A site below level 10 sends no confirmations. It lists every copy that it has, unless the tenant
-    is not linked there, in which case it reports a problem with the volume.
+    A site below level 10 does not confirm purges. It lists every copy that it has, except those of
+    a tenant that is not linked there. For such a copy, it reports a problem instead.
     """
     if directory.confirms_purges:
         return directory.purged.get(wire_id, 0) >= version

@@ -11,7 +11,8 @@ from holdfast_proto import sites_pb2 as pb
 
 
 def note_heartbeat(change: Change) -> None:
-    """Notes the time, and detects a return from downtime. It runs before each site command."""
+    """Records the time before each site command. After a long gap, it makes each volume whose home
+    is here wait until its replicas confirm that they were not promoted."""
     writer = change.writer
     if is_returning(writer, change.now_ms) and (local := records.find_local_site(writer)):
         records.put_local_site(writer, local)

@@ -46,7 +46,8 @@ def share(change: Change, command: pb.SiteCommand) -> None:
         return
     if request.replica and site not in sharing.replicas:
         sharing.replicas.append(site)
-        if change.cluster().level >= levels.RECOVERY:  # Clear a refusal to drop the replica.
+        # The site may have refused to drop its replica. That problem ends, as the replica stays.
+        if change.cluster().level >= levels.RECOVERY:
             shared.problems.pop(site, None)
     if request.HasField("fence_ms"):
         _set_fence(change, shared, request, request.fence_ms)
@@ -72,14 +73,15 @@ def unshare(change: Change, command: pb.SiteCommand) -> None:
     if request.force and peer is None and request.site in records.keepers(shared.sharing):
         purges.remove_purges(change, purges.lost_purges(reader, request.site, shared.id))
     if request.force and (peer is None or command.tenant_number not in peer.tenants):
-        set_diverged(shared.sharing, request.site, [])  # The site cannot report their deletion.
+        # An unlinked site can never report that it has deleted its diverged copies.
+        set_diverged(shared.sharing, request.site, [])
     _note_discarded(change, shared, request.site)
     withdraw(change, shared, request.site, keep_cache=False, force=request.force)
 
 
 def _note_discarded(change: Change, shared: pb.SharedVolume, site: str) -> None:
-    """Records that a user has withdrawn the replica at `site`. A replica that is newer than its
-    restored home is dropped only on such an explicit request."""
+    """Records that a user has withdrawn the replica at `site`. After a restore of the home, the
+    replica may have newer data, so the site drops it only on such an explicit request."""
     is_restored = purges.has_identities(change) and _volume(change, shared).gaps
     if is_restored and site in shared.sharing.replicas:
         shared.discarded.append(site)
@@ -95,11 +97,12 @@ def set_diverged(sharing: pb.Sharing, site: str, numbers: list[int]) -> None:
 def withdraw(
     change: Change, shared: pb.SharedVolume, site: str, *, keep_cache: bool, force: bool = False
 ) -> None:
-    """Withdraws a site's replica, or the whole volume. The site purges it when it learns this.
+    """Withdraws a site's replica, and also its cache unless `keep_cache` is set. The site deletes
+    its copy when it learns of this.
 
-    Until then, the home still needs confirmation from that site to serve, if the site is the
-    standby or the home has restarted. `force` ends this: it asserts that the site is never
-    promoted.
+    Until then, the site could still be promoted. So the home serves only with that site's
+    confirmation, if the site is the standby or the home has restarted. With `force`, the caller
+    promises that the site will never be promoted, and the home stops waiting for it.
     """
     sharing = shared.sharing
     has_copy = purges.has_identities(change) and may_have(change, shared, site)
@@ -129,7 +132,8 @@ def withdraw(
 
 
 def withdraw_from_removed(change: Change, shared: pb.SharedVolume, site: str) -> None:
-    """Takes a removed site out of the sharing of a volume whose home is here, leaving a purge."""
+    """Stops sharing a volume with a site that was removed. This site must be the home. A purge
+    record notes that the removed site may still have a copy."""
     peer = records.find_peer(change.reader, site)
     is_back = peer is not None and not records.is_namesake(shared, peer)
     if not is_back and site in records.known_sites(shared):
@@ -153,7 +157,7 @@ def end_for_deletion(change: Change, volume: ns.VolumeRecord) -> None:
         raise FailedPrecondition(
             f"volume {volume.name!r} is shared with site {sites[0]!r}: unshare it first"
         )
-    # Refuse while other sites keep copies, since no policy could report them after the deletion.
+    # Refuse while other sites keep copies. After the deletion, no policy report could list them.
     why = residency.why_not_movable(shared)
     for copy in sharing.diverged:
         why = diverged.advice(volume.name, copy)
@@ -167,7 +171,8 @@ def end_for_deletion(change: Change, volume: ns.VolumeRecord) -> None:
 
 
 def move_home(change: Change, command: pb.SiteCommand) -> None:
-    """Starts a move, which the new home's gateway carries out. Naming the home cancels it."""
+    """Starts moving the home to another site, whose gateway does the work. A request that names the
+    current home cancels the move."""
     request = command.move_home
     shared = open_shared(change, command.tenant_number, request.name)
     sharing = shared.sharing
@@ -251,7 +256,7 @@ def _set_fence(
     sharing.standby, sharing.fence_ms = site, fence_ms
     if shared.guard:
         shared.guard_ms = min(shared.guard_ms, fence_ms)
-    else:  # The site becomes the standby only now, so the fence time counts from now.
+    else:  # The site is a new standby: the home can serve for `fence_ms` without contact.
         shared.guard, shared.guard_ms, shared.confirmed_at_ms = site, fence_ms, change.now_ms
 
 

@@ -1,8 +1,8 @@
-"""The hidden spaces of the fitted size classes. From feature level 9 on, pools and the caches of
-sites have these in addition to the standard classes.
+"""Adds hidden spaces for the fitted size classes, whose shards fill whole flash pages. From feature
+level 9 on, pools and the caches of sites have these as well as the standard classes.
 
-Records of volumes and topics list only the standard classes, because clients of 0.2.0 take the last
-space of that list for the one with the largest chunks.
+Records of volumes and topics list only the standard classes, because clients of 0.2.0 assume that
+the last listed space has the largest chunks.
 """
 
 from __future__ import annotations

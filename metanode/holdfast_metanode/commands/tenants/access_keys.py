@@ -34,7 +34,7 @@ def add_key(change: Change, key: records.AccessKeyRecord) -> records.Result:
         _count_derived(change, parent)
     if role := access.stored_access_key(writer, key.info.role.id):
         _count_issued(change, role)
-    # Ids are random, so those that follow the new id are a random sample.
+    # Check the keys after the new id for expiry. Ids are random, so this is a random sample.
     ids = access.access_key_ids(writer, tenant.number, after=key.info.id)
     for key_id in list(islice(ids, _SEARCHED_FOR_EXPIRY)):
         other = access.stored_access_key(writer, key_id)
@@ -74,8 +74,7 @@ def _count_issued(change: Change, role: records.AccessKeyRecord) -> None:
 
 
 def _count(change: Change, source: records.AccessKeyRecord, period_ms: int, limit: int) -> bool:
-    """Counts a new key against its parent key or role. Returns False if the period's limit is
-    hit."""
+    """Counts a new key against its parent or role. Returns False if that exceeds `limit`."""
     period = change.now_ms // period_ms
     count = source.derived_keys if source.derived_period == period else 0
     if count >= limit:
@@ -90,7 +89,7 @@ def revoke_access_key(change: Change, operation: records.RevokeAccessKeyCommand)
     """Revokes an access key. Raises NotFound."""
     tenant = change.tenant_of_number(operation.tenant_number)
     key = access.stored_access_key(change.reader, operation.id)
-    # A key from a role can be revoked even while it is invalid, since it could still be renewed.
+    # A role's key can be revoked even while it is invalid, because a renewal could revive it.
     if key is not None and not key.info.subject:
         key = access.find_access_key(change.reader, operation.id)
     if key is None or key.tenant_number != tenant.number or key.HasField("trust"):
@@ -106,7 +105,7 @@ def revoke_access_key(change: Change, operation: records.RevokeAccessKeyCommand)
 
 
 def retire(change: Change, tenant: records.TenantRecord, key_id: str, *, is_revoked: bool) -> None:
-    """Removes a revoked or expired key, and leaves a tombstone. The caller stores `tenant`."""
+    """Removes a revoked or expired key, and notes why it is gone. The caller stores `tenant`."""
     access.delete_access_key(change.writer, tenant.number, key_id)
     tenant.access_keys -= 1
     if change.cluster().level >= levels.RECOVERY:

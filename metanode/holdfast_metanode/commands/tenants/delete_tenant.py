@@ -49,7 +49,8 @@ def apply(change: Change, operation: records.DeleteTenant) -> records.Result:
                 tenant=tenant.name,
             )
     if tenant.state == accounts_pb2.TENANT_STATE_DELETING:
-        _check_backups(change, tenant)  # A repeated command says what the deletion waits for.
+        # If a backup blocks the deletion, a repeated command reports that to the operator.
+        _check_backups(change, tenant)
     with change.savepoint():
         tenant.state = accounts_pb2.TENANT_STATE_DELETING
         change.put_tenant(tenant)

@@ -1,7 +1,7 @@
 """The operations on a tenant's roles, and on the keys that they issue.
 
-A role is stored as an access key that has a `trust` and no secret. So it is accounted, restored
-and deleted with its tenant as keys are, and it can own triggers.
+A role is stored as an access key that has a `trust` and no secret. Like any key, it counts toward
+its tenant's usage, is restored and deleted with the tenant, and can own triggers.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def assume_role(change: Change, key: records.AccessKeyRecord) -> records.Result:
     change.audit_note = f"id={key.info.id}"
     if stored.info.role == key.info.role and stored.info.expires_at_ms > change.now_ms:
         stored.info.expires_at_ms = max(stored.info.expires_at_ms, key.info.expires_at_ms)
-        # A different salt means that a concurrent call created the key, so keep that secret.
+        # If the salts differ, a concurrent call created the key. Its secret must stay valid.
         if stored.secret.salt == key.secret.salt:
             stored.secret.CopyFrom(key.secret)  # The cluster secret may have been rotated.
         key, change.is_audited = stored, False

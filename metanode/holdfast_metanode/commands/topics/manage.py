@@ -195,10 +195,11 @@ def _apply_settings(topic: pb.TopicRecord, request: pb.TopicRequest) -> None:
 
 @declare("merge_segments", level=levels.VOLUMES)
 def merge_segments(change: Change, command: pb.MergeSegments) -> records.Result:
-    """Leases slices to the leader's merger, and replaces runs of segments by what it has written.
+    """Leases new slices to the leader's segment merger, and replaces runs of topic segments by the
+    slices that the merger has written.
 
-    Everything is checked again, so a stale command does no harm. The result lists the slices that
-    were leased: only those may be written.
+    Each step checks its preconditions again, so a stale command does no harm. The result lists the
+    leased slices. The merger must write only those.
     """
     writer, outcome = change.writer, records.Result()
     slices = Slices(writer, change.now_ms, command.grace_ms)
@@ -230,7 +231,7 @@ def _replace(log: TopicLog, slices: Slices, partition: int, run: pb.MergeSegment
 def compact_segments(change: Change, command: pb.CompactSegments) -> records.Result:
     """Replaces runs of topic segments by their compacted form, in order.
 
-    Raises Expired if the settings, a run or a slice lease have changed since the compactor read.
+    Raises Expired if the settings, a run or a slice lease have changed during the compaction.
     """
     topic = topics.topic_of_id(change.writer, command.topic)
     if topic is None or topic.settings != command.settings:

@@ -1,6 +1,7 @@
 """Links a topic to its table, and lets one gateway at a time claim the work of filling it.
 
-A claim only avoids wasted work. The table's offsets keep a record from being written twice.
+A claim only avoids wasted work. Correctness comes from the topic offsets that the table stores,
+which prevent a record from being written twice.
 """
 
 from __future__ import annotations
@@ -84,7 +85,7 @@ def end_table(change: Change, topic: pb.TopicRecord) -> None:
 
 @declare("claim_table", level=levels.TOPIC_TABLES)
 def claim_table(change: Change, _: pb.TableClaim) -> records.Result:
-    """Claims and returns the topic whose table has been due the longest."""
+    """Claims and returns the topic whose table has waited longest for an update."""
     if (topic := table_progress.first_due(change.reader, change.now_ms)) is None:
         return records.Result()
     table_progress.queue_at(change.writer, topic, change.now_ms + _CLAIM_MS)

@@ -27,7 +27,7 @@ from holdfast_proto.triggers_pb2 import TriggerRecord, TriggerScan
 
 @declare("put_trigger", level=levels.VOLUMES)
 def put(change: Change, command: records.TriggerCommand) -> records.Result:
-    """Creates or replaces a trigger, which keeps its progress and gets the caller's rights.
+    """Creates or replaces a trigger. It keeps its progress, and runs with the caller's rights.
 
     Every worker of a function registers its trigger when it starts. An identical definition
     therefore changes nothing, unless the trigger's key is no longer valid.
@@ -143,9 +143,10 @@ def _has_owner(change: Change, trigger: TriggerRecord) -> bool:
 
 @declare("publish_events", level=levels.VOLUMES)
 def publish_events(change: Change, command: records.PublishEvents) -> records.Result:
-    """Appends a trigger's events and advances it in one command, so each is published exactly once.
+    """Appends a trigger's events to its topic, and stores the trigger's progress.
 
-    Does nothing if the command is stale, as one of a former leader may be.
+    Both happen in one command, so each event is published exactly once. A stale command, such as
+    one from a former leader, does nothing.
     """
     writer = change.writer
     trigger = triggers.find_trigger(writer, command.tenant_number, command.name)

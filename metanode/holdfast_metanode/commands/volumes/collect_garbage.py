@@ -92,8 +92,8 @@ def _forget_slices(change: Change, slices: Slices, command: records.CollectGarba
 
 
 def _index_layers(change: Change, layer: int, is_store_full: bool, budget: int) -> int:
-    """Indexes the layers beneath `layer`. If the store or the tenant's quota is full, it drops the
-    work from the queue, and the next snapshot or clone queues it again."""
+    """Indexes the layers beneath `layer`. If the store or the tenant's quota is full, it drops
+    `layer` from the queue instead. The next snapshot or clone queues it again."""
     tenant_number = tenant_of_layer(change.reader, layer)
     try:
         has_room = not is_store_full and not change.allowance(tenant_number).is_full()
@@ -118,10 +118,10 @@ def _resume_orphans(change: Change) -> None:
 
 
 def _must_pause(change: Change, editor: VolumeEditor) -> bool:
-    """Returns whether the orphan sweep must pause, because its tenant is over quota.
+    """Returns whether the cleanup of deleted directories must pause for the tenant's quota.
 
-    The sweep pauses only where it would add rows: in a volume with frozen layers, or in one with
-    old versions, until the tenant deletes those.
+    It pauses if the tenant is over its quota and the cleanup would add rows. That is the case in a
+    volume with frozen layers or old versions, until the tenant deletes those.
     """
     if not change.allowance(editor.volume.tenant_number).is_overdrawn():
         return False

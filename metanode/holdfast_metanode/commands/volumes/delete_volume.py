@@ -25,7 +25,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 @declare("delete_volume", level=levels.VOLUMES)
 def apply(change: Change, command: records.VolumeCommand) -> records.Result:
-    """Deletes a volume, but not its clones. One with files or snapshots needs `force`."""
+    """Deletes a volume, but not its clones. If it has files or snapshots, `force` is needed."""
     caller, request, writer = change.caller_of(command.principal), command.request, change.writer
     caller.require_volume(request.name, Action.MANAGE)
     require_history_right(caller, request.name, "delete a volume or snapshot")

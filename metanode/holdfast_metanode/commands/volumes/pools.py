@@ -32,7 +32,8 @@ def open_pool(
 ) -> records.PoolRecord:
     """Returns a pool, and creates it if necessary. Raises before it changes anything.
 
-    A new pool omits the largest size class if that exceeds `chunk_bytes_max`, as on small flash.
+    A new pool omits the largest size class if its chunks exceed `chunk_bytes_max`. That happens if
+    the data nodes have little flash.
     """
     pool = catalog.find_pool(change.reader, tenant_number, text)
     if pool is not None:
@@ -66,8 +67,8 @@ def space_terms(
 
 
 def remove_unused_pools(change: Change, tenant_number: int, *, with_garbage: bool = False) -> None:
-    """Removes a tenant's unused pools that are empty. `with_garbage` also removes non-empty
-    ones."""
+    """Removes a tenant's pools that no volume or topic uses. A pool that still has slices is
+    removed only if `with_garbage` is set."""
     for key, value in list(change.reader.scan(catalog.pool_key(tenant_number, ""))):
         pool = records.PoolRecord.FromString(value)
         if not pool.volumes and (with_garbage or not pool.slices):
@@ -83,7 +84,8 @@ def _write_quorum(redundancy: Redundancy) -> int:
 
 
 def _durable_hosts(cluster_map: ClusterMap) -> int:
-    """Counts the hosts with flash. Down nodes count, so an outage does not lower the default."""
+    """Counts the hosts with flash. Down nodes count too, so that an outage does not lower the
+    default redundancy."""
     states = (NodeState.UP, NodeState.DOWN)
     nodes = cluster_map.nodes
     return len(hosts_of([n for n in nodes if n.takes_durable and n.weight and n.state in states]))

@@ -21,7 +21,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 @declare("change_leases", level=levels.RECOVERY)
 def change_leases(change: Change, command: records.LeaseCommand) -> records.Result:
-    """Recalls delegations for readers, and ends the recalls whose time is up."""
+    """Recalls the delegations that block readers, and revokes leases whose recall timed out."""
     writer = change.writer
     for volume_id, name in map(recalled_by, command.recalled):
         if (volume := catalog.volume_of_id(writer, volume_id)) is not None:
@@ -38,7 +38,8 @@ def change_leases(change: Change, command: records.LeaseCommand) -> records.Resu
             if name.id == volume.merge.lease:  # The merge's client has stopped.
                 drop_merge(writer, volume)
             catalog.put_volume(writer, volume)
-        if writer.get(expired.key) == value:  # The recall's lease no longer exists.
+        # The recall's row is still there only if its lease was already gone.
+        if writer.get(expired.key) == value:
             writer.delete(expired.key)
     return records.Result()
 

@@ -80,7 +80,8 @@ def _check_room(change: Change, owner: SliceOwner, new: Redundancy, room_bytes: 
     copies."""
     running = find_reencoding(change.reader, owner.tenant_number, owner.id) or pb.ReencodingRecord()
     old = Redundancy.parse(running.source or owner.redundancy)
-    # `used_bytes` overstates the flash that sparse, copied and inline files take, so cap it.
+    # `used_bytes` overstates sparse, copied and inline files. So cap it at what the whole tenant
+    # has on flash.
     stored_bytes = account_of(change.reader, owner.tenant_number).stored_bytes
     used_bytes = max(it.used_bytes for it in (owner, *_snapshots_of(change.writer, owner)))
     data_bytes = min(used_bytes, stored_bytes * old.data // old.owners)
@@ -132,8 +133,8 @@ def _keep_pools(
 ) -> None:
     """Pins the former pools in `kept` so that they are not removed, and unpins the others.
 
-    A 0.2.0 client keeps writing to the spaces that it knows. If they had just been removed, a data
-    node might accept a chunk and then drop it.
+    A 0.2.0 client keeps writing to the spaces of a former pool. If these had just been removed, a
+    data node might acknowledge a chunk and then drop it.
     """
     for names, sign in ((record.kept, -1), (kept, 1)):
         for name in names:
@@ -264,7 +265,7 @@ def _forget_owner(change: Change, tenant_number: int, owner_id: int) -> None:
 
 @declare("release_copies", level=levels.RECOVERY)
 def release_copies(change: Change, command: pb.ReleaseCopies) -> records.Result:
-    """Releases unneeded copies of slices, except of those that gained a user meanwhile."""
+    """Releases unneeded copies of slices. It skips slices that gained a reference meanwhile."""
     slices = Slices(change.writer, change.now_ms, command.grace_ms)
     for item in command.items:
         slices.keep_copies(item.slice, item.links, item.kept)

@@ -34,8 +34,8 @@ def managed_volume(change: Change, command: records.VolumeCommand) -> ns.VolumeR
 
 
 def is_bound(change: Change, caller: Caller) -> bool:
-    """Returns whether the caller is an access key, and the feature level restricts how such keys
-    may change quotas and audit levels."""
+    """Returns whether the caller is an access key whose changes to quotas and audit levels are
+    restricted. The restrictions apply from level `RECOVERY` on."""
     return caller.key is not None and change.cluster().level >= levels.RECOVERY
 
 
@@ -87,9 +87,9 @@ def draft_volume(
 ) -> ns.VolumeRecord:
     """Returns the record of a new volume, without storing it.
 
-    A clone inherits the audit level of `source`. A volume that an access key creates also inherits
-    the quotas of `source`. If an access key deleted a volume of the same name, its limits apply
-    too.
+    A clone inherits the audit level of `source`. If an access key creates the clone, it also
+    inherits the quotas. A volume that an access key creates also keeps the quotas and audit level
+    of any volume of the same name that an access key has deleted.
     """
     check_volume_name("volume", name)
     caller.require_volume(name, Action.MANAGE)

@@ -31,7 +31,7 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
 _INDEXED_AT_ONCE = 128
-"""The rows that a snapshot indexes at once. Garbage collection indexes the rest."""
+"""The most rows that the snapshot command indexes itself. Garbage collection does the rest."""
 
 
 @declare("snapshot_volume", level=levels.VOLUMES)
@@ -112,7 +112,7 @@ def clone_volume(change: Change, command: records.VolumeCommand) -> records.Resu
 def rollback_volume(change: Change, command: records.VolumeCommand) -> records.Result:
     """Returns a volume to the content of one of its snapshots, in constant time.
 
-    All snapshots stay, later ones too. The change log goes on, with a `rollback` entry.
+    All snapshots are kept, even later ones. The change log is kept, and gets a `rollback` entry.
     """
     volume, name, writer = managed_volume(change, command), command.request.target, change.writer
     require_history_right(change.caller_of(command.principal), volume.name, "roll a volume back")

@@ -104,7 +104,7 @@ class Reencoder:
         """The key at which the search for outdated re-encoding records continues."""
 
     async def step(self) -> float | None:
-        """Gives each tenant one turn. Returns the pause that keeps the pace, or None when idle."""
+        """Runs one step for each tenant. Returns the pause for the rate limit, or None if idle."""
         with self._member.machine.view() as view:
             names = [*queued_owners(view.reader), *self._outdated_records(view.reader)]
         self._passes = {name: self._passes.get(name) or _Pass() for name in names}
@@ -120,7 +120,8 @@ class Reencoder:
             if owner is not None and self._passes[name].resumes_at_s > began_s:
                 continue
             if owner is not None and record.source:
-                # Run one change per tenant at a time, since clones would all queue the same slices.
+                # Re-encode one volume or topic per tenant at a time. Clones share slices, and would
+                # otherwise all queue the same ones.
                 if name[0] in served:
                     continue
                 served.add(name[0])
@@ -242,7 +243,8 @@ def _next_slices(
 ) -> tuple[list[bytes], list[bytes], int]:
     """Returns the next queued slices to copy, those that need no copy, and a size in bytes.
 
-    The size is the flash that the copies take or, if none fits, what the first one would take.
+    The size is the flash that the copies need. If not even the first fits into `room`, it is the
+    flash that this one needs.
     """
     prefix = owner_key(tables.REENCODING_QUEUE, owner.tenant_number, owner.id)
     wanted, done, nbytes, stored_bytes = list[bytes](), list[bytes](), 0, 0

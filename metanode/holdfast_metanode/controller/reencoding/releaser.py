@@ -29,8 +29,9 @@ _SLICES_PER_ROUND = 1 << 18
 """Bounds the memory of a round. It is large, since a round may read all rows of a tenant."""
 _SLICES_PER_PAGE = 500
 _CHANGING = "changing"
-"""The special pool name for a volume or topic that is being re-encoded. Its slices keep all their
-copies, which clients of 0.2.0 may still read, unless the re-encoding needs the space."""
+"""Stands in for the pool name of a volume or topic that is being re-encoded. Its slices keep all
+their copies, because clients of 0.2.0 may still read the old ones. The old copies are released
+early only if the re-encoding needs their space."""
 
 
 class Releaser:
@@ -48,8 +49,9 @@ class Releaser:
         tenant_number, candidates = await self._candidates()
         if not candidates:
             return None
-        # The candidates were read before these rows. If the rows miss a new reference to a slice,
-        # its `links` count has changed since, and the command does not release the copy.
+        # The search below may miss a reference that is added meanwhile. That is safe: the slice's
+        # `links` count was read before the search, and the command skips a slice whose count has
+        # changed.
         users = await asyncio.to_thread(
             self._rows_by_pool, tenant_number, self._member.detector.loads()
         )
@@ -84,7 +86,7 @@ class Releaser:
         return min(max(0.5, rest_s), self._member.config.scan.interval_s)
 
     async def _candidates(self) -> tuple[int, dict[bytes, tuple[int, dict[str, bool]]]]:
-        """Returns a tenant, and the `links` and `copies_of` of its next slices that have copies."""
+        """Returns the next tenant and its slices with copies, each as (`links`, `copies_of`)."""
         table, tenant = tables.COPIED_SLICES, b""
         found: dict[bytes, tuple[int, dict[str, bool]]] = {}
         while len(found) < _SLICES_PER_ROUND:

@@ -1,4 +1,4 @@
-"""Compares the slice table with a census of the data nodes, in both directions.
+"""Compares the slice table with a census of the data nodes, to find missing and orphaned chunks.
 
 Chunks are matched by the *head* of their block id: the first eight bytes, which also choose the
 placement group. The table is read before the census, so every chunk that it requires was written
@@ -42,8 +42,6 @@ Counted = npt.NDArray[Any]
 
 
 class _Chunks(NamedTuple):
-    """The chunks of some slices of one space."""
-
     spec: SpaceSpec
     keys: npt.NDArray[np.uint8]
     heads: Heads
@@ -101,8 +99,8 @@ class Comparison:
         return self._found
 
     def _expect(self, groups: range) -> tuple[range, Heads, Heads]:
-        """Returns the first groups of `groups` whose chunks fit into memory, the heads of all their
-        chunks in the slice table, and the heads of those that must exist."""
+        """Reads the slice table for as many of `groups` as fit into memory. Returns those groups,
+        the heads of all their chunks, and the heads of the chunks that must exist."""
         none = np.zeros(0, np.uint64)
         known, required, count = [none], [none], 0
         for chunks in self._walk():
@@ -183,7 +181,8 @@ class Comparison:
             found.orphans = np.concatenate([found.orphans, blocks[:room]])
 
     def _note_short(self, short: Heads, parts: npt.NDArray[np.uint8]) -> None:
-        """Counts the chunks that lack parts. It rereads the table, to skip files deleted since."""
+        """Counts the chunks that lack a copy or shard. It rereads the slice table, in order to skip
+        files that were deleted during the census."""
         summary, suspects = self._found.summary, self._found.suspects
         # Find the groups that have an absent holder. A chunk that is corrupt on the nodes that
         # answer may still be intact on that one.

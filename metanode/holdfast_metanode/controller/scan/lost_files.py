@@ -49,7 +49,7 @@ class LostFiles:
         """Searches volumes, topics and the audit archive. It blocks its thread."""
         for key, value in self._pages.rows(tables.LAYER_ROWS):
             if is_paged(packed := extents_in(key[8:], value)):
-                # Pages are freed with their inode, so both are read in one transaction.
+                # Deleting an inode frees its pages of extents, so read both in one transaction.
                 with self._pages.machine.view() as view:
                     root = extents_in(key[8:], view.reader.get(tables.LAYER_ROWS + key))
                     packed = flattened(view.reader, root)
@@ -124,7 +124,8 @@ class LostFiles:
             top = _top_layer(view.reader, volume.id, snapshot)
             stack = [record.rows for _, record in ancestors(view.reader, top)]
         found = {}
-        # Garbage collection may have merged layers since they were read. The next scan is exact.
+        # If garbage collection has merged layers since `run` read them, some files are missed here.
+        # The next scan finds them.
         for key in sorted({key for rows in stack for key in self._damaged.get(rows, ())}):
             with self._pages.machine.view() as view:
                 value = _rows_of(view.reader, volume.id, snapshot).get(key)

@@ -1,11 +1,12 @@
 """Decides which orphaned chunks a scan deletes.
 
 An *orphan* is a chunk that no slice record accounts for. It is deleted only if two scans, a grace
-period apart, have found it with the same stamp, and the store is intact.
+period apart, have found it with the same stamp, and the metadata store is intact.
 
-A node that has missed a delete keeps a part of a chunk. A whole chunk is left only by a put that
-arrives after its slice was collected, and a writer has few of those in flight. Many whole orphans
-therefore mean that the metadata may have lost files, and then none is deleted.
+An orphan is *whole* if all its copies or shards exist. A node that misses a delete leaves only a
+partial orphan. A whole one normally comes only from a put that arrives after its slice was
+collected, and such puts are rare. Many whole orphans therefore suggest that the metadata has lost
+files. In that case, no orphan is deleted.
 """
 
 from __future__ import annotations
@@ -76,8 +77,8 @@ class Orphans:
         lacking = (owners_of(found.spaces, old) - old["parts"])[_epochs(old) >= approved_epoch]
         whole = int((lacking <= 0).sum())
         explained = np.clip(summary.chunks // _CHUNKS_PER_EXPLAINED, _EXPLAINED_MIN, _EXPLAINED_MAX)
-        # Many orphans that could turn out whole when absent nodes return also stop the deletion.
-        # Only those known to be whole are reported.
+        # Also count the orphans that may prove whole once absent nodes return: too many of those
+        # stop the deletion too. The summary reports only the orphans that are known to be whole.
         self._is_held = bool((lacking <= len(summary.absent_nodes)).sum() > explained)
         if len(old) and (self._is_held or not may_delete):
             self._seen, summary.unexplained_chunks = old, whole if whole > explained else 0
@@ -97,7 +98,7 @@ class Orphans:
         self._pause()
         chunks, space = self._open(found, number)
         with self._member.machine.view() as view:
-            if not may_delete_chunks(self._member, view):  # A later scan finds these again.
+            if not may_delete_chunks(self._member, view):  # A later scan finds these orphans again.
                 return
         ids = np.stack([blocks["head"], blocks["tail"]], axis=1).tobytes()
         with chunks:

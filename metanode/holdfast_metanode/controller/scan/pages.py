@@ -45,6 +45,5 @@ class Pages:
         )
 
     def rows(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """As `of_table`, row by row."""
         for page in self.of_table(prefix):
             yield from page

@@ -54,7 +54,7 @@ class Scanner:
         self._working_since_s = 0.0
         self._orphans = Orphans(member, self._open, self._pause)
         self._seen: tuple[int, ...] | None = None
-        """The last `_cluster_state`."""
+        """The last result of `_cluster_state`."""
         self._due_s, self._retries = 0.0, 0
 
     async def run(self) -> None:
@@ -97,7 +97,7 @@ class Scanner:
         return member.host.role_status.term, map_.epoch, corrupt, recovery.is_recovering
 
     async def _scan(self) -> bool:
-        """Returns whether the scan ended, and found every chunk with its full redundancy."""
+        """Runs a scan. Returns whether it finished and found every chunk fully redundant."""
         scans, problems = self._scans, self._member.problems
         scans.begun += 1
         try:
@@ -152,7 +152,8 @@ class Scanner:
         await self._member.proposer.propose(records.Command(recovery=step))
 
     async def _compare(self) -> tuple[Differences, bool]:
-        """Runs a comparison. After a restore, it first relocates lost slices found in other pools.
+        """Runs a comparison. After a restore, it also searches other pools for lost slices, records
+        where it finds them, and compares again.
 
         Returns the differences, and whether it is certain that no orphan is a copy of a lost slice.
         """

@@ -64,7 +64,7 @@ class Search:
         return [_Slice(name, it.chunks) for name, it in found if it and pool in copies_of(it)]
 
     def _look(self, lost_in: int, other: int, wanted: list[_Slice]) -> list[_Slice]:
-        """Returns the slices that are not whole in the space `other`."""
+        """Adds the slices that are complete in the space `other` to `items`. Returns the rest."""
         self._pause()
         chunks, space = self._open(self._found, other)
         with chunks:

@@ -36,7 +36,8 @@ class Run:
 
 
 class Cleaner:
-    """One pass over a partition: first `index` for the dirty segments, then `clean` for all.
+    """One compaction pass over a partition. The caller first passes the dirty (not yet compacted)
+    segments to `index`, and then all segments to `clean`.
 
     A tombstone is dropped only after a whole earlier pass has removed the older records of its key.
     """
@@ -48,7 +49,8 @@ class Cleaner:
         self._retention_ms = settings_of(topic).delete_retention_ms
         self._keys = KeyMap(_KEYS_MAX, EXPANDED_BYTES_MAX)
         self._has_missed = False
-        """Whether the pass may have missed a record. If so, its new tombstones never expire."""
+        """Whether the pass may have missed a record. If so, the tombstones in its dirty segments
+        never expire, because an older record of their key may remain."""
         self.indexed_offset = partition.compacted_offset
         self.cleaned_offset = 0
 
@@ -93,7 +95,8 @@ class Cleaner:
         partition, since_ms = self._partition, segment.tombstones_since_ms
         is_dirty = segment.end_offset > partition.compacted_offset
         are_expired = not is_dirty and 0 < since_ms < self._now_ms - self._retention_ms
-        # The last record stays, because consumers reach the end of a partition only by reading it.
+        # Keep the partition's last record even if it is an expired tombstone. A consumer reaches
+        # the end offset only by reading that record.
         tombstones_from = partition.end_offset - 1 if are_expired else 0
         try:
             if stored is None:

@@ -45,7 +45,7 @@ _SEARCHED_MAX = 4096
 _SEARCH_PAUSE_MS = 500
 _PAUSE_MS_MIN = 10
 _ATTEMPTS_MAX = 4
-"""The attempts of one step, whose segments a merge or retention may change meanwhile."""
+"""The most attempts of one step. A step fails if a merge or retention changes its segments."""
 
 
 class Compactor:
@@ -141,7 +141,8 @@ class _Pass:
 
     async def _compact(self, cleaner: Cleaner, cleanable_offset: int) -> AsyncIterator[None]:
         while not cleaner.is_full:
-            # A merge since the survey may have joined cleanable segments with newer ones.
+            # Skip segments that extend past `cleanable_offset`. A merge may have joined cleanable
+            # segments with newer ones since that offset was computed.
             page = self._page(cleaner.indexed_offset, cleanable_offset)
             if not (page := [it for it in page if it.end_offset <= cleanable_offset]):
                 break

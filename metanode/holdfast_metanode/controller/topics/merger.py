@@ -39,8 +39,6 @@ _PARTITIONS_PER_STEP = 64
 
 @dataclass(slots=True)
 class _Job:
-    """The merge of one partition."""
-
     plan: MergePlan
     upload: Upload
     merge: pb.MergeSegments.Merge

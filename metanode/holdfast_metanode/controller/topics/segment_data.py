@@ -49,12 +49,10 @@ class Upload:
     fitted_to: str = ""
     """The topic's redundancy if slices may use fitted size classes, and otherwise empty."""
     data: dict[bytes, bytes] = field(default_factory=dict)
-    """The content of each new slice, by its id."""
     error: Exception | None = None
     """The error that kept some slices from being written."""
 
     def add(self, data: bytes) -> ns.SlicePiece:
-        """Adds `data` as a new slice, and returns a reference to it."""
         piece = ns.SlicePiece(slice=os.urandom(SLICE_ID_BYTES), length=len(data))
         self.data[piece.slice] = data
         return piece
@@ -88,10 +86,10 @@ def sources_of(member: MemberContext, view: StateView, segments: Iterable[pb.Seg
 def read_segments(
     chunks: Chunks, sources: Sources, segments: Sequence[pb.Segment]
 ) -> dict[int, bytearray]:
-    """Returns the batches of segments as consumers get them, by the segments' start offsets.
+    """Returns the record batches of each segment, as consumers get them, by its start offset.
 
-    Leaves out a segment that is lost, or that a modified client has filled with something else.
-    Blocks, and raises NativeError or Unavailable.
+    It omits a segment that is lost, or in which a faulty client has stored something other than
+    record batches. Blocks, and raises NativeError or Unavailable.
     """
     found = {segment.start_offset: bytearray(segment.inline) for segment in segments}
     places: dict[tuple[SpaceAccess, ...], list[tuple[int, extents.FileExtent, list[bytes]]]]

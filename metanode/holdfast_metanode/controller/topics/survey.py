@@ -10,8 +10,9 @@ from holdfast_proto import streams_pb2 as pb
 
 
 class Survey:
-    """Adds up a partition's segments, in order. A segment is dirty until a whole pass has applied
-    its keys to earlier segments, and cleanable if it is dirty and older than the minimum lag."""
+    """Examines a partition's segments, in order. A segment is *dirty* until a compaction pass has
+    removed the older records of its keys. A dirty segment is *cleanable* once it is older than
+    `min_compaction_lag_ms`."""
 
     def __init__(self, topic: pb.TopicRecord, partition: pb.PartitionRecord, now_ms: int) -> None:
         self._topic = topic
@@ -20,7 +21,7 @@ class Survey:
         self._now_ms = now_ms
         self._clean_bytes = self._cleanable_bytes = 0
         self._due_ms = UNLIMITED_MS
-        """When a pass is due whatever the dirty ratio."""
+        """The time at which a pass is due even if few bytes are dirty."""
         self._older_at_ms = UNLIMITED_MS
         """When the first segment that is too new becomes cleanable."""
         self.cleanable_offset = partition.compacted_offset
@@ -51,7 +52,7 @@ class Survey:
         if not segment.tombstones_since_ms:
             return
         if expiry_ms < partition.compacted_at_ms and segment.end_offset == partition.end_offset:
-            return  # The last pass has left only the partition's last record, which always stays.
+            return  # The last pass dropped all expired tombstones but the last record, which stays.
         due_ms = max(expiry_ms, partition.compacted_at_ms) + retention_ms // SPANS_PER_RETENTION
         self._due_ms = min(self._due_ms, due_ms + 1)
 

@@ -34,7 +34,7 @@ from holdfast_proto import streams_pb2
 _Handler = Callable[[Any, Any], Awaitable[Any]]
 _BATCHES = (ns.ReadBatch, ns.WriteBatch)
 _READS = (ns.ReadBatch, streams_pb2.FetchRequest)
-"""Reads may wait long for changes, so they pass only the `ReadGate`, not the fair gate."""
+"""Reads pass the `ReadGate` instead of the `FairGate`, as a long poll would occupy a place."""
 _ENTRIES_PER_OPERATION = 32
 """A listing counts as one more operation for each this many entries."""
 _SMALL_REPLY_BYTES = 512
@@ -53,8 +53,9 @@ _LOGS_OF_REQUEST: dict[type, tuple[Category, ...]] = {
 _UNAUDITED_KNOWN_MAX = 64
 _APPEND_RECORDS = ns.WriteOperation.APPEND_RECORDS
 _NEVER_REFUSED = ("RevokeAccessKey", "DeleteRole", "DeleteVolume", "DeleteTopic", "DeleteSpace")
-"""Calls that are admitted even if the audit log is full, because they stop a flood or free flash.
-They cannot flood the log, as each undoes an earlier call that could have been refused."""
+"""Calls that are admitted even if the audit log is full, because they stop abuse or free flash.
+They cannot flood the log: each deletes something, and creating that thing needed room in the
+log."""
 
 
 def schedule_calls(service: ServiceDescriptor, servicer: object, member: MemberContext) -> None:
@@ -88,7 +89,7 @@ def scheduled(handler: _Handler, member: MemberContext) -> _Handler:
             scheduler.refund(tenant, counted)
             raise
         if counted and isinstance(reply, ns.BatchResults):
-            # A batch may end early, and the client sends the rest again.
+            # Refund the operations that did not run: the client sends them again.
             if not_run := counted - len(reply.results):
                 scheduler.refund(tenant, not_run)
             if isinstance(request, ns.ReadBatch) and reply.ByteSize() > _SMALL_REPLY_BYTES:

@@ -68,7 +68,8 @@ def require_active(tenant: records.TenantRecord) -> None:
 
 
 def _identify(member: MemberContext, view: StateView | None) -> tuple[records.TenantRecord, Caller]:
-    """Returns the connection's cached identity, renewed if its key may have been revoked."""
+    """Returns the connection's cached identity. It checks the key again if the key may have expired
+    or been revoked."""
     call = CALL.get()
     connection, basis = call.connection, (call.credential, member.machine.cluster_changes)
     found = connection.identity
@@ -128,7 +129,7 @@ def _by_access_key(
     tenant = view.tenant_of_number(record.tenant_number)
     if name not in ("", tenant.name):
         raise Unauthenticated(f"access key {key_id} does not belong to tenant {name!r}")
-    # Set the caller first, so that the audit record names a key that has expired.
+    # Set the caller before the expiry check, so that a refusal's audit record names the key.
     call = CALL.get()
     call.tenant, call.actor, call.key = tenant, f"key:{key_id}", key_id
     call.subject = record.info.subject

@@ -62,7 +62,8 @@ _TOKEN_OF_SERVICE = {
 }
 _CATEGORY_OF_SERVICE = {
     **dict.fromkeys(_TENANT_SERVICES, Category.ADMIN),
-    "Gateway": Category.AUTHENTICATION,  # Anyone can make a gateway call this service.
+    # Anyone can make a gateway call this service, so keep its records out of the operators' log.
+    "Gateway": Category.AUTHENTICATION,
     "SiteLink": Category.AUTHENTICATION,
     "TokenExchange": Category.AUTHENTICATION,
 }
@@ -153,9 +154,9 @@ class Dispatcher:
             self._metrics.observe(route.operation, code, time.monotonic() - started_s)
 
     def begin(self, route: Route, body: bytes, connection: Connection) -> AuditCall:
-        """Authenticates a unary call that has no audit rule, and that the caller then runs itself.
+        """Authenticates a unary call without an audit rule, for code that runs the call itself.
 
-        The caller must then call `end`, unless it passes the request to `call` instead.
+        That code must then call `end`, unless it passes the request to `call` instead.
         """
         self._check(route, call := _begin(connection), body)
         return call
@@ -280,7 +281,8 @@ class Dispatcher:
         return error
 
     def _count_refusal(self, route: Route, call: AuditCall, error: HoldfastError) -> AuditRecord:
-        """Queues and returns the audit record of a refusal, without unverified secrets."""
+        """Queues and returns a refusal's audit record. Of an unauthenticated caller's credential,
+        it records only the tenant name and the key id."""
         record = call.record()
         record.action = record.action or route.name
         record.code, record.detail = error.code, error.message
@@ -319,7 +321,8 @@ def _act(route: Route, rule: AuditRule, request: Any) -> AuditRecord:
     elif route.service == "Admin":
         act.tenant = getattr(request, "tenant", "") or getattr(request, "name", "")
     elif route.service == "TokenExchange":
-        # An unauthenticated request may have a secret in any field. The service adds details later.
+        # Omit the detail, since an unauthenticated request may have a secret in any field. The
+        # service adds details after it has verified the token.
         act.tenant, act.detail = request.tenant, ""
     elif route.service == "SiteAdmin":
         act.tenant, act.volume = request.tenant, cleaned(getattr(request, "volume", ""))
@@ -327,7 +330,6 @@ def _act(route: Route, rule: AuditRule, request: Any) -> AuditRecord:
 
 
 def _actor(route: Route, call: AuditCall, record: AuditRecord) -> str:
-    """Returns who the caller is, or claims to be, for a log line."""
     if route.service not in _TENANT_SERVICES:
         return call.actor or "cluster"
     is_access_key = split_token(_key_of(call) or "") is not None

@@ -31,9 +31,9 @@ def read_records(
     operations: Sequence[ns.ReadOperation],
     reply: ns.BatchResults,
 ) -> list[audit.AuditRecord]:
-    """Returns the records that must be stored before `reply` is sent.
+    """Returns the audit records that must be stored before `reply` is sent.
 
-    It cuts `reply` short if they would be too many for the log's room in the store.
+    It drops the remaining results from `reply` once the records fill half of the backlog limit.
     """
     audited = {volume.id: volume for volume in volumes if audit_level(reader, volume) == "all"}
     if not audited:
@@ -62,8 +62,9 @@ async def store_reads(
 ) -> None:
     """Stores the audit records of a read, unless an earlier attempt did. Raises NotLeader, Busy.
 
-    A client could reuse a sequence number to make a different read look like a retry. The command's
-    sequence number therefore includes a keyed hash of the records and of `disclosed`.
+    A client could reuse a sequence number to make a different read look like a retry, which would
+    then not be audited. The command's sequence number therefore includes a keyed hash of the
+    records and of `disclosed`, which identifies what the read returned.
     """
     member.require_leader()
     append = AppendAudit(records=found)

@@ -1,4 +1,4 @@
-"""Notes when access keys are used, and has the leader store that, many keys to a command."""
+"""Notes when access keys are used, and sends these times to the leader in batches."""
 
 from __future__ import annotations
 
@@ -33,11 +33,9 @@ class KeyUses:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._noted_ms: LruCache[str, int] = LruCache(_KEYS_MAX)
-        """When each key was last noted, on the monotonic clock."""
         self._waiting: dict[str, int] = {}
 
     def note(self, call: AuditCall, method: str, body: bytes) -> None:
-        """Notes the access key of a call that has ended, if it had one."""
         if not call.actor.startswith("key:"):
             return
         key_id, now_ms = call.key, self._clock.monotonic_ms()
@@ -51,7 +49,6 @@ class KeyUses:
             self._noted_ms.put(key_id, now_ms)
 
     async def run(self, member: MemberContext, channels: Channels) -> None:
-        """Stores what was noted, until it is cancelled."""
         await member.jobs.repeat(
             "store_key_uses", lambda: self._step(member, channels), _INTERVAL_S
         )
@@ -66,7 +63,8 @@ class KeyUses:
 
 
 def _renews(method: str, body: bytes) -> bool:
-    """Returns whether a gateway makes this call to renew its cache, even for an idle client."""
+    """Returns whether gateways make this call just to refresh their caches. Such a call does not
+    show that a client has used the key."""
     if method.endswith("Tenancy/OpenSpace"):
         return bool(meta.OpenSpaceRequest.FromString(body).number)
     return method.endswith(("Tenancy/Authenticate", "Tenancy/GetMap"))

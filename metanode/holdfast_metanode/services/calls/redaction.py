@@ -67,7 +67,8 @@ def redact_results(
 
 def _redact_attributes(operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     if not result.HasField("entry"):
-        # S3 tells a missing object from a changed one by whether there is an ETag.
+        # Mask the ETag instead of removing it. The S3 gateway needs one to tell a changed object
+        # from a missing one.
         if (
             result.error.details.get("etag")
             and reason_of(result.error.details) is not Reason.SOURCE_CHANGED

@@ -66,7 +66,8 @@ def count_reported(
         record.MergeFrom(reporter)
         claim(record, refusal.tenant, refusal.key_id)
         if refusal.is_authenticated:
-            # Name a caller without a key id by its tenant. A data node knows only its ticket.
+            # Without a key id, a gateway's report names the tenant. A data node knows only that the
+            # caller had a ticket.
             keyless = f"tenant:{record.tenant}" if record.gateway and record.tenant else "ticket"
             record.actor = f"key:{record.key}" if record.key else keyless
             if key := stored_access_key(view.reader, record.key):

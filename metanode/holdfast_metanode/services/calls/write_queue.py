@@ -1,9 +1,9 @@
 """Admits the writes of framed connections in rounds, without a task, future or timer for each.
 
-While one round's commands go through Raft, new calls wait as bytes. The next round makes the checks
-of the dispatcher and of `admission` for all of them, and proposes them together. A call that fails
-a check, or that must wait for its tenant's limit, is passed to the dispatcher, so that the errors
-of those checks are produced in one place only.
+While one round's commands go through Raft, new calls wait unparsed. The next round runs the checks
+of the dispatcher and of `admission` on all of them, and proposes them together. If a call fails a
+check or must wait for its tenant's limit, it is passed to the dispatcher. That way only the
+dispatcher produces the errors of those checks.
 """
 
 from __future__ import annotations
@@ -142,7 +142,7 @@ class WriteQueue:
     def _admit(self, write: _Write) -> None:
         try:
             is_admitted = not write.origin.is_closed and self._enter(write)
-        except Exception:  # The dispatcher meets the same error, and reports it.
+        except Exception:  # The dispatcher will run into the same error, and report it.
             is_admitted = False
         if not is_admitted:
             self._hand_over(write)
@@ -192,7 +192,8 @@ class WriteQueue:
         deadline_ms += member.clock.monotonic_ms()
         for write in writes:
             if stamp is not None and not write.origin.is_closed:
-                with suppress(Exception):  # The dispatcher meets the same error, and reports it.
+                # The dispatcher will run into the same error, and report it.
+                with suppress(Exception):
                     self._propose(write, stamp, deadline_ms)
             if write.is_proposed:
                 write.due_s = due_s
@@ -230,7 +231,7 @@ class WriteQueue:
             if isinstance(outcome, HoldfastError):
                 raise outcome
             reply = write_reply(self._member, write.caller, write.request, result_of(outcome))
-            # A batch may end early, and the client sends the rest again.
+            # Count the operations that did not run, to refund them: the client sends them again.
             data, not_run = reply.SerializeToString(), write.counted - len(reply.results)
         except Exception as raised:
             error, not_run = raised, write.counted if isinstance(raised, Busy | NotLeader) else 0

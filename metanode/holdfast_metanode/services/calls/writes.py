@@ -55,7 +55,6 @@ def write_reply(
 
 
 def _origin(member: MemberContext, caller: Caller) -> bytes:
-    """Returns the fields of a command that say who has sent it."""
     call = CALL.get()
     connection = call.connection
     basis = (caller, connection.headers, call.is_from_gateway)

@@ -60,8 +60,9 @@ class MembershipService(MembershipServicer):
         self._check_tls(request.tcp_address)
         if request.is_id_from_flash:
             self._check_not_running(request)
-        # Commit the reported flash marks first. The reply is built from the committed marks, and
-        # the join discards the node's last heartbeat, which may hold a newer mark.
+        # First commit the flash marks (see `flash_marks`) from recent heartbeats. The reply
+        # contains the node's committed mark, and the join discards its last heartbeat, which may
+        # have a newer one.
         await log_reported_marks(member)
         command = records.Command(
             join_node=records.JoinNode(
@@ -74,7 +75,8 @@ class MembershipService(MembershipServicer):
                 rack=request.rack,
                 weight=whole_weight(request.weight) or 1,
                 capacity_bytes=request.capacity_bytes,
-                # Once the cluster reaches that level, a heartbeat makes the node join again.
+                # Below level `DURABLE`, the node joins without this flag. Once the level is
+                # reached, a heartbeat's reply makes it join again.
                 takes_durable=request.takes_durable and level >= levels.DURABLE,
             )
         )
@@ -94,7 +96,7 @@ class MembershipService(MembershipServicer):
         return reply
 
     def _hear_witness(self, witness: Witness) -> None:
-        """On a follower, passes the log position that the node saw to the guard, and raises
+        """On a follower, gives `LogGuard` the log position that a data node saw. Raises
         NotLeader."""
         if not self._member.leads():
             self._member.host.guard.hear_witness(witness)
@@ -254,8 +256,9 @@ class MembershipService(MembershipServicer):
     @not_audited
     async def PeerTicket(self, request: meta.PeerTicketRequest, context: Any) -> meta.Ticket:
         with self._member.machine.view() as view:
-            # Note the node's clock here too: a node needs this ticket for its first heartbeat after
-            # an outage, and issuing the ticket may need the node's vote on the time.
+            # Note the node's clock here, not only in heartbeats. After an outage, tickets are
+            # issued only once enough clocks agree, and the node needs this ticket before its first
+            # heartbeat.
             self._hear_clock(view, request.id, context)
             node, cluster = view.map().node(request.id), view.cluster()
         if node.incarnation != request.incarnation:

@@ -53,7 +53,7 @@ class RaftService(RaftServicer):
             if own and batch.cluster_id and batch.cluster_id != own:
                 raise WrongCluster(batch.cluster_id.hex(), own.hex())
             if batch.rows:
-                continue  # Rows are accepted only after those checks.
+                continue  # Drop rows until a batch of messages has passed the checks below.
             self._check_recipient(batch)
             if batch.HasField("greeting"):
                 self._member.host.guard.hear(batch.greeting)
@@ -72,8 +72,8 @@ class RaftService(RaftServicer):
         self._member.host.submit(RowsReceived(rows) if rows else Received(batch.messages))
 
     def _check_recipient(self, batch: meta.RaftBatch) -> None:
-        """Raises WrongNode for a stream to a member that listened here earlier, so that the sender
-        tries another address."""
+        """Raises WrongNode if the batch is for another member, which once had this address. The
+        sender then tries another address."""
         own = self._member.config.member.id
         with contextlib.suppress(RaftMessageError):  # The host logs a malformed message.
             recipient = RaftMessage.parse(batch.messages[0]).to if batch.messages else own

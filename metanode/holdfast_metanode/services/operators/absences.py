@@ -123,7 +123,8 @@ def _without(cluster_map: ClusterMap, hosts: Collection[str], lacking: set[int])
 
 
 def _lacks_moved(cluster_map: ClusterMap, redundancy: Redundancy) -> bool:
-    """Whether some group has too few running owners from before its move to serve a read."""
+    """Returns whether some group could not be read, because too few of its owners run. For a moving
+    group, the previous owners count."""
     before = np.where(cluster_map.previous != HOLE, cluster_map.previous, cluster_map.owners)
     is_up = np.array([node.is_asked for node in cluster_map.nodes] + [False])
     return bool((is_up[before[:, : redundancy.owners]].sum(axis=1) < redundancy.data).any())

@@ -274,7 +274,7 @@ class AdminService(AdminServicer):
             return await self._change_node(command, request)
 
     async def _check_spared(self, node_id: int) -> None:
-        """Raises FailedPrecondition if durable blocks cannot do without this node."""
+        """Raises FailedPrecondition if the other nodes could not take this node's durable data."""
         await self._member.proposer.read_point()  # A new leader must see the drains in progress.
         await check_enough_remain(self._member, node_id)
         cluster_map = self._layout()[0]

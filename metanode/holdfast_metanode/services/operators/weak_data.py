@@ -1,4 +1,4 @@
-"""Finds the volumes and topics that tolerate fewer failures than the cluster could give them."""
+"""Finds weak volumes and topics: those that tolerate fewer failures than the default would."""
 
 from __future__ import annotations
 

@@ -58,7 +58,8 @@ class SiteAdminService(SiteAdminServicer):
         invite = pb.Invite(
             certificate=certificate, expires_at_ms=expires_at_ms, labels=request.labels
         )
-        # Skip the deduplication of retries. Each attempt returns a new certificate to be stored.
+        # Pass no client id, so that a retry is not deduplicated. Each attempt creates a new
+        # certificate, which must be stored.
         sites = await self._change(pb.SiteCommand(invite=invite), pb.SiteRequest())
         content = pb.Invitation(site=sites.local, certificate=certificate, private_key=key)
         text = base64.urlsafe_b64encode(content.SerializeToString()).decode()
@@ -161,7 +162,8 @@ class SiteAdminService(SiteAdminServicer):
             local = records.find_local_site(view.reader)
             sites = pb.SiteList(local=local.info if local else None)
             for peer in records.peers(view.reader):
-                # Skip the links of deleted tenants. They stay, as tenant numbers are never reused.
+                # Skip deleted tenants. Their links stay stored, which is harmless because tenant
+                # numbers are never reused.
                 alive = [
                     n for n in peer.tenants if view.reader.get(tables.u32_key(tables.TENANTS, n))
                 ]

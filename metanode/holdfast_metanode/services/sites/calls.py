@@ -29,7 +29,8 @@ CHANGES = ("write", "update", "snapshot", "rollback", "delete_snapshot")
 _TRANSFER_BYTES_MAX = 16 << 20
 _KEY_BYTES = {"fetch": SLICE_ID_BYTES + 2, "push": WRITE_SECRET_BYTES + 1}
 _DEADLINE_S = 1.9
-"""The deadline of a relayed call. It is below a client's, so that the client gets the reason."""
+"""The deadline of a relayed call. It is shorter than a client's deadline, so that the client gets
+this node's error instead of its own timeout."""
 
 
 def check_transfer(caller: Caller, call: pb.SiteCall, size_classes: int) -> None:

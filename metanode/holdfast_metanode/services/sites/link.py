@@ -86,7 +86,7 @@ class SiteLinkService(SiteLinkServicer):
         if kind == "resume_import":  # A new leader may not have applied the last page yet.
             await self._member.proposer.read_point()
         with self._member.machine.view() as view:
-            # Go by certificate, since a new site may reuse a removed one's name.
+            # Identify the site by its certificate, since a new site may reuse a removed one's name.
             if request.certificate:
                 request.site = _peer_of(view.reader, request.certificate).info.name
                 request.certificate = b""
@@ -106,7 +106,8 @@ class SiteLinkService(SiteLinkServicer):
             loads = await reported_loads(self._member)
             limits = [load.durable_block_bytes_max for load in loads.values()]
             request.chunk_bytes_max = min(filter(None, limits), default=0)
-        if kind == "merge_directory":  # The gateway's time may come from a clock in doubt.
+        # The gateway's clock may be ahead, so cap its timestamp at the cluster's time.
+        if kind == "merge_directory":
             asked = request.merge_directory
             asked.asked_at_ms = min(asked.asked_at_ms, self._member.clock.unix_ms())
         request.grace_ms = self._member.config.volumes.gc_grace_s * 1000

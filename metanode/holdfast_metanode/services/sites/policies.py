@@ -1,4 +1,4 @@
-"""Checks new residency policies, reports how far they hold, and explains their verdicts."""
+"""Checks new residency policies, reports on compliance, and explains what a policy allows."""
 
 from __future__ import annotations
 
@@ -139,7 +139,8 @@ def _forbids(reader: Reader, rules: Sequence[pb.ResidencyRule], site: str, use: 
 def _earlier_clones(
     reader: Reader, source: ns.VolumeRecord, volumes: Sequence[ns.VolumeRecord]
 ) -> Iterator[str]:
-    """Yields a problem for each clone, even an indirect or moved one, with a weaker policy."""
+    """Yields a problem for each clone whose policy is weaker than that of `source`. This includes
+    clones of clones, and clones whose home has moved."""
     clones_of: dict[str, list[ns.VolumeRecord]] = {}
     for volume in volumes:
         clones_of.setdefault(volume.origin.partition("@")[0], []).append(volume)
@@ -158,7 +159,7 @@ def _earlier_clones(
 
 
 def explain(view: StateView, request: pb.PolicyRequest) -> pb.PolicyExplanation:
-    """Returns the verdict on each use at one site, or at all."""
+    """Returns whether the policy allows each use of the data, at one site or at every site."""
     reader, tenant = view.reader, view.tenant(request.tenant)
     rules = _rules(reader, tenant, request.volume)
     local = records.local_site(reader).info

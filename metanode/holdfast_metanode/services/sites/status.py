@@ -22,7 +22,7 @@ ORPHANED = (
 def sharing_status(
     view: StateView, volume: ns.VolumeRecord, now_ms: int, scans: ScanResults
 ) -> pb.SharingStatus:
-    """Returns a volume's sharing status: of every site at the home, and elsewhere of this site."""
+    """Returns a volume's sharing status. The home reports on all sites, others on themselves."""
     reader, name = view.reader, records.local_site(view.reader).info.name
     shared = records.find_shared(reader, volume.id) or pb.SharedVolume(
         sharing=pb.Sharing(home=name)

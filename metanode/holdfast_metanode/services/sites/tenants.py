@@ -96,8 +96,8 @@ class SitesService(SitesServicer):
             tenant, caller = authenticate(self._member, view)
             volume, shared = _open(view.reader, caller, request.volume)
             local = records.local_site(view.reader)
-            # Do not redirect a write. The old home may have applied it, and only the old home
-            # knows.
+            # Redirect a call to the new home, except for writes and chunk transfers. The old home
+            # may already have applied the write, and only it can recognize a retry.
             if request.site != shared.sharing.home and kind not in (*CHANGES, "fetch", "push"):
                 raise moved(volume.name, volume.id, shared.sharing.home)
             check_not_suspended(shared)

@@ -87,11 +87,11 @@ class VolumeCalls:
             raise InvalidArgument("the call is not known: upgrade the home")
         ADMITTED_CALLER.set((tenant, caller))
         calls.translate_call(call, lambda each: records.stored_id(local, each))
-        # A site's cache shares results among keys with the same prefixes. So a result must not be
-        # cached if the key may read it for a reason other than those prefixes.
+        # A site's cache shares results among keys that have the same `prefixes`. So a result must
+        # not be cached if this key may read it only through its inherited `read_prefixes`.
         paths, rights = (it.path for it in call.read.operations), caller.rights_in(volume.name)
         is_inherited = any(rights.inherits_read(it) and not rights.may_stat(it) for it in paths)
-        # A symbolic link may lead into those inherited prefixes.
+        # A symbolic link may lead into the `read_prefixes`.
         if caller.key is not None and caller.key.scope.read_prefixes:
             resolve = ns.ReadOperation.RESOLVE
             is_inherited |= any(
@@ -119,7 +119,7 @@ class VolumeCalls:
         reader, kind, sharing = view.reader, call.WhichOneof("call"), shared.sharing
         now_ms = self._member.clock.unix_ms()
         if kind in ("fetch", "push"):
-            # A former home still serves the files that were opened, and the writes that had begun.
+            # A former home still serves the reads and writes that began before the home moved.
             name = records.local_site(reader).info.name
             if not volume.spaces or (
                 kind == "push" and name not in (volume.home, sharing.previous_home)
@@ -185,7 +185,7 @@ class VolumeCalls:
 
 
 def _is_replication(call: pb.SiteCall, site: str, sharing: pb.Sharing) -> bool:
-    """Returns whether a call may be one that a site makes for its replica, not for a client."""
+    """Returns whether a call can be part of a site's replication, rather than a client's call."""
     is_copying = call.WhichOneof("call") in (*_OF_REPLICAS, "fetch", "staged")
     return is_copying and not call.HasField("key") and site in (sharing.home, *sharing.replicas)
 

@@ -30,7 +30,6 @@ from holdfast_proto import audit_pb2_grpc as stubs
 from holdfast_proto import command_pb2 as records
 
 _READERS_MAX = 4
-"""The number of threads that read the audit archive."""
 
 
 class _Queries:

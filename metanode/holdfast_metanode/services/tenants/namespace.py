@@ -79,7 +79,7 @@ from holdfast_proto.namespace_pb2_grpc import NamespaceServicer
 
 _POINT_READS = (ns.ReadOperation.STAT, ns.ReadOperation.OPEN)
 _KEPT_READS_MAX = 512
-"""The most callers whose opened volumes are cached between point reads, until the next write."""
+"""The most callers whose open volumes are cached for STAT and OPEN. A write clears the cache."""
 _WAIT_MS_MAX = 30_000
 _NAME_CHARACTERS_MAX = 64
 _READ_WORK_MAX = 2_000
@@ -147,13 +147,13 @@ class NamespaceService(NamespaceServicer):
             result = reply.results.add()
             try:
                 reads.run(operation, result)
-                # Skip the check for another site, whose batches mix requests of old and new
-                # clients.
+                # An old client cannot read the fitted size classes. Another site's batches mix the
+                # requests of old and new clients, so they are not checked here.
                 if not (request.knows_fitted or caller.site) and operation.kind == operation.OPEN:
                     refuse_fitted(result.entry.inode.extents)
             except HoldfastError as error:
                 if error.reason is Reason.REPAIRING:
-                    raise  # Clients retry only a call that fails as a whole.
+                    raise  # Fail the whole call, because clients do not retry single operations.
                 set_error(result, error)
             if left := left - 1:
                 nbytes += result.ByteSize()

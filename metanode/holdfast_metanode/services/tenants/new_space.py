@@ -58,8 +58,8 @@ async def wait_placed(member: MemberContext, spec: SpaceSpec, what: str, *, crea
     """Waits until every placement group has as many owners as `spec` needs.
 
     Before that, a caller would put blocks to too few owners. A new erasure-coded or durable space
-    also waits for nodes that have just joined. At the deadline it raises Unavailable, naming
-    `what`, if the space was just `created`; for an older space it simply returns.
+    also waits for nodes that have just joined. If the deadline passes and the space was just
+    `created`, this raises Unavailable with `what` in its message. For an older space it returns.
     """
     all_up = created and (spec.redundancy.is_erasure_coded or spec.is_durable)
     try:

@@ -161,7 +161,7 @@ class TokenExchangeService(TokenExchangeServicer):
         renewed = access.find_access_key(view.reader, info.id)
         if renewed is None and self._member.is_store_overdrawn():
             raise StorageFull(STORE_FULL)
-        # Keep the secret only while it is valid, so that an expired one never works again.
+        # Reuse the secret only if the key has not expired, so that an expired secret stays invalid.
         salt = renewed.secret.salt if renewed and renewed.info.expires_at_ms > now_ms else b""
         return access_keys.record_of(self._member.secret, role.tenant_number, info, salt)
 

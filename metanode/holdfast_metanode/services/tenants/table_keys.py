@@ -18,9 +18,9 @@ def new_table_key(
 ) -> records.AccessKeyRecord:
     """Returns a key that reads the topic, and writes the table's namespace.
 
-    The key reaches no further, because whoever can change the table decides where its files go. It
-    expires with the caller's access key, or with the role that issued that key. Raises
-    InvalidArgument and PermissionDenied.
+    The key permits nothing else: anyone who can change the table can redirect its files, and could
+    thus misuse further rights. The key expires with the caller's access key, or with the role that
+    issued that key. Raises InvalidArgument and PermissionDenied.
     """
     volume, *namespace, _ = table_path(table)
     caller.require_topic(topic, Action.READ)
@@ -29,7 +29,7 @@ def new_table_key(
     rights.require(directory, Action.READ, Action.LIST, Action.WRITE, exact=True)
     deletes = [it for it in (Action.DELETE, Action.DELETE_CURRENT) if rights.allows(it, directory)]
     actions = [Action.READ, Action.LIST, Action.WRITE, *deletes[:1]]
-    # The key needs the markers of the outer namespaces to create an inner one.
+    # To create a nested namespace, the key needs the marker file of each outer namespace.
     markers = ["/".join([*namespace[:it], _MARKER]) for it in range(1, len(namespace))]
     prefixes = [
         it for it in (directory, *markers) if all(rights.allows(one, it) for one in actions)

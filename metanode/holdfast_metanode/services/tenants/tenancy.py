@@ -127,14 +127,16 @@ class TenancyService(TenancyServicer):
                 f"space {spec.name!r} is durable, and this client is too old to wait for the write "
                 "quorum: upgrade it"
             )
-        omit_act()  # If the space was created, its command has the audit record.
+        # A mere open is not audited. If the space was created, its command has the audit record.
+        omit_act()
         if request.create:
             await wait_placed(self._member, spec, f"space {spec.name!r}", created=created)
         with self._member.machine.view() as view:
             cluster, cluster_map = view.cluster(), view.map()
             _, caller = authenticate(self._member, view)
         rights = _rights(caller, record, spec.name)
-        # The site gateway copies chunks whose write secrets only their writers know.
+        # A put into a pool needs the slice's write secret. The site gateway is exempt, because it
+        # copies other writers' chunks and does not know their secrets.
         needs_write_keys = record.hidden and CALL.get().actor != SITE_GATEWAY
         return meta.OpenSpaceReply(
             space=space_info(record, spec),
@@ -169,8 +171,8 @@ class TenancyService(TenancyServicer):
             return view.space(tenant, request.name)
 
     async def _is_absent_here(self, name: str) -> bool:
-        """Whether this member leads and has no such space, so it can create it without a read
-        point."""
+        """Returns whether this member leads and has no such space. It can then propose the creation
+        without a linearizable read first."""
         if not self._member.host.role_status.leads:
             return False
         tenant, _ = await authenticate_writer(self._member)
@@ -201,8 +203,8 @@ class TenancyService(TenancyServicer):
         spec = spec_of(operation, tenant.name, number=1)
         loads: dict[int, meta.NodeLoad] = {}
         if spec.is_durable:
-            # A new leader may not have applied the space's creation yet, and a space that exists
-            # is opened whatever the nodes report now.
+            # An existing space must open even if the nodes now lack capacity for it. So look for it
+            # with a linearizable read, since a new leader may not have applied its creation yet.
             with await self._member.confirmed_view() as view:
                 found = view.find_space(tenant.number, spec.name)
             if found is not None:

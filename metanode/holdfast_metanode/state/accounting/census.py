@@ -28,7 +28,8 @@ def is_complete(reader: Reader) -> bool:
 
 
 def advance(writer: Writer) -> None:
-    """Takes one step of the census, which completes a small store. Ledgers must be settled."""
+    """Takes one step of the census. One step suffices for a small store. The caller must first call
+    `settle` on any ledger."""
     census = census_of(writer) or CensusRecord()
     if census.phase == CensusRecord.COMPLETE:
         return

@@ -55,8 +55,6 @@ def _owner_of(reader: Reader, number: int) -> tuple[int, int]:
 
 
 class _Unsettled:
-    """The growth that is not in the accounts yet."""
-
     __slots__ = ("id_bytes", "id_rows", "limited_bytes", "naming_rows", "stored", "tenant_bytes")
 
     def __init__(self) -> None:
@@ -80,10 +78,11 @@ _Saved = tuple[Savepoint[Any], _Unsettled | None]
 
 
 class Ledger:
-    """A `Writer` that tracks how much each write grows its owner. `settle` stores the sums.
+    """A `Writer` that tracks by how much each write changes a tenant's usage.
 
-    Until the census has begun it only passes calls on, as members of an older release require. It
-    can serve many commands, as long as the census does not advance and nothing else writes.
+    `settle` stores the sums. Until the census has begun, the ledger only passes calls on, because
+    members of an older release keep no accounts. One ledger can serve many commands, as long as the
+    census does not advance and nothing else writes.
     """
 
     def __init__(self, writer: Writer) -> None:
@@ -207,7 +206,8 @@ class Ledger:
         return growths
 
     def _settle_owner(self, number: int, unsettled: _Unsettled, new_owners: dict[int, int]) -> int:
-        """Updates an id's count of rows, and returns its tenant. It may fill `new_owners`."""
+        """Updates an id's count of rows, and returns its tenant. If the id has no tenant yet, it
+        fills the cache `new_owners` from this command's records."""
         tenant_number, rows = stored = _owner_of(self._writer, number)
         if not tenant_number:
             if not new_owners:

@@ -15,8 +15,9 @@ from holdfast_proto import command_pb2 as records
 
 
 def default_share(state_bytes_max: int, free_bytes: int) -> int:
-    """Returns what one tenant may use of the metadata store: a quarter, or twice what is free.
+    """Returns what one tenant may use of the metadata store.
 
+    That is a quarter of the store or twice its free space, whichever is less, but at least 1/256.
     The second bound is the dynamic threshold of Choudhury and Hahne. It leaves room for small
     tenants however many large ones there are.
     """

@@ -1,4 +1,7 @@
-"""The rows of the audit archive: the index of its segments, and the bytes of each account."""
+"""The rows of the audit archive: the index of its segments, and the bytes of each account.
+
+An *account* is the key or role to which audit records are charged (see `account_of`).
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The size limits of audit logs that have an archive, and whose calls are refused at a limit."""
+"""The size limits of audit logs that have an archive, and which callers are refused at a limit.
+
+A log's *backlog* is its records in the metadata store, which have not been archived yet.
+"""
 
 from __future__ import annotations
 
@@ -21,21 +24,22 @@ from holdfast_proto import audit_pb2 as audit
 _SMALLEST_CLUSTER = audit.AuditCapacity(store_bytes=16 << 20, flash_bytes=64 << 20)
 """The capacity that is assumed until the leader has recorded the real one."""
 _STORE_PARTS = 64
-"""One log's rows may take 1/N of the metadata store, and so may its index."""
+"""One log's backlog may take 1/N of the metadata store, and so may the index of its archive."""
 _STORE_PARTS_OF_ALL_LOGS = 8
 _FLASH_PARTS = 32
 _INDEX_BYTES_PER_SEGMENT = 512
 _BACKLOG_PARTS_OF_ARCHIVE = 16
-"""A log's backlog is limited to 1/N of its archive's size limit, because the backlog is moved to
-the archive even when the archive is full."""
+"""A log's backlog is limited to 1/N of its archive's size limit. The backlog is archived even when
+the archive is full, so this bounds how far the archive can exceed its limit."""
 _BURST_BYTES = 4 << 20
 """The minimum default backlog limit. A few busy clients need this much even on small flash."""
 _RECENT = 8
 _FLOOD_SHARE = 1 / 16
-"""An account floods a log if it has more than this share of its `_RECENT` newest segments."""
+"""An account floods a log if it wrote more than this share of the `_RECENT` newest segments."""
 _FREE_ROOM_FACTOR = 4
-"""An account may use this multiple of the room that is still free (Choudhury and Hahne's dynamic
-threshold). So one key alone stops at 80%, and a key with few records is the last to be refused."""
+"""An account may use this multiple of the archive's free space (Choudhury and Hahne's dynamic
+threshold). So a single account is refused once it fills 80% of the archive, and an account with few
+records is the last to be refused."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +70,7 @@ class Bounds:
         return cls(backlog_bytes, archive_bytes, part_bytes // _INDEX_BYTES_PER_SEGMENT)
 
     def is_backlog_full(self, reader: Reader, head: audit.AuditLogHead, actor: str) -> bool:
-        """Returns whether `actor` must wait. One with few recent records gets twice the room."""
+        """Returns whether `actor` must wait. Its limit is doubled if it has few recent records."""
         if not self.backlog_bytes <= head.used_bytes < 2 * self.backlog_bytes:
             return head.used_bytes >= self.backlog_bytes
         log, account = log_id(head.tenant_number, head.category), archive.account_of(reader, actor)

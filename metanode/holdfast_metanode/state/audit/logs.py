@@ -14,8 +14,9 @@ from holdfast_proto import command_pb2 as records
 CATEGORIES = tuple(Category)
 HASH_BYTES = 32
 POSITIONS_PER_MS = 1000
-"""A record's position is its time in microseconds, or the next free number. So a search by time is
-a seek, and gaps between a tenant's positions do not reveal how many records other tenants wrote."""
+"""A record's position is its time in microseconds or, if that is taken, the next free number. So a
+search by time can seek directly. Also, the gaps between a tenant's positions do not reveal how many
+records other tenants wrote."""
 POSITION_MAX = 2**64 - 1
 _DEFAULT_RETENTION = audit.AuditRetention(
     max_age_s=90 * 86_400, max_log_bytes=64 << 20, max_total_bytes=1 << 30
@@ -58,7 +59,8 @@ def is_expired(position: int, state: records.AuditState, now_ms: int) -> bool:
 def has_archive(reader: Reader) -> bool:
     """Returns whether full logs move to the data nodes, instead of evicting their records.
 
-    The archive never creates the first durable space, because that changes how groups are placed.
+    That needs an existing durable space. The archive must not create the first one, because the
+    first durable space changes how groups are placed.
     """
     counters = records.CountersRecord.FromString(reader.get(tables.COUNTERS) or b"")
     return levels.has_level(reader, levels.RECOVERY) and counters.durable_spaces > 0
@@ -130,8 +132,8 @@ class AuditLogs:
         return self._heads[log]
 
     def _limit_bytes(self, head: audit.AuditLogHead) -> int:
-        """Returns a log's size limit, which is about an equal share once the logs' total is too
-        large."""
+        """Returns a log's size limit. Once all logs together exceed their limit, a log can grow
+        only up to an equal share of it."""
         state, retention = self.state, self.state.retention
         if state.is_store_full:
             share = 0

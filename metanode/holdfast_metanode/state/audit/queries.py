@@ -27,7 +27,8 @@ from holdfast_proto import audit_pb2 as audit
 _SEARCHED_MAX = 4000
 """The most rows that one page examines, so that Raft's messages on the event loop do not wait."""
 _POSITION_LEAD_MS_MAX = 60_000
-"""How far positions can run ahead of the time. It allows 60 million records with one timestamp."""
+"""How far a record's position can be ahead of its time. Each record takes one microsecond, so this
+allows for 60 million records with the same timestamp."""
 _Row = tuple[int, bytes | None]
 """A position, and the stored value unless the record is known not to match."""
 _SEGMENTS_PER_PAGE = 8

@@ -1,7 +1,8 @@
 """Finds the current paths of the inodes that an operation names.
 
-An inode that has been moved stores its parent and name. All other inodes are still at the path that
-the caller saw. So volumes of earlier releases need no migration, and a create writes nothing extra.
+Only an inode that has been moved stores its parent and name. Any other inode still has the parent
+and name that the caller saw. So volumes of earlier releases need no migration, and creating a file
+writes nothing extra.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _Location = tuple[int, bytes]
 
 
 def check_not_reset(volume: ns.VolumeRecord, lineage: ns.Lineage) -> None:
-    """Raises NotFound, "stale", if the caller does not know of the last rollback or restore."""
+    """Raises NotFound if the volume was rolled back or restored after the caller's `lineage`."""
     if (position := reset_position(volume)) > lineage.position:
         raise NotFound(
             f"volume {volume.name!r} was rolled back or restored",
@@ -35,10 +36,12 @@ def check_not_reset(volume: ns.VolumeRecord, lineage: ns.Lineage) -> None:
 def present_path(
     tree: Tree, rights: VolumeRights, path: str, directories: Sequence[int], inode: int
 ) -> str:
-    """Returns the current path of `inode` or, if that is 0, of the name in the last directory.
+    """Returns the current path of `inode`. If `inode` is 0, it returns the last name of `path`,
+    under the current path of its directory.
 
-    `directories` are as in `Lineage`. If no path is found that the key may list, `path` itself is
-    returned, so a caller learns nothing that a listing would not show.
+    `directories` are the inode numbers of the directories along `path`, as in `Lineage`. If it
+    finds no path that the key may list, it returns `path` itself. A caller thus learns nothing that
+    a listing would not show.
     """
     above, name = split(encode_literal(path))
     if not directories or len(directories) > above.count(b"/") + 1:
@@ -63,7 +66,7 @@ def present_path(
 
 
 def _path_below(tree: Tree, top: int, number: int, seen: dict[int, _Location]) -> bytes | None:
-    """Returns the likely path from the directory `top` to another. The caller must check it."""
+    """Returns the likely path from directory `top` down to `number`. The caller must check it."""
     path = b""
     while number != top:
         location = None if number == ROOT else _location(tree, number) or seen.get(number)

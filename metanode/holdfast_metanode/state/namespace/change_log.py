@@ -22,12 +22,12 @@ class ChangeLog:
         self._prefix = rows_prefix(volume.private_rows) + CHANGE
         self._record = ns.ChangeRecord()
         self._shared: tuple[str, str, int, int, int] | None = None
-        """The fields of the last record that the next one usually has too."""
+        """The kind, source, time, origin and hops in `_record`, which the next change reuses."""
         self._etag_format = f"{volume.id:x}-%x"
         self.origin = 0
-        """The origin to record with the following changes."""
+        """The sender's id to record with the next changes, by which a mount knows its own."""
         self.hops = 0
-        """The hop count to record with the following changes."""
+        """The length of the chain of function calls that led to the next changes."""
 
     def next_etag(self) -> str:
         """Returns the ETag of the content that the next change writes. It is never reused."""
@@ -72,7 +72,7 @@ def reset_position(volume: ns.VolumeRecord) -> int:
 
 
 def is_lost_position(volume: ns.VolumeRecord, position: int) -> bool:
-    """Returns whether only a change that a restore has undone can have had this position."""
+    """Returns whether a position lies in a restore's gap, and so belongs to a lost change."""
     return any(gap.after < position < gap.until for gap in volume.gaps)
 
 

@@ -36,7 +36,8 @@ class ChangePaths:
         if kind not in _IN_PLACE:
             self._add_name(node.path)
             return
-        # Add all hard links of the file. The writer's own path may no longer be one of them.
+        # Add the paths of all hard links of the file. `node.path` is the path that the writer knew,
+        # and may no longer be one of them.
         paths = {node.path} if self._add_name(node.path) == node.number else set()
         if len(paths) < node.inode.links:
             paths.update(known_paths(self._tree, node.number))

@@ -1,8 +1,8 @@
 """Compares two states of a volume, in the order of the paths.
 
 It walks both trees at once. In a directory that both states have, it looks only at the names in the
-layers that they do not share, which `change_paths` keeps complete. If a layer lacks `has_paths`, it
-reads all names, with the same result.
+layers that they do not share. `change_paths` ensures that those layers have every name that leads
+to a change. If a layer lacks `has_paths`, it reads all names, with the same result.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 
 _DISPLACED, _PRESENT = b"0", b"1"
-"""The markers that precede each name in a cursor position. They make a file that a rename replaced
-sort before the file that now has its name."""
+"""The markers that precede each name in a cursor position. If a rename has replaced a file, they
+sort the replaced file before the one that now has its name."""
 
 
 class Difference(NamedTuple):
@@ -172,7 +172,8 @@ class Diff:
             self.left_behind = old, new
         if not all(path and self._selection.includes(path) for path in (old, new)):
             return None
-        # An earlier merge of only the new path may have put a copy there. That is then no rename.
+        # An earlier merge of only the new path may have put a copy of the file there. In that case,
+        # do not report a rename.
         present = self._before.exact(new)
         return None if present and self._shared.get(inode_key(present.number)) is None else old
 

@@ -39,7 +39,7 @@ def clone_of(reader: Reader, state: ns.VolumeRecord) -> ns.VolumeRecord:
 def origin_name(clone: ns.VolumeRecord) -> str:
     """Returns the name of a clone's origin.
 
-    A key needs rights in the origin to see the clone's base, because the base still has files that
+    A key needs rights in the origin to see the clone's base. The base may still have files that
     were deleted from the clone before the key was issued.
     """
     return clone.origin.partition("@")[0]
@@ -48,7 +48,7 @@ def origin_name(clone: ns.VolumeRecord) -> str:
 def state_name(volume: ns.VolumeRecord, paths: Sequence[str] = ()) -> str:
     """Returns a token for a volume's current state and the selected `paths`, if any.
 
-    It counts hidden changes too, because a compaction can alter bytes without a change log entry.
+    It includes `hidden_changes`, because a compaction can alter bytes without a change log entry.
     """
     name = f"{volume.id:x}-{volume.position + volume.hidden_changes:x}"
     chosen = b"\0".join(Selection.of_paths(paths).prefixes)
@@ -92,7 +92,8 @@ def diff_page(
 def find_in_base(reader: Reader, state: ns.VolumeRecord, path: bytes) -> Node:
     """Returns a file as it is in the base of a clone. Raises NotFound, Expired.
 
-    A base keeps no data. Once the clone has replaced a file, only the origin may still have it.
+    A base does not keep file data from being collected. Once the clone has replaced a file, the old
+    content is available only if the origin still has it.
     """
     clone = clone_of(reader, state)
     node = tree_of(reader, clone.base_layer, clone).find_file(path)

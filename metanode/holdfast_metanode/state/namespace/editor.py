@@ -20,7 +20,7 @@ _TRIMMED_CHANGES_MAX = 1024
 
 
 class VolumeEditor(Editor):
-    """One volume within one command, or several of a group. `save` must be called at the end."""
+    """Edits one volume for one command, or for a group of commands. Call `save` at the end."""
 
     rows: WritableRows
 
@@ -46,7 +46,8 @@ class VolumeEditor(Editor):
         self._paths = ChangePaths(writer, volume.layer, self.tree, rows) if has_paths else None
 
     def begin_command(self, now_ms: int) -> None:
-        """Prepares for the next command, whose work is counted as with a new editor."""
+        """Prepares to reuse this editor for the next command. It resets the lookup count and the
+        cached directories, so that the command counts the same work as with a new editor."""
         self.now_ms = self.log.now_ms = now_ms
         self.tree.lookups = 0
         self.tree.reset_directories()
@@ -54,7 +55,7 @@ class VolumeEditor(Editor):
     def save(self) -> None:
         """Writes the buffered records, except for the tenant's usage."""
         super().save()
-        # A group of commands may add more changes than one trim removes, so trim more.
+        # A group of commands may add more changes than a normal trim removes, so trim those too.
         added = self.volume.position - self._first_position
         is_many = added > _TRIMMED_CHANGES_MAX // 2 and self.level >= levels.RECOVERY
         self.log.trim(_TRIMMED_CHANGES_MAX + added * is_many)
@@ -73,7 +74,8 @@ class VolumeEditor(Editor):
         self.add_path(kind, node, source)
 
     def add_path(self, kind: str, node: Node, source: str = "") -> None:
-        """Copies up the entries that let a diff find a change. `record` calls this too."""
+        """Copies the directory entries that lead to a change into the top layer, so that a diff
+        finds the change. `record` calls this too."""
         if self._paths is not None:
             self._paths.add(kind, node, source)
 
@@ -93,5 +95,5 @@ class VolumeEditor(Editor):
 
 
 def queue_orphans(writer: Writer, volume: ns.VolumeRecord) -> None:
-    """Makes garbage collection look through all orphans of `volume`."""
+    """Makes garbage collection look through all deleted directories (orphans) of `volume`."""
     writer.put(tables.u64_key(tables.ORPHAN_QUEUE, volume.id), b"")

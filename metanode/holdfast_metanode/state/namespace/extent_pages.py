@@ -1,8 +1,8 @@
 """The pages that hold the extents of heavily fragmented files, from level 9 on.
 
 `Inode.extents` and each page hold a *node* of a B-tree: either packed extents, or pointers to
-pages. A page never changes, is named by a hash of its node, and counts the stored inodes and pages
-that point to it. So copying an inode shares its pages, as it shares slices.
+pages. A page's node never changes, and its hash is the page's id. Each page counts the stored
+inodes and pages that point to it. So a copy of an inode shares its pages, just as it shares slices.
 """
 
 from __future__ import annotations

@@ -75,7 +75,6 @@ class ExtentTree:
         return self._written_bytes - self.stored_bytes
 
     def between(self, start: int, end: int) -> list[FileExtent]:
-        """Returns the extents that lie from `start` to `end`, wholly or in part."""
         return cast(list[FileExtent], self._items[self._load(start, end, wholly=True)])
 
     def splice(self, start: int, end: int, new: Sequence[FileExtent] = ()) -> None:
@@ -110,7 +109,8 @@ class ExtentTree:
         while True:
             first = bisect_right(items, start, key=_END)
             last = bisect_left(items, end, first, key=_OFFSET)
-            if first == last:  # A write into a gap joins a neighbor's page.
+            # The range lies in a hole. Load a neighboring page, which takes the new extent.
+            if first == last:
                 needed = [max(first - 1, 0)] if items else []
             elif wholly:
                 needed = list(range(first, last))

@@ -1,7 +1,7 @@
 """Reads that follow symbolic links, at the end of a path and within it.
 
-A link is followed only if the reader may see it, and only within its limit. The reader also needs
-its own access to where the link leads.
+A link is followed only if the reader may see it. It must also stay within its *limit*: the prefixes
+of the access key that made or moved it. The reader needs its own access to the link's target.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class Follower:
                 raise NotFound(f"symbolic link {link.quoted} leads to a path that is too long")
             self._tree.followed.add(path)
         if not key.endswith(b"/") and any(it.path.startswith(_directory(path)) for it in links):
-            # Following it would make a recursive listing endless.
+            # Following a link to one of its own parents would make a recursive listing endless.
             raise NotFound(f"{shortened(key.decode())} leads to a directory that contains it")
         return Route(path, links)
 

@@ -21,7 +21,8 @@ class FormerPool:
     redundancy: str
     record: records.PoolRecord
     releases: list[ReencodeSlices]
-    """The commands that release the pool. A finished re-encoding keeps it for 0.2.0 clients."""
+    """The commands that release the pool, one for each finished re-encoding that still keeps it for
+    0.2.0 clients."""
 
     @property
     def is_empty(self) -> bool:

@@ -1,8 +1,9 @@
 """Indexes frozen layers from the bottom up, in steps of bounded work. It needs level 9.
 
 A *line* is a chain of layers that share one index. The lowest layer, which usually has most rows,
-is never indexed. At most one child continues a layer's line, and the ids in `LayerRecord.rows` grow
-upwards. So a layer sees exactly those layers of its line whose id is at most its own.
+is never indexed. At most one child continues a layer's line. Each layer has a higher id
+(`LayerRecord.rows`) than the layers beneath it. So a layer sees exactly those layers of its line
+whose id is at most its own.
 """
 
 from __future__ import annotations
@@ -54,17 +55,19 @@ def index_beneath(writer: Writer, layer: int, tenant_number: int, budget: int) -
 def _join_line(
     writer: Writer, layer: int, record: records.LayerRecord, tenant_number: int, waiting: int
 ) -> bool:
-    """Adds a layer to its parent's line or a new one. Returns False if too few layers wait."""
+    """Adds a layer to its parent's line, or starts a new line with it. Returns False if it would
+    start one but too few layers are `waiting` to be indexed."""
     parent = get_layer(writer, record.parent)
-    # Only the oldest child, which is the volume's own next layer, continues the line. A clone may
-    # continue it too if clones of clones have piled up too many lines.
+    # Normally only the oldest child continues the line, as it is the volume's own next layer. A
+    # clone's layer may do so if a chain of clones has already stacked up too many lines.
     is_heir = next(children_of(writer, record.parent)) == layer
     is_heir = is_heir or len(parent.below) > _LINES_TOLERATED
     if parent.index and not parent.is_continued and is_heir:
         record.index, parent.is_continued = parent.index, True
         put_layer(writer, record.parent, parent)
     elif waiting >= _LINE_LAYERS_MIN:
-        # With 6 bytes, the longest key that another site may send still fits into the store.
+        # Use only 6 bytes for the line's id, so that the index key of the longest row key from
+        # another site still fits the store's limit.
         line = record.rows.to_bytes(6, "big")
         record.index = tables.u32_key(tables.LAYER_INDEX, tenant_number) + line
     else:

@@ -34,8 +34,9 @@ _BUDGET = 2000
 def sweep_layer(writer: Writer, slices: Slices, layer: int, budget: int) -> int:
     """Does one step for a queued layer, and returns the work done.
 
-    A layer that has no references and is no clone's base is deleted if it has no children, and
-    merged with its child if it has one. Otherwise it leaves the queue until that may have changed.
+    A layer is unused if it has no references and is no clone's base. An unused layer is deleted if
+    it has no children, and merged with its child if it has exactly one. Any other layer leaves the
+    queue, and is queued again when it loses a reference or a child.
     """
     record = find_layer(writer, layer)
     children = list(islice(children_of(writer, layer), 2))
@@ -87,7 +88,8 @@ def _merge(
             lower.put(key, value)
         _drop_row(writer, slices, upper, key, value)
     if len(rows) < rows_max:
-        # The empty child takes its parent's place, so nothing that refers to the child changes.
+        # The child is now empty. The merged layer takes over the child's number, so that all
+        # references to the child stay valid.
         _remove(writer, layer, record)
         writer.delete(child_key(layer, child))
         record.references, record.bases = upper.references, upper.bases

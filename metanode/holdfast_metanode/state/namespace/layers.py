@@ -87,7 +87,8 @@ def is_empty(reader: Reader, layer: int) -> bool:
 
 
 def unshared_layers(reader: Reader, tops: Sequence[int]) -> tuple[list[records.LayerRecord], int]:
-    """Returns the layers beneath only some of `tops`, and the highest one beneath all, or 0.
+    """Returns the layers that only some of the stacks `tops` contain, and the highest layer that
+    all of them contain, or 0.
 
     A row can differ between `tops` only if it lies in one of the unshared layers.
     """
@@ -108,7 +109,8 @@ def create_layer(writer: Writer, parent: int = 0, *, is_imported: bool = False) 
     record = records.LayerRecord(parent=parent, rows=layer, references=1)
     record.has_paths = bool(parent) and not is_imported and levels.has_level(writer, levels.MERGES)
     put_layer(writer, layer, record)
-    # Indexes need level 9, from which on the census row exists. The census queues older layers.
+    # Indexes need level 9, and the census row exists only from that level on. Layers from before
+    # that level are queued by the census.
     if parent and writer.get(tables.CENSUS) is not None:
         queue_for_indexing(writer, layer)
     return layer

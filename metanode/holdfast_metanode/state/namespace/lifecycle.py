@@ -35,8 +35,6 @@ Rules = Sequence[ns.LifecycleRule]
 
 @dataclass(slots=True)
 class _Position:
-    """The progress of the scan within one volume."""
-
     cursor: bytes = b""
     upload: bytes = b""
     key: str = ""
@@ -128,7 +126,7 @@ def _is_expired(tree: Tree, entry: ns.NamedInode, rules: Rules, newer: int, now_
     """Returns whether a version has expired. `newer` counts the newer noncurrent versions."""
     inode = entry.inode
     if not entry.is_latest:
-        # A rollback restarts the age, because it gives the successor a new Last-Modified.
+        # A rollback restarts the age, because it gives the next newer version a new Last-Modified.
         age_ms = now_ms - max(inode.archived_at_ms, tree.volume.rolled_back_at_ms)
         return any(
             0 < rule.noncurrent_after_ms <= age_ms and newer >= rule.noncurrent_kept
@@ -147,7 +145,7 @@ def _is_old(rules: Rules, modified_ns: int, now_ms: int) -> bool:
 
 
 def _modified_through_links_ns(tree: Tree, entry: ns.NamedInode) -> int:
-    """Returns the Last-Modified that a GET shows. A symbolic link's follows its target's."""
+    """Returns the Last-Modified that a GET shows. For a symbolic link, the target counts too."""
     rights = Caller(tree.volume.tenant_number, None).rights_in(tree.volume.name)
     query, shown = ns.ReadOperation(path=entry.path, follow_links=True), ns.NamedInode()
     try:
@@ -170,6 +168,7 @@ def _delete(reader: Reader, volume: ns.VolumeRecord, entry: ns.NamedInode) -> ns
     if inode.archived_at_ms:
         operation.version, operation.if_noncurrent = inode.version, True
     elif has_level(reader, levels.RECOVERY):
-        # The ETag survives a rollback or a move of the parent directory, so check the time too.
+        # A rollback or a move of the parent directory resets an object's age but keeps its ETag. So
+        # check the time too.
         operation.if_mtime_s = inode.mtime_ns // 10**9
     return operation

@@ -79,7 +79,7 @@ def _walk(tree: Tree, prefix: bytes, recursive: bool, after: bytes) -> Iterator[
         tree.lookups += tree.rows.depth
         start = max(after, prefix)
         name = start[len(directory_path) :] if start.startswith(directory_path) else b""
-        # The subdirectory that holds `after` sorts before it, and must be entered.
+        # If `after` lies in a subdirectory, start at that subdirectory, which sorts before `after`.
         name = name[: name.find(b"/") + 1 or None]
         for found, number in scan_entries(tree.rows, directory, name):
             yield directory_path + found, number

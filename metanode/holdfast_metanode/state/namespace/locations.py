@@ -11,10 +11,10 @@ from holdfast_proto import namespace_pb2 as ns
 
 
 def known_paths(tree: Tree, number: int, *related: Tree) -> Iterator[bytes]:
-    """Yields verified paths of an inode, but not necessarily all of them, or any.
+    """Yields verified paths of an inode. It may miss some paths, or all of them.
 
     An inode that has not moved stores no location. If it has moved in one of the `related` states
-    of the volume, the location there tells where it came from.
+    of the volume, its location in that state shows where it came from.
     """
     for start in _entries(tree, number, related):
         parent, path = start

@@ -1,8 +1,8 @@
 """Empties deleted directories, in steps of bounded work.
 
 With versioning, the directory's inode is replaced by a note of its deletion, and its files become
-archived versions. The note reserves their place among the versions of their keys, so whatever is
-written to those keys before the sweep reaches them is newer.
+archived versions. The note reserves version numbers for them. So a later write to one of those keys
+gets a newer version, even if the sweep has not reached the key yet.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ def _sweep_directory(
             limit = narrowed(*(it.link_limit for it in (note, inode) if it.HasField("link_limit")))
         if limit is not None:
             inode.link_limit.CopyFrom(limit)
-        # While versioning is suspended, null versions are not kept.
+        # Drop null versions if versioning was suspended at the deletion (`note.edited`).
         if note is not None and not inode.implicit and (inode.version or not note.edited):
             versions.archive_deleted(editor, node, note.version, note.mtime_ns)
         editor.count(-bytes_freed(inode), -(not inode.implicit))

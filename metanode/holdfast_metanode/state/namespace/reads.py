@@ -169,7 +169,7 @@ class Reads:
         elif operation.kind == _Kind.VERSIONS:
             is_tree = True
         elif operation.kind != _Kind.LIST:
-            path += b"/"  # It may name a directory.
+            path += b"/"
         leases = SubtreeLeases(self._reader, tree.volume)
         names = leases.overlapping([DELEGATION], path, is_tree=is_tree)
         for followed in tree.followed:

@@ -44,7 +44,8 @@ def extents_in(key: bytes, value: bytes | None) -> bytes:
 
 
 class Indexed(NamedTuple):
-    """A layer that shares an index. Once fully indexed, it stands for the layers beneath it too."""
+    """A layer that shares an index. Once it is fully indexed, the layers beneath it need no entries
+    of their own in a `Stack`."""
 
     layer: int
     record: records.LayerRecord
@@ -203,7 +204,8 @@ class ScatteredRows(Rows):
 class WritableRows(Rows):
     """Writes to a stack's top layer, and maintains its index and the slices' reference counts."""
 
-    _remembers_gaps = False  # A writer has its own cache, which each scan would flush.
+    # Caching empty ranges needs scans, and each scan would flush the writer's own cache.
+    _remembers_gaps = False
 
     def __init__(
         self, writer: Writer, stack: Stack, slices: Slices, owner: ns.VolumeRecord | None

@@ -11,7 +11,7 @@ from holdfast_kvstore.objects.limits import SELECTED_PATHS_MAX
 from holdfast_kvstore.objects.names import encode_literal, shortened
 
 END = b"\0"
-"""The suffix of a prefix that selects exactly one file. No path contains this byte."""
+"""Appended to a path, this makes a prefix that selects only that file. No path contains NUL."""
 
 
 class Selection:

@@ -1,4 +1,4 @@
-"""Slices that lie in several pools, and the queue of those that their owner's pool lacks.
+"""Slices that have copies in several pools, and the queue of slices that must still be copied.
 
 A slice has the same id and chunk keys in every pool, so a change of redundancy rewrites no extent.
 """
@@ -27,7 +27,7 @@ def copies_of(record: records.SliceRecord) -> dict[str, bool]:
 def set_copies(
     writer: Writer, slice_id: bytes, record: records.SliceRecord, copies: dict[str, bool]
 ) -> None:
-    """Reverses `copies_of`, and keeps the index of such slices. The caller stores the record."""
+    """Sets what `copies_of` returns, and updates `COPIED_SLICES`. The caller stores the record."""
     (record.redundancy, is_whole), *others = copies.items()
     record.is_partial = not is_whole
     del record.copies[:]
@@ -55,7 +55,8 @@ def set_births(record: records.SliceRecord, births: dict[str, int]) -> None:
 def retired_key(slice_id: bytes, redundancy: str) -> bytes:
     """Returns the key in the slice table of a copy that was left to garbage collection.
 
-    It sorts after the slice's own key, so a scan cannot miss a copy that is retired meanwhile.
+    It sorts after the slice's own key. So a scan in key order still finds a copy that is retired
+    while the scan runs.
     """
     return slice_id + redundancy.encode()
 
@@ -130,9 +131,9 @@ def note_use(
 ) -> None:
     """Counts a new reference to a slice, and queues the slice if the pool of `owner` lacks it.
 
-    It must be called for every new reference to a slice that is not `is_settled`. This write
-    barrier lets the leader search for a slice's users while volumes change. The caller stores the
-    record.
+    It must be called for every new reference to a slice that is not `is_settled`. The leader
+    searches for a slice's users while volumes change, and detects from this count that it may have
+    missed one. The caller stores the record.
     """
     record.links += 1
     key = owner_key(tables.REENCODING_QUEUE, owner.tenant_number, owner.id) + slice_id

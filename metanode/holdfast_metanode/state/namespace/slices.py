@@ -3,14 +3,15 @@
 A slice without references is in the garbage queue. Until it expires, it can be renewed, and
 committed if it was never used. Once it is due, its chunks may be deleted: nothing can revive it.
 
-Another site may send the same slice again. So at a site, its record outlasts its chunks until
-every ticket that was issued to delete them has expired.
+Another site may send the same slice again, and a late delete must not hit the new chunks. So at a
+site, the record stays until every ticket that was issued to delete the old chunks has expired.
 
-A slice that a backup refers to is listed under that backup instead of being queued. Its chunks are
-whole, so it does not expire.
+A slice that a backup refers to is listed under that backup instead of being queued. Its chunks stay
+complete, so it does not expire.
 
-A copy of a slice that is no longer needed becomes a record of its own, under `retired_key`, and is
-collected in the same way. It may be made again, so its record always outlasts its chunks.
+When one pool's copy of a slice is no longer needed, it gets a record of its own, under
+`retired_key`, and is collected like a slice. The copy may be made again, so its record also stays
+until the delete tickets have expired.
 """
 
 from __future__ import annotations
@@ -44,8 +45,8 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.recovery_pb2 import BackupTable
 
 DELETE_TICKET_MS = 90_000
-"""The lifetime of the collector's delete tickets for chunks that `may_return`, counted from the
-time of the state that it read."""
+"""The lifetime of the collector's delete tickets for chunks that may be put again (`may_return`).
+It counts from the time of the last command that the collector has seen."""
 _QUARANTINE_MS = DELETE_TICKET_MS + 90_000
 """How long a record outlasts its chunks. The extra 90 s allow for data nodes' slow clocks."""
 
@@ -127,8 +128,8 @@ class Slices:
     ) -> list[FileExtent]:
         """Returns the extents of newly written pieces, laid end to end from `offset` on.
 
-        Only an allocated slice is accepted, so the id of a file's slice does not let a reader of
-        that file attach it elsewhere. Raises Expired, InvalidArgument.
+        It accepts only a slice that is allocated and not yet committed. So a reader who learns the
+        id of a file's slice cannot attach it to another file. Raises Expired, InvalidArgument.
         """
         found: dict[bytes, FileExtent] = {}
         for piece in pieces:
@@ -149,9 +150,10 @@ class Slices:
         return list(found.values())
 
     def exchange(self, before: bytes, after: bytes, owner: SliceOwner | None = None) -> None:
-        """Counts references when the `extents` of one stored inode change.
+        """Updates the reference counts of slices when a stored inode's `extents` change.
 
-        `owner` is the volume or topic that gains them, unless the inode only moves between layers.
+        `owner` is the volume or topic that gains the new references. It is None if the inode only
+        moves between layers.
         """
         if before == after:
             return
@@ -310,7 +312,6 @@ class Slices:
 
     @cached_property
     def pages(self) -> Pages:
-        """The pages through which heavily fragmented files refer to their slices."""
         return Pages(self._writer)
 
     def sweep_backup(self, budget: int) -> None:
@@ -355,11 +356,12 @@ class Slices:
         backups.put_backup_table(self._writer, table)
 
     def forget(self, slice_id: bytes, *, uncounts_early: bool) -> records.SliceRecord | None:
-        """Removes a due slice whose chunks are gone. Returns its record if its pool must count one
-        slice fewer.
+        """Removes a due slice whose chunks are gone. Returns its record if the caller must
+        decrement its pool's count of slices.
 
         If the slice `may_return`, the first call keeps the record for `_QUARANTINE_MS`. With
-        `uncounts_early`, a retired copy stops counting then, so that its empty pool can be removed.
+        `uncounts_early`, that first call already returns a retired copy's record, so that its empty
+        pool can be removed.
         """
         record = self._due(slice_id)
         if record is not None and record.copies:
@@ -389,7 +391,8 @@ class Slices:
         if record.held_by:
             self._put(slice_id, record)
             return
-        # Puts may be in flight when a slice lease ends. They must not arrive after the delete.
+        # Puts may still be in flight when a writer's lease ends. Wait one more grace period, so
+        # that none arrives after the delete.
         margin_ms = self.grace_ms if record.allocated_to else 0
         self._enqueue(slice_id, record, record.expires_at_ms + margin_ms)
 

@@ -1,11 +1,12 @@
 """Read leases and delegations on the subtrees of a volume, stored in its private rows.
 
-No other client changes a subtree under a read lease, or even reads one under a delegation. A client
-that needs to do so recalls the lease, and retries once it is gone. A renewal is a read that finds
-no recall, so a lease costs Raft nothing between its grant and its release.
+Under a read lease, no other client changes the subtree. Under a delegation, no other client even
+reads it. A client that needs to do so recalls the lease, and retries once it is gone. A holder
+renews its lease by a read that finds no recall, so a lease costs Raft nothing between its grant and
+its release.
 
-A recall is a row of `tables.RECALLS`. It briefly outlasts its lease, with an empty value, and
-blocks new leases until the waiting client has had its turn.
+A recall is a row of `tables.RECALLS`. After the lease ends, the row briefly stays with an empty
+value. It blocks new leases, so that the waiting client can proceed first.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class SubtreeLeaseName(NamedTuple):
 
     @property
     def suffix(self) -> bytes:
-        """The end of the lease's keys, which sorts before the leases of all subdirectories."""
+        """The last part of the lease's keys. It sorts before the leases of all subdirectories."""
         return self.prefix + b"\0" + self.id.to_bytes(8)
 
     @classmethod
@@ -107,7 +108,6 @@ class SubtreeLeases:
         return [name for kind in kinds for name in self._scan(self._prefix + kind, path, is_tree)]
 
     def is_recalled(self, name: SubtreeLeaseName) -> bool:
-        """Returns whether another client waits for the end of a lease."""
         return bool(self._reader.get(recall_key(self._volume.id, name)))
 
     def is_contended(self, prefix: bytes) -> bool:
@@ -162,7 +162,6 @@ class WritableSubtreeLeases(SubtreeLeases):
         self._writer.put(key, lease.SerializeToString())
 
     def remove(self, kind: bytes, name: SubtreeLeaseName) -> None:
-        """Removes a lease that exists."""
         self._writer.delete(self._prefix + kind + name.suffix)
         self._count(kind, -1)
         if self.is_recalled(name):

@@ -47,7 +47,6 @@ class Uploads:
             yield ns.UploadRecord.FromString(value)
 
     def parts(self, upload: ns.UploadRecord, first: int = 0) -> Iterator[tuple[int, ns.Inode]]:
-        """Yields (part number, part) from the number `first` on."""
         for key, value in self._read.scan(INODE + upload.id.encode(), first.to_bytes(4, "big")):
             yield int.from_bytes(key, "big"), ns.Inode.FromString(value)
 
@@ -65,7 +64,6 @@ class WritableUploads(Uploads):
         self._rows = WritableRows(writer, [volume.private_rows], slices, volume)
 
     def create(self, upload: ns.UploadRecord) -> None:
-        """Stores a new upload, and schedules its expiry."""
         self._rows.put(UPLOAD + upload.id.encode(), upload.SerializeToString(deterministic=True))
         self._writer.put(_queue_key(self._volume, upload), b"")
 

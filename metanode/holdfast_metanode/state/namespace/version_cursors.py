@@ -1,9 +1,10 @@
 """Resumes a listing in the middle of a key's versions, even if some were deleted meanwhile.
 
-Deletes move versions: the newest archived one becomes current, and a delete marker archives it
-again. A numbered version keeps its place in the order, so its id usually tells what is left to
-list. That fails for the null version, which has no fixed place, and after a rename, which can put
-an old number first. For such a key, the cursor ends in a `_Position`.
+Deletes move versions. Deleting the current version makes the newest archived one current, and a
+delete marker archives it again. A numbered version keeps its place in the order, so the last listed
+id usually shows what is left to list. That fails for the null version, which has no fixed place. It
+also fails after a rename, which can put an old number first. For such a key, the cursor ends in a
+`_Position`.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from holdfast_proto import namespace_pb2 as ns
 
 _RANK_BYTES = 8
 _TAIL = struct.Struct(">Q?")
-"""The end of a cursor, after an archive name. Earlier releases just continue after that name."""
+"""The rest of a `_Position`, which follows an archive name in a cursor. Earlier releases ignore it,
+and continue after that name."""
 
 
 class _Position(NamedTuple):
@@ -37,8 +39,6 @@ class _Position(NamedTuple):
 
 
 class _Key:
-    """The state of one key's versions, from which its positions are computed."""
-
     def __init__(self, tree: Tree, key: bytes) -> None:
         current = find_object(tree, key)
         self.current = None if current is None else current.inode.version
@@ -76,7 +76,8 @@ def add_positions(tree: Tree, entries: Sequence[ns.NamedInode]) -> None:
         for entry in group:
             version = entry.inode.version
             rank = (version or entry.number) if entry.inode.archived_at_ms else None
-            # While versioning is suspended, a delete makes a new null version, at the top.
+            # A null version needs no position if it is the oldest, unless versioning is suspended:
+            # a delete then makes a new null version, which is the newest.
             if version or is_suspended or _rank_below(tree, key, rank):
                 entry.position = state.behind(rank).cursor(key)[len(key) + 1 :]
 

@@ -1,8 +1,8 @@
 """The versions of objects. The current one lies in the tree, and the others in an archive.
 
-The archive is a directory without a name, so snapshots and clones include it. The name of an
-archived version is its key, NUL and its inverted rank, which puts the newest first. The rank of a
-numbered version is its number. That of a key's null version is noted in a second such directory.
+The archive is a hidden directory, so snapshots and clones include it. An archived version's name
+consists of its key, NUL and its inverted *rank*, so the newest sorts first. The rank of a numbered
+version is its number. The rank of a key's null version is stored in a second hidden directory.
 """
 
 from __future__ import annotations
@@ -124,7 +124,8 @@ def begin_version(editor: Editor, key: bytes, replaced: Node | None) -> int:
     if replaced is not None and is_retained(editor, replaced):
         file = _as_version(editor, replaced.inode)
         if file.was_symlink and (limit := limit_of(editor.tree, replaced)) is not None:
-            file.link_limit.CopyFrom(limit)  # Store it, as its directories may be deleted.
+            # Copy the limit into the link: it may come from a directory that is later deleted.
+            file.link_limit.CopyFrom(limit)
         _archive(editor, key, file)
     if editor.volume.versioning == ns.VERSIONING_ENABLED:
         return editor.next_number()
@@ -190,7 +191,8 @@ def _as_version(editor: Editor, inode: ns.Inode) -> ns.Inode:
 def _archive(editor: Editor, key: bytes, file: ns.Inode) -> Node:
     tree, number = editor.tree, editor.next_number()
     newest = next(archived_versions(tree, key), None)
-    # Renumber a renamed version if its new key has newer versions, or already a null version.
+    # A version that was renamed to this key gets a new number if the key already has a higher one,
+    # or if both are null versions.
     if newest and (file.version <= newest.rank if file.version else rank_of(tree, key, 0)):
         file.version = number
     return _store(editor, Node(key, number, file))

@@ -28,7 +28,8 @@ def changed_rows(
 ) -> pb.RowPage:
     """Returns rows that turn the content of the frozen layer `base` into that of `layer`.
 
-    Merging layers between two pages changes neither content. With `base` 0, all rows differ.
+    Garbage collection may merge layers between two pages, which changes the content of neither.
+    With `base` 0, all rows differ.
     """
     content = Rows(reader, stack_of(reader, layer))
     keys = changed_keys(reader, [base, layer], after)

@@ -1,4 +1,4 @@
-"""Builds this site's directories: what it tells a peer of the volumes that concern both."""
+"""Builds this site's directories. A directory lists the volumes shared with one peer."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def entry_of(
 ) -> pb.DirectoryEntry:
     """Returns the entry of one volume for a site, without its snapshots and purges."""
     tenant = view.tenant_of_number(volume.tenant_number)
-    # Below this level, the end of a suspension is not announced, so neither is its start.
+    # Below this level, peers would not learn when a suspension ends. So do not report it at all.
     is_announced = view.cluster().level >= levels.SITE_IDENTITIES and not volume.is_away
     return pb.DirectoryEntry(
         id=records.wire_id(records.local_site(view.reader), volume.id),

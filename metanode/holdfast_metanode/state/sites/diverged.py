@@ -1,7 +1,7 @@
 """The table of diverged copies: what this site had of a volume when a promotion replaced it.
 
 Such a copy can hold acknowledged writes that exist nowhere else, so only a user deletes it. It
-never leaves this site, which lets the volume's home account for it.
+cannot be shared or cloned, so the volume's home always knows where the data is.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def put(writer: Writer, tenant_number: int, record: pb.DivergedRecord) -> None:
 
 
 def forget(writer: Writer, volume: ns.VolumeRecord) -> None:
-    """Tells the other sites if a volume that is deleted was a diverged copy."""
+    """If a deleted volume was a diverged copy, removes its record and notifies the other sites."""
     if find(writer, volume) is not None:
         writer.delete(_key(volume.tenant_number, volume.name))
         records.announce(writer)

@@ -13,7 +13,8 @@ from holdfast_proto import sites_pb2 as pb
 
 
 def plain_replicas(shared: pb.SharedVolume) -> list[str]:
-    """Returns the replica sites except the standby, whose silence alone can stop the home."""
+    """Returns the replica sites except the standby. The home needs regular contact only with the
+    standby, and must hear from these only after it was down."""
     return [site for site in shared.sharing.replicas if site != shared.guard]
 
 
@@ -23,7 +24,8 @@ def is_returning(reader: Reader, now_ms: int) -> bool:
 
 
 def why_not_served(reader: Reader, shared: pb.SharedVolume, now_ms: int) -> str:
-    """Returns why another site might be serving the volume as its home, or nothing."""
+    """Returns why this home must not serve the volume, or "". Each reason means that another site
+    may be acting as its home."""
     if now_ms < shared.serves_from_ms:
         left_s = -(-(shared.serves_from_ms - now_ms) // 1000)
         return f"its promotion takes effect in {left_s} s, when the old home must have stopped"
@@ -57,7 +59,7 @@ def newer_homes(reader: Reader) -> dict[int, str]:
 
 
 def check_served(reader: Reader, volume: ns.VolumeRecord, now_ms: int) -> None:
-    """Raises `not_now` if a volume whose home is here is fenced."""
+    """Raises `not_now` if this home must not serve the volume now (see `why_not_served`)."""
     if not volume.home:
         return
     if why := why_not_served(reader, records.get_shared(reader, volume.id)[1], now_ms):
@@ -85,9 +87,10 @@ def before_change(
 def require_exclusive(
     writer: Writer, volume: ns.VolumeRecord, now_ms: int, *, is_visible: bool = True
 ) -> None:
-    """Raises `not_now` while other sites keep a volume whose home is here from changing.
+    """Raises `not_now` if this home must not change the volume now, because of other sites.
 
-    A change that reads can see must wait until no read lease is left, and this recalls them.
+    A change that `is_visible` to readers must wait until no read lease is left. This function
+    recalls those leases.
     """
     if not volume.home:
         return

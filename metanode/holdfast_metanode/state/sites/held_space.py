@@ -19,9 +19,8 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 
 _PAGE_WORK = 500
-"""The number of rows and slices that one step examines."""
 _CLONES_MAX, _SEARCHED_MAX = 32, 4096
-"""Limits on the search for clones. Data that only clones beyond them use is counted as held."""
+"""Limits on the search for clones. If it misses a clone, that clone's data may count as held."""
 _SHARED_SLICES_MAX = 1 << 18
 
 
@@ -36,7 +35,6 @@ class HeldSpace:
         """The number of references found so far to each slice that several files share."""
 
     def step(self, reader: Reader) -> bool:
-        """Looks at the next files, and returns whether there are more."""
         volume = catalog.volume_of_id(reader, self._id)
         export = records.export_of(reader, self._id, self._site)
         held = [layer for layer in (export.base_layer, export.round.record.layer) if layer]
@@ -76,7 +74,8 @@ class HeldSpace:
 def _layers_in_use(reader: Reader, volume: ns.VolumeRecord, positions: set[int]) -> set[int]:
     """Returns the layers of the volume, and of the snapshots just before and after `positions`.
 
-    If any snapshot shares a row with the state at a position, one of these two does.
+    Other snapshots need no check: if any snapshot shares a row with the state at a position, then
+    one of the two nearest snapshots does too.
     """
     snapshots = catalog.scan_volumes(reader, volume.tenant_number, volume.name)
     ordered, found = sorted((it.position, it.layer) for it in snapshots), {volume.layer}

@@ -92,7 +92,7 @@ def known_identity(reader: Reader, shared: pb.SharedVolume, site: str) -> bytes:
 
 
 def is_namesake(shared: pb.SharedVolume, peer: pb.PeerRecord) -> bool:
-    """Returns whether this peer's name refers to an earlier, removed site in a volume's record."""
+    """Returns whether the volume's record names an earlier, removed site with this peer's name."""
     return peer.info.name in shared.removed and shared.removed[peer.info.name] != identity_of(peer)
 
 

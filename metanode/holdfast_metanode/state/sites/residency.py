@@ -159,7 +159,8 @@ def required_replicas(
 
 
 def why_not_movable(shared: pb.SharedVolume) -> str:
-    """Returns why the home must not move, or "": only it tracks its unconfirmed purges."""
+    """Returns why the home must not move, or "". With a residency policy, it must wait until all
+    purges are confirmed, because only the current home tracks them."""
     leaving = set(shared.seen) - set(shared.sharing.sites) if shared.sharing.residency else ()
     return f"site {min(leaving)!r} has not yet confirmed its purge" if leaving else ""
 

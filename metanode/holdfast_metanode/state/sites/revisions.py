@@ -56,8 +56,8 @@ def digest_of(reader: Reader, volume: ns.VolumeRecord, level: int) -> bytes:
     digest = hashlib.blake2b(state.SerializeToString(deterministic=True), digest_size=16)
     for snapshot_id in catalog.snapshot_ids(reader, volume):
         digest.update(snapshot_id.to_bytes(8, "big"))
-    # Changing the digest at this level forces one round, which copies the earlier changes that no
-    # revision has counted.
+    # Below this level, some changes did not raise the revision and were never replicated. Changing
+    # the digest forces one more round, which copies them.
     if level >= levels.SITE_IDENTITIES:
         digest.update(b"revisions")
     return digest.digest()
@@ -86,7 +86,7 @@ def lagging_replicas(reader: Reader) -> list[tuple[int, ns.VolumeRecord, str]]:
 
 
 def advice_on_room(reader: Reader, tenant_number: int) -> str:
-    """Returns, for a tenant that is out of room, which replicas may hold its deleted data."""
+    """Returns advice for a full tenant: which lagging replicas keep its deleted data stored."""
     names = [
         f"of volume {volume.name!r} at site {site!r}"
         for _, volume, site in lagging_replicas(reader)

@@ -76,7 +76,7 @@ class FetchPass:
             self.is_empty = False
 
     def _spaces_of(self, topic: pb.TopicRecord, result: pb.FetchReply.Item) -> Sequence[int]:
-        """Returns the spaces of one pool, and ends the result before the first segment not in it.
+        """Returns one pool's spaces, and cuts `result` at the first segment that it lacks.
 
         After a change of redundancy, segments may be in different pools, but a 0.2.0 client reads
         only from the spaces that the reply lists.
@@ -104,7 +104,7 @@ class FetchPass:
     ) -> None:
         wanted = item.max_bytes
         for segment in topics.segments(self._reader, topic.id, item.partition, item.offset):
-            # Of the first segment, only the share from the offset on is counted.
+            # In the first segment, count only the bytes from `item.offset` on.
             unread = segment.end_offset - max(item.offset, segment.start_offset)
             nbytes = segment.bytes * unread // (segment.end_offset - segment.start_offset)
             is_full = len(result.segments) == _SEGMENTS_PER_ITEM_MAX or nbytes > wanted
@@ -126,7 +126,7 @@ class FetchPass:
             return
         offset += bisect_left(range(offset, result.end_offset), item.timestamp, key=newest_up_to)
         result.searched_offset = offset
-        # Keep scanning, as the record with this segment's newest timestamp may have been deleted.
+        # The search may have hit a segment too early, if the record that matched was deleted since.
         for segment in topics.segments(self._reader, topic.id, item.partition, offset):
             if not self._has_room():
                 return

@@ -1,7 +1,8 @@
 """Deletes the offsets of abandoned consumer groups, in the topics that ask for it.
 
 As in Kafka, the retention counts from when a group lost its last member, or from its last commit if
-that is later. A consumer does not commit again while its partitions get no records.
+that is later. The last commit alone would not do, because a running consumer commits nothing while
+its partitions get no records.
 """
 
 from __future__ import annotations

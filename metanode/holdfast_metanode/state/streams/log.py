@@ -49,7 +49,7 @@ class TopicLog:
 
     @classmethod
     def of(cls, change: Change, topic: pb.TopicRecord, grace_ms: int) -> TopicLog:
-        """Opens a topic in a command that does not hold the tenant's usage itself."""
+        """Opens a topic, for a command that has not already loaded the tenant's usage."""
         slices = Slices(change.writer, change.now_ms, grace_ms)
         return cls(change, topic, slices, catalog.usage_of(change.reader, topic.tenant_number))
 
@@ -60,7 +60,6 @@ class TopicLog:
         return self._partitions[number]
 
     def save(self) -> None:
-        """Writes the buffered records of the partitions, the topic and the tenant's usage."""
         for number, partition in self._partitions.items():
             key = topics.rows_key(self.topic.id, topics.PARTITIONS, number)
             self._writer.put(key, partition.SerializeToString())
@@ -79,7 +78,7 @@ class TopicLog:
             )
 
     def next_offset(self, partition: int) -> int:
-        """Returns the offset of the next record. After a restore it lies beyond the end."""
+        """Returns the next record's offset. After a restore, it leaves a gap after the last one."""
         return max(self.partition(partition).end_offset, self.topic.offset_floor)
 
     def append_inline(self, partition: int, batch: bytes) -> int:
@@ -227,7 +226,8 @@ class TopicLog:
         self._exchange(number, run, kept if extent else None)
         partition = self.partition(number)
         partition.merged_offset = max(partition.merged_offset, step.end_offset)
-        if step.start_offset < partition.start_offset:  # The rest may be deleted records only.
+        # The run began before the partition's start, so all that remains of it may be deleted.
+        if step.start_offset < partition.start_offset:
             self.trim_by(number, self._change.now_ms)
         return True
 

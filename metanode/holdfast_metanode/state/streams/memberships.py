@@ -1,4 +1,4 @@
-"""The members of consumer groups, which a coordinator stores for the next one."""
+"""The members of consumer groups, which a group's coordinator stores for its successor."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def note_end(writer: Writer, tenant_number: int, group: str, data: bytes, end_ms
     """
     names = sorted(_topics_of(data))[: limits.TOPICS_MAX]
     for name in names:
-        with suppress(InvalidArgument):  # A member can subscribe to any text.
+        with suppress(InvalidArgument):  # A member may have subscribed to an invalid topic name.
             if topic := topics.find_topic(writer, tenant_number, name):
                 offsets.note_emptied(writer, topic, group, end_ms)
     return len(names)

@@ -57,7 +57,6 @@ class MergePlan:
 
     @classmethod
     def of(cls, reader: Reader, topic: pb.TopicRecord, partition: int) -> MergePlan:
-        """Reads a bounded number of segments."""
         record = topics.partition_of(reader, topic, partition)
         start = max(record.merged_offset, record.start_offset)
         plan = cls(topic, partition, [], 0, start)
@@ -77,7 +76,9 @@ class MergePlan:
         `skipped` has the start offsets of segments that must stay as they are.
         """
         longest_ms = span_ms(self.topic)
-        if lag_ms := self.topic.settings.min_compaction_lag_ms:  # The lag limits a run likewise.
+        # A merged segment is compacted only when its newest record is old enough. So a run also
+        # spans at most 1/N of the compaction lag.
+        if lag_ms := self.topic.settings.min_compaction_lag_ms:
             longest_ms = min(longest_ms, lag_ms // SPANS_PER_RETENTION)
         runs: list[list[pb.Segment]] = [[]]
         nbytes = 0

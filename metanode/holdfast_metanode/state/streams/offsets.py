@@ -142,7 +142,7 @@ def groups_of(reader: Reader, topic: pb.TopicRecord, after: str = "") -> Iterato
 
 
 def _row_bytes(key: bytes, value: bytes | None) -> int:
-    """Returns an offset row's charge. Its numbers count a fixed size, so commits never grow it."""
+    """Returns an offset row's charge. Numbers count a fixed size, so a new offset is free."""
     if value is None:
         return 0
     return len(key) + _NUMBERS_BYTES + len(pb.CommittedOffset.FromString(value).metadata.encode())

@@ -33,8 +33,9 @@ def admit(
     Raises FailedPrecondition for an old epoch or a batch that is not the next one, and
     QuotaExceeded. The caller stores the topic's record afterwards.
 
-    A producer whose state is gone may continue at any sequence number, but not with a batch that
-    `is_pipelined`: nothing here would show that the batch before it has failed.
+    A producer whose state is gone may continue at any sequence number, except with a batch that
+    `is_pipelined`. The batch before that one may have failed, and without state this cannot be
+    detected.
     """
     writer, now_ms = change.writer, change.now_ms
     producer = batch.producer_id.to_bytes(8)
@@ -101,7 +102,7 @@ def _is_new(change: Change, producer_id: int, topic: pb.TopicRecord) -> bool:
     horizon_ms = change.now_ms - EXPIRY_MS
     if change.hot.level < levels.DISK_FAULTS:
         return producer_id >> _COUNTER_BITS >= max(topic.created_at_ms, horizon_ms) // 1000
-    # Topic and producer ids come from one counter, which orders them within a second.
+    # Within one second, compare the counters: topic ids and producer ids use the same one.
     return producer_id > max(_id_at(topic.created_at_ms, topic.id), _id_at(horizon_ms, -1))
 
 

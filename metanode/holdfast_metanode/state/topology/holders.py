@@ -1,14 +1,14 @@
 """Tracks which nodes hold a moving group's durable blocks, from feature level `HOLDERS` on.
 
 For a space with N owners the holders are `owners[:N]`, `previous[:N]`, and every node of `previous`
-that is not in `owners`. Readers, writers and repair consult them all. For every N at once:
+that is not in `owners`. Readers, writers and repair consult them all. Two rules apply for every N:
 
-1. A node that has been among the first N owners during the move is a holder until it ends.
-2. A node that has just become one of the first N owners is pending.
+  1. A node that has been among the first N owners during the move is a holder until it ends.
+  2. A node that has just become one of the first N owners is pending: it must copy blocks.
 
-A node's *rank* is the lowest index that it has had among the owners during the move. The first rule
-then says: a node that left the owners is somewhere in `previous`, and an owner whose index is above
-its rank is in `previous` at its rank or lower. `previous` is no wider than `owners`, so not every
+A node's *rank* is the lowest index that it has had among the owners during the move. By rule 1, a
+node that left the owners must be somewhere in `previous`. An owner whose index is above its rank
+must be in `previous` at its rank or lower. `previous` is no wider than `owners`, so not every
 change of a moving group is possible.
 """
 
@@ -69,8 +69,8 @@ class GroupHolders:
     def pending_after(self, new: list[int]) -> list[int]:
         """Returns the owners that are pending once the owners are `new`.
 
-        If a holder leaves and nobody takes its place, all owners are pending: it may have the only
-        copy of a block that they lack.
+        If a holder leaves and nobody takes its place, all owners are pending, because that holder
+        may have the only copy of a block.
         """
         present = [slot for slot in new if slot != HOLE]
         waiting = {*self.pending, *promoted(self.owners, new)}
@@ -110,7 +110,8 @@ class GroupHolders:
     def _insert(self, row: list[int], limits: dict[int, int]) -> bool:
         """Puts each node of `limits` into `row` at its limit or lower. Returns whether all fit.
 
-        The lowest limit goes first, which finds a place for all in an empty row if there is one.
+        It places the nodes with the lowest limits first. For an empty row, this succeeds whenever
+        any arrangement does.
         """
         for slot in sorted(limits.keys() - set(row), key=lambda slot: (limits[slot], slot)):
             free = [index for index in range(limits[slot] + 1) if row[index] == HOLE]

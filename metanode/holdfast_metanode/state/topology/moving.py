@@ -99,7 +99,6 @@ def move(change: Change, before: ClusterMap, owners: Int32Array) -> ClusterMap:
 
 
 def _move_durable(change: Change, before: ClusterMap, owners: Int32Array) -> ClusterMap:
-    """Does the work of `move` by the rules of `holdfast_metanode.state.topology.holders`."""
     previous = before.previous.copy()
     after_epoch = before.epoch + 1
     moves: dict[int, records.MoveRecord] = {}
@@ -126,7 +125,6 @@ def _move_durable(change: Change, before: ClusterMap, owners: Int32Array) -> Clu
 
 
 def _gained(before: ClusterMap, old: list[int], new: list[int]) -> list[int]:
-    """Returns the ids of the owners that are new or have a lower index than before."""
     old = _nodes(old)
     return [
         before.nodes[slot].id
@@ -140,7 +138,7 @@ def _nodes(row: list[int]) -> list[int]:
 
 
 def _has_source(before: ClusterMap, row: list[int], pending: list[int]) -> bool:
-    """Returns whether `row` has a node other than a pending owner itself to fetch from."""
+    """Returns whether some pending owner can fetch from a node in `row` other than itself."""
     sources = [before.nodes[slot].id for slot in _nodes(row)]
     return any(source != node_id for source in sources for node_id in pending)
 
@@ -171,8 +169,8 @@ def groups_to_move(value: ClusterMap) -> npt.NDArray[np.int64]:
 def _gained_in_order(before: ClusterMap, old: list[int], new: list[int]) -> list[int]:
     """Returns the ids of the owners in `new` that must copy blocks.
 
-    An owner that fills a hole beyond the positions of full replicas has nobody to copy from, unless
-    a node has left the group.
+    Positions from `LIMITS.copies_max` on store only shards. An owner that fills a hole there has
+    nobody to copy from, unless a node has left the group.
     """
     nobody_left = set(old) - {HOLE} <= set(new)
     found = []

@@ -120,8 +120,9 @@ def check_shard_requirements(
 
 
 def has_places(cluster_map: ClusterMap, owners: int, *, all_up: bool = False) -> bool:
-    """Returns whether the placement gives groups `owners` owners, which takes a while after the map
-    is widened. Fewer suffice if only that many nodes own groups and, with `all_up`, are up."""
+    """Returns whether the placement gives groups `owners` owners yet, which takes a while after the
+    map is widened. If fewer nodes own groups, that many owners suffice. With `all_up`, nodes that
+    are up count even if they own no group yet."""
     width = min(owners, cluster_map.width)
     if (cluster_map.owners[0, :width] != HOLE).all():
         return True  # The usual case, which needs no look at the other groups.
